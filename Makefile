@@ -93,7 +93,7 @@ test-benchmarks: build $(VENV)/.has-dev
 	$(BIN)/python -m pytest -n 2 tests/benchmarks $(ARGS)
 
 # What has a compiled form, run without it; slower, so not as deep, and with another seed.
-PLAIN := coding commands crash embedded engines env log native protocol store server/node \
+PLAIN := api/embedded commands crash foundation server/node storage/engines storage/log storage/store \
 	 $(patsubst %,server/test_%.py,commit frames resp wires)
 test-interpreted: $(VENV)/.has-test
 	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-0.1} TEST_SEED=$${TEST_SEED-2} \

@@ -63,7 +63,9 @@ _OTHER_FLAGS = [
 
 
 def _source_of(module: str) -> str:
-    """What is compiled: the .pyx beside the plain form where there is one (marram.native)."""
+    """What is compiled: the .pyx beside the plain form where there is one
+    (marram.foundation.native).
+    """
     path = Path("src", *module.split("."))
     compiled = path.with_suffix(".pyx")
     return str(compiled if compiled.exists() else path.with_suffix(".py"))
@@ -75,7 +77,7 @@ def _switch(name: str) -> bool:
 
 def _extensions() -> list[Extension]:
     must_compile = _switch("MARRAM_REQUIRE_COMPILED")
-    # The C of marram.native includes headers that only Linux has.
+    # The C of marram.foundation.native includes headers that only Linux has.
     if _switch("MARRAM_PURE") or not (must_compile or sys.platform.startswith("linux")):
         return []
     sources = {module: _source_of(module) for module in _constant("MODULES")}

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import click
 
-from marram.cli.bench import bench
+from marram.cli.bench.command import bench
 from marram.errors import Error
 
 

@@ -29,12 +29,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import marram
-from marram.bench.comparisons.watching import cpu_seconds
-from marram.bench.generator import Load, run_fill, run_load
-from marram.bench.machine import hardware
-from marram.bench.target import Place
-from marram.bench.workload import Workload
-from marram.client.url import Target
+from marram.api.client.url import Target
+from marram.cli.bench.comparisons.watching import cpu_seconds
+from marram.cli.bench.generator import Load, run_fill, run_load
+from marram.cli.bench.machine import hardware
+from marram.cli.bench.target import Place
+from marram.cli.bench.workload import Workload
 
 HOST = "127.0.0.1"
 KEY_BYTES = 16  # of the load generator's keys

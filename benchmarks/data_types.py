@@ -29,9 +29,9 @@ from typing import Final, NamedTuple
 import click
 
 from benchmarks.instructions import Counter, Measure
-from marram.bench.comparisons.peers import FSYNC, Redis, peers
-from marram.bench.comparisons.watching import resident_bytes
-from marram.bench.programs import HOST, Marram, Program, Running
+from marram.cli.bench.comparisons.peers import FSYNC, Redis, peers
+from marram.cli.bench.comparisons.watching import resident_bytes
+from marram.cli.bench.programs import HOST, Marram, Program, Running
 
 Words = tuple[str, ...]
 

@@ -23,10 +23,15 @@ from typing import Final, NamedTuple
 
 import click
 
-from marram.bench.comparisons.peers import free_port, peers, redis_benchmark, wait_until_listening
-from marram.bench.programs import HOST, Marram, Program, Running, started
-from marram.bench.target import Place
-from marram.client.url import Target
+from marram.api.client.url import Target
+from marram.cli.bench.comparisons.peers import (
+    free_port,
+    peers,
+    redis_benchmark,
+    wait_until_listening,
+)
+from marram.cli.bench.programs import HOST, Marram, Program, Running, started
+from marram.cli.bench.target import Place
 
 _RECORDS: Final = 100_000
 _SIZE: Final = 100

@@ -7,8 +7,8 @@ does ten times a second to stay connected to the other groups (neighbours.py); w
 with what it tells and hears while slots move (shard.py: each second it asks one other group, and is
 asked by one; what it knows already costs it nothing); and CLUSTER SLOTS, which each client asks for
 when it connects. Counted, as the code has it: connections, and the servers that a PUBLISH goes to.
-Groups have three servers, and slots as marram.sharding.placement spreads them when one group after
-the other comes.
+Groups have three servers, and slots as marram.cluster.sharding.placement spreads them when one
+group after the other comes.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-from marram.coding.slots import ALL_SLOTS, SLOTS, Slots
-from marram.protocol.resp import encode
-from marram.server.sharding.neighbours import Neighbours
-from marram.sharding.atlas import Atlas, Neighbour, decode
-from marram.sharding.placement import plan
+from marram.cluster.sharding.placement import plan
+from marram.cluster.sharding.slot_map import Atlas, Neighbour, decode
+from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots
+from marram.foundation.protocol.resp import encode
+from marram.server.cluster.shard_connections import Neighbours
 
 COUNTS = (2, 4, 10, 33, 100)
 SERVERS = 3  # of a group

@@ -16,7 +16,7 @@ from typing import TypeAlias
 
 import click
 
-from marram.bench.programs import Running
+from marram.cli.bench.programs import Running
 
 Measure: TypeAlias = Callable[[Running, Sequence[str], int], float]
 """(server, a command that sends it requests, how many) to what one request takes."""

@@ -21,20 +21,20 @@ from itertools import chain
 from random import Random
 from typing import NamedTuple
 
-from marram.bench.machine import hardware
-from marram.bench.wire_resp import RespReplies
-from marram.coding import batch
-from marram.engines.lsm.merge import Retention, compact, merge_versions
-from marram.engines.lsm.order import KeyOrder
-from marram.engines.memory.space import Space
-from marram.engines.sstable.block import DataBlock, VersionRow, encode_rows
-from marram.engines.sstable.filter import Filter, FilterBuilder, probe_of
-from marram.env import posix_env
-from marram.log.format import LogHeader
-from marram.log.reader import LogReader
-from marram.log.writer import LogWriter
-from marram.protocol.replies import OK
-from marram.protocol.resp import RequestParser, encode
+from marram.cli.bench.machine import hardware
+from marram.cli.bench.wire_resp import RespReplies
+from marram.foundation.coding import batch
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.resp import RequestParser, encode
+from marram.storage.engines.lsm.merge import Retention, compact, merge_versions
+from marram.storage.engines.lsm.order import KeyOrder
+from marram.storage.engines.memory.space import Space
+from marram.storage.engines.sstable.block import DataBlock, VersionRow, encode_rows
+from marram.storage.engines.sstable.filter import Filter, FilterBuilder, probe_of
+from marram.storage.log.format import LogHeader
+from marram.storage.log.reader import LogReader
+from marram.storage.log.writer import LogWriter
 
 COUNT = 20_000
 BLOCK_ROWS = 135  # about 16 KiB of 16 + 100 bytes

@@ -12,8 +12,8 @@ from collections import Counter
 from collections.abc import Callable
 from hashlib import blake2b
 
-from marram.coding.slots import SLOTS
-from marram.sharding.placement import plan
+from marram.cluster.sharding.placement import plan
+from marram.foundation.coding.slots import SLOTS
 
 GROUPS = 9  # before another one comes
 KEYS = 200_000

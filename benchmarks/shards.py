@@ -27,13 +27,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from marram.bench.comparisons.watching import cpu_seconds
-from marram.cli.crew import Crew
-from marram.cli.shares import ask_status, leaders, moves_of, spread
-from marram.client.connection import Connection
-from marram.client.url import parse_address
-from marram.coding.slots import slot_of
-from marram.protocol.resp_client import encode_command
+from marram.api.client.connection import Connection
+from marram.api.client.url import parse_address
+from marram.cli.bench.comparisons.watching import cpu_seconds
+from marram.cli.cluster.local_cluster import Crew
+from marram.cli.cluster.rebalance import ask_status, leaders, moves_of, spread
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.protocol.resp_client import encode_command
 
 PORT = 17379
 _PIPE = 1000

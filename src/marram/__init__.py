@@ -53,63 +53,63 @@ from marram.errors import (
 from marram.version import __version__
 
 if TYPE_CHECKING:
-    from marram.client.aio import AsyncRemoteDB as AsyncRemoteDB
-    from marram.client.aio import connect_async as connect_async
-    from marram.client.blocking import RemoteTransaction as RemoteTransaction
-    from marram.client.levels import Acks as Acks
-    from marram.client.sync import RemoteDB as RemoteDB
-    from marram.client.sync import connect as connect
-    from marram.coding.entry import WrongType as WrongType
-    from marram.coding.event import Event as Event
-    from marram.coding.position import Position as Position
-    from marram.embedded.aio import AsyncDB as AsyncDB
-    from marram.embedded.aio_views import AsyncTransaction as AsyncTransaction
-    from marram.embedded.db import DB as DB
-    from marram.embedded.snapshot import Snapshot as Snapshot
-    from marram.embedded.transaction import DBBatch as Batch
-    from marram.embedded.transaction import Transaction as Transaction
-    from marram.embedded.transaction import WriteBatch as WriteBatch
-    from marram.options import Options as Options
+    from marram.api.client.ack_levels import Acks as Acks
+    from marram.api.client.aio import AsyncRemoteDB as AsyncRemoteDB
+    from marram.api.client.aio import connect_async as connect_async
+    from marram.api.client.blocking import RemoteTransaction as RemoteTransaction
+    from marram.api.client.sync import RemoteDB as RemoteDB
+    from marram.api.client.sync import connect as connect
+    from marram.api.embedded.aio import AsyncDB as AsyncDB
+    from marram.api.embedded.db import DB as DB
+    from marram.api.embedded.snapshot import Snapshot as Snapshot
+    from marram.api.embedded.transaction import DBBatch as Batch
+    from marram.api.embedded.transaction import Transaction as Transaction
+    from marram.api.embedded.transaction import WriteBatch as WriteBatch
+    from marram.api.handles.aio_views import AsyncTransaction as AsyncTransaction
+    from marram.api.recipes.blocking import Job as Job
+    from marram.api.recipes.blocking import Lock as Lock
+    from marram.api.recipes.blocking import Queue as Queue
+    from marram.api.recipes.codecs import Codec as Codec
+    from marram.api.recipes.jobs import AsyncJob as AsyncJob
+    from marram.api.recipes.lock import AsyncLock as AsyncLock
+    from marram.api.recipes.queue import AsyncQueue as AsyncQueue
+    from marram.api.recipes.typed import AsyncTypedDB as AsyncTypedDB
+    from marram.api.recipes.typed import TypedDB as TypedDB
+    from marram.foundation.coding.entry import WrongType as WrongType
+    from marram.foundation.coding.event import Event as Event
+    from marram.foundation.coding.position import Position as Position
+    from marram.foundation.options import Options as Options
     from marram.shared.opening import open_async as open_async
     from marram.shared.opening import open_db as open
-    from marram.shelf.blocking import Job as Job
-    from marram.shelf.blocking import Lock as Lock
-    from marram.shelf.blocking import Queue as Queue
-    from marram.shelf.codecs import Codec as Codec
-    from marram.shelf.jobs import AsyncJob as AsyncJob
-    from marram.shelf.lock import AsyncLock as AsyncLock
-    from marram.shelf.queue import AsyncQueue as AsyncQueue
-    from marram.shelf.typed import AsyncTypedDB as AsyncTypedDB
-    from marram.shelf.typed import TypedDB as TypedDB
 
 _LAZY = {
-    "Acks": ("marram.client.levels", "Acks"),
+    "Acks": ("marram.api.client.ack_levels", "Acks"),
     "open": ("marram.shared.opening", "open_db"),
-    "DB": ("marram.embedded.db", "DB"),
-    "Batch": ("marram.embedded.transaction", "DBBatch"),
-    "WriteBatch": ("marram.embedded.transaction", "WriteBatch"),
-    "Snapshot": ("marram.embedded.snapshot", "Snapshot"),
-    "Transaction": ("marram.embedded.transaction", "Transaction"),
-    "RemoteTransaction": ("marram.client.blocking", "RemoteTransaction"),
-    "AsyncTransaction": ("marram.embedded.aio_views", "AsyncTransaction"),
-    "Options": ("marram.options", "Options"),
-    "Codec": ("marram.shelf.codecs", "Codec"),
-    "Queue": ("marram.shelf.blocking", "Queue"),
-    "AsyncQueue": ("marram.shelf.queue", "AsyncQueue"),
-    "Job": ("marram.shelf.blocking", "Job"),
-    "AsyncJob": ("marram.shelf.jobs", "AsyncJob"),
-    "Lock": ("marram.shelf.blocking", "Lock"),
-    "AsyncLock": ("marram.shelf.lock", "AsyncLock"),
-    "TypedDB": ("marram.shelf.typed", "TypedDB"),
-    "AsyncTypedDB": ("marram.shelf.typed", "AsyncTypedDB"),
-    "Position": ("marram.coding.position", "Position"),
-    "WrongType": ("marram.coding.entry", "WrongType"),
-    "Event": ("marram.coding.event", "Event"),
-    "RemoteDB": ("marram.client.sync", "RemoteDB"),
-    "AsyncRemoteDB": ("marram.client.aio", "AsyncRemoteDB"),
-    "AsyncDB": ("marram.embedded.aio", "AsyncDB"),
-    "connect": ("marram.client.sync", "connect"),
-    "connect_async": ("marram.client.aio", "connect_async"),
+    "DB": ("marram.api.embedded.db", "DB"),
+    "Batch": ("marram.api.embedded.transaction", "DBBatch"),
+    "WriteBatch": ("marram.api.embedded.transaction", "WriteBatch"),
+    "Snapshot": ("marram.api.embedded.snapshot", "Snapshot"),
+    "Transaction": ("marram.api.embedded.transaction", "Transaction"),
+    "RemoteTransaction": ("marram.api.client.blocking", "RemoteTransaction"),
+    "AsyncTransaction": ("marram.api.handles.aio_views", "AsyncTransaction"),
+    "Options": ("marram.foundation.options", "Options"),
+    "Codec": ("marram.api.recipes.codecs", "Codec"),
+    "Queue": ("marram.api.recipes.blocking", "Queue"),
+    "AsyncQueue": ("marram.api.recipes.queue", "AsyncQueue"),
+    "Job": ("marram.api.recipes.blocking", "Job"),
+    "AsyncJob": ("marram.api.recipes.jobs", "AsyncJob"),
+    "Lock": ("marram.api.recipes.blocking", "Lock"),
+    "AsyncLock": ("marram.api.recipes.lock", "AsyncLock"),
+    "TypedDB": ("marram.api.recipes.typed", "TypedDB"),
+    "AsyncTypedDB": ("marram.api.recipes.typed", "AsyncTypedDB"),
+    "Position": ("marram.foundation.coding.position", "Position"),
+    "WrongType": ("marram.foundation.coding.entry", "WrongType"),
+    "Event": ("marram.foundation.coding.event", "Event"),
+    "RemoteDB": ("marram.api.client.sync", "RemoteDB"),
+    "AsyncRemoteDB": ("marram.api.client.aio", "AsyncRemoteDB"),
+    "AsyncDB": ("marram.api.embedded.aio", "AsyncDB"),
+    "connect": ("marram.api.client.sync", "connect"),
+    "connect_async": ("marram.api.client.aio", "connect_async"),
     "open_async": ("marram.shared.opening", "open_async"),
 }
 

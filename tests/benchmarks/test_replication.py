@@ -6,18 +6,18 @@ import os
 
 import pytest
 
-from marram.bench.comparisons import failover, lag, replica_set
-from marram.bench.comparisons.failover import fail_over, key_of
-from marram.bench.comparisons.lag import LagWatch
-from marram.bench.comparisons.measure_replication import (
+from marram.cli.bench.comparisons import failover, lag, replica_set
+from marram.cli.bench.comparisons.failover import fail_over, key_of
+from marram.cli.bench.comparisons.lag import LagWatch
+from marram.cli.bench.comparisons.measure_replication import (
     Plan,
     SetUp,
     _row,
     lost_writes,
     shared_cores,
 )
-from marram.bench.comparisons.report import cost_of_one
-from marram.bench.comparisons.watching import cpu_seconds
+from marram.cli.bench.comparisons.report import cost_of_one
+from marram.cli.bench.comparisons.watching import cpu_seconds
 from marram.errors import Error, InvalidArgument
 from tests.benchmarks.samples import replication_sample
 

@@ -6,9 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from marram.bench.comparisons import stores
-from marram.bench.comparisons.compare_embedded import PHASES, Plan, Work, WrongAnswer, compare, run
-from marram.bench.comparisons.stores import MIB, OTHERS, Dict, make_stores
+from marram.cli.bench.comparisons import stores
+from marram.cli.bench.comparisons.compare_embedded import (
+    PHASES,
+    Plan,
+    Work,
+    WrongAnswer,
+    compare,
+    run,
+)
+from marram.cli.bench.comparisons.stores import MIB, OTHERS, Dict, make_stores
 from marram.errors import InvalidArgument
 
 TINY = Plan(keys=200, rounds=2, reads=150, cold_reads=20, seeks=5, sync_puts=16)
@@ -18,7 +25,7 @@ NAMES = ["marram-memory", "marram-lsm", *(kind.name for kind in OTHERS)]
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch):
     """Background work is short after so few rows, and the garbage is pytest's."""
-    monkeypatch.setattr("marram.bench.comparisons.watching.SETTLED_S", 0.05)
+    monkeypatch.setattr("marram.cli.bench.comparisons.watching.SETTLED_S", 0.05)
     monkeypatch.setattr("gc.collect", lambda: 0)
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from marram.cli.bench import _live
-from tests.bench.samples import load_of
+from marram.cli.bench.command import _live
+from tests.cli.bench.samples import load_of
 from tests.cli.running import Cli
 from tests.server.serving import serving
 
@@ -97,7 +97,7 @@ def test_error_replies_make_it_fail(cli, tmp_path):
 
 
 def test_on_a_terminal_it_shows_how_far_it_is_and_how_fast(monkeypatch, capfd):
-    monkeypatch.setattr("marram.cli.bench._SHOWN_EVERY_S", 0.01)
+    monkeypatch.setattr("marram.cli.bench.command._SHOWN_EVERY_S", 0.01)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", "100")
     for plan in (

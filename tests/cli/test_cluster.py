@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 import marram
-from marram.cli.crew import Crew
-from marram.coding.batch import PUT, Batch
-from marram.coding.entry import entry_of
-from marram.env import posix_env
-from marram.options import Options
-from marram.store.cut import truncate
-from marram.store.store import Store
+from marram.cli.cluster.local_cluster import Crew
+from marram.foundation.coding.batch import PUT, Batch
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.env import posix_env
+from marram.foundation.options import Options
+from marram.storage.store.rollback import truncate
+from marram.storage.store.store import Store
 from tests.cli.running import Cli
 from tests.e2e.cluster import until
 from tests.e2e.process import ServerProcess
@@ -109,7 +109,7 @@ def test_a_group_to_try_does_without_a_door_whose_package_is_missing(
 
     monkeypatch.setitem(sys.modules, "grpc", None)
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr("marram.cli.crew.subprocess", SimpleNamespace(Popen=start))
+    monkeypatch.setattr("marram.cli.cluster.local_cluster.subprocess", SimpleNamespace(Popen=start))
     with Crew(tmp_path, 7379, groups=1, nodes=3).run():
         pass
     assert [command[-6:] for command in commands] == [

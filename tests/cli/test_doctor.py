@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 
 import marram
+from marram.api.client.figures import info_sections
 from marram.cli.doctor import Figures, Level, examine
-from marram.client.figures import info_sections
 from marram.server.node.settings import Settings
-from marram.tools.machine import expiry_of, exposed_file
+from marram.storage.tools.machine import expiry_of, exposed_file
 from tests.cli.running import Cli
 from tests.server.node.harness import World
 from tests.server.serving import serving

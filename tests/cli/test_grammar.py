@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.cli.completion import MAX_KEYS, SeenKeys, hint, is_known, suggest
-from marram.cli.grammar import Grammar, grammar_of, syntax_text
-from marram.cli.parse import split
-from marram.cli.words import OWN, Topic, did_you_mean, find, is_secret, topics
+from marram.cli.shell.completion import MAX_KEYS, SeenKeys, hint, is_known, suggest
+from marram.cli.shell.grammar import Grammar, grammar_of, syntax_text
+from marram.cli.shell.parse import split
+from marram.cli.shell.vocabulary import OWN, Topic, did_you_mean, find, is_secret, topics
 from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
 from marram.commands.spec import Arg
-from marram.commands.table import TABLE
+from marram.server.commands.table import TABLE
 from tests.each import for_each
 
 EX = Arg("seconds", "integer", "EX")

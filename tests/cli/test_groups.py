@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from tests.api.client.spread import address_of, two_groups
 from tests.cli.running import Cli
-from tests.client.spread import address_of, two_groups
 from tests.server.serving import serving
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from marram.cli.parse import BadLine, quote, split
+from marram.cli.shell.parse import BadLine, quote, split
 
 
 def words(line: str) -> list[bytes]:

@@ -16,11 +16,11 @@ from prompt_toolkit.input import create_pipe_input
 from prompt_toolkit.output import DummyOutput
 from rich.console import Console
 
-from marram.cli import prompt
-from marram.cli.backends import Embedded
-from marram.cli.parse import BadLine, split
-from marram.cli.prompt import Prompt, TerminalPrinter, history_path, lines_of, open_history
-from marram.cli.session import Session
+from marram.cli.shell import prompt
+from marram.cli.shell.backends import Embedded
+from marram.cli.shell.parse import BadLine, split
+from marram.cli.shell.prompt import Prompt, TerminalPrinter, history_path, lines_of, open_history
+from marram.cli.shell.session import Session
 
 
 @pytest.fixture

@@ -15,13 +15,13 @@ import pytest
 import redis
 
 import marram
-from marram.cli import redis_import
-from marram.cli.redis_source import RedisSource
-from marram.cli.redis_values import value_of
+from marram.cli.imports import redis as redis_import
+from marram.cli.imports.redis_source import RedisSource
+from marram.cli.imports.redis_values import value_of
 from marram.cli.sink import ServerSink, StoreSink
-from marram.coding.entry import Entry
-from marram.coding.live import thawed
-from marram.coding.streams import STREAM
+from marram.foundation.coding.entry import Entry
+from marram.foundation.coding.live import thawed
+from marram.foundation.coding.streams import STREAM
 from tests.cli.redis_process import RedisProcess, certificates, redis_process
 from tests.cli.running import Cli
 from tests.differential.redis_oracle import connect
@@ -277,7 +277,7 @@ def test_messages_that_xnack_released_stay_pending():
 @pytest.fixture
 def mixed(source: RedisProcess, monkeypatch: pytest.MonkeyPatch) -> RedisProcess:
     # As if these were types of modules.
-    monkeypatch.setattr("marram.cli.redis_import.READS", {})
+    monkeypatch.setattr("marram.cli.imports.redis.READS", {})
     source.client.mset({"s1": "1", "s2": "2"})
     for number in range(5):
         source.client.hset(f"hash:{number}", "f", "v")
@@ -552,7 +552,7 @@ def test_tls_proves_who_is_there_unless_told_not_to(cli, source, tmp_path, monke
     done = cli("import", url, "--dir", tmp_path / "f", "--cacert", keys / "ca.key")
     assert "of no use" in done.error
     # To a plain Redis a TLS greeting is a line that does not end: it waits, and so would we.
-    monkeypatch.setattr("marram.cli.redis_source._CONNECT_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("marram.cli.imports.redis_source._CONNECT_TIMEOUT_S", 0.5)
     for scheme, port, said in (
         ("rediss", source.port, "no answer in time; if it speaks without TLS, write redis://"),
         ("redis", source.tls_port, "write rediss://"),
@@ -651,7 +651,7 @@ def test_s3_a_read_that_is_refused_or_odd_copies_nothing(cli, tmp_path, answer, 
 
 
 def test_a_server_that_never_speaks_is_given_up(cli, tmp_path, monkeypatch):
-    monkeypatch.setattr("marram.cli.redis_source._CONNECT_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("marram.cli.imports.redis_source._CONNECT_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"redis://127.0.0.1:{listener.getsockname()[1]}"
         done = cli("import", url, "--dir", tmp_path / "d")

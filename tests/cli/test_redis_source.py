@@ -6,8 +6,8 @@ import doctest
 
 import pytest
 
-from marram.cli import redis_source
-from marram.cli.redis_source import RedisSource, RedisUrl, Tls, parse_redis_url
+from marram.cli.imports import redis_source
+from marram.cli.imports.redis_source import RedisSource, RedisUrl, Tls, parse_redis_url
 from marram.errors import ServerError
 from tests.cli.redis_process import redis_process
 from tests.server.serving import serving

@@ -17,7 +17,7 @@ from marram.cli.render import (
     size_text,
     value_text,
 )
-from marram.protocol.replies import (
+from marram.foundation.protocol.replies import (
     NULL_ARRAY,
     OK,
     ErrorReply,

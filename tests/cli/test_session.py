@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from marram.cli.backends import Embedded, Remote
-from marram.cli.parse import BadLine
+from marram.api.client.url import Target
 from marram.cli.render import reply_lines
-from marram.cli.session import Session
-from marram.client.url import Target
-from marram.env import posix_env
+from marram.cli.shell.backends import Embedded, Remote
+from marram.cli.shell.parse import BadLine
+from marram.cli.shell.session import Session
 from marram.errors import ConnectionLost
+from marram.foundation.env import posix_env
 from tests.server.serving import DEADLINE_S, serving
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -328,7 +328,7 @@ def test_a_wrong_server_is_told_at_once():
 
 def test_b1_a_failed_log_is_an_error_and_not_an_answer(tmp_path, monkeypatch):
     env = FaultyEnv(posix_env())
-    monkeypatch.setattr("marram.cli.backends.posix_env", lambda: env)
+    monkeypatch.setattr("marram.cli.shell.backends.posix_env", lambda: env)
     backend = Embedded(str(tmp_path / "d"), 0, create=True)
     talk = Talk(backend)
     talk("PUT a 1")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import marram
-from marram.store.store import Store
+from marram.storage.store.store import Store
 from tests.cli.running import Cli
 from tests.server.serving import serving
 

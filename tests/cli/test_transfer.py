@@ -11,7 +11,7 @@ import pytest
 
 import marram
 from marram.cli import sink, transfer
-from marram.tools.dump import dump_line
+from marram.storage.interchange.dump import dump_line
 from tests.cli.running import Cli
 from tests.server.serving import serving
 

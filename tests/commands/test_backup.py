@@ -7,10 +7,10 @@ import errno
 import pytest
 
 import marram
-from marram.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.settings import Settings
-from marram.tools.series import backups_in
+from marram.storage.tools.series import backups_in
 from tests.server.node.harness import Client, World
 from tests.simulated.faulty import Fault
 

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from marram.coding.batch import Batch, patch, put
 from marram.commands.bitfield import bitfield
 from marram.commands.values import MAX_STRING_BYTES
-from marram.protocol.replies import ErrorReply
+from marram.foundation.coding.batch import Batch, patch, put
+from marram.foundation.protocol.replies import ErrorReply
 from tests.depth import deep
 from tests.differential.inprocess import InProcess
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from marram.errors import Interrupted
-from marram.protocol.replies import OK, Simple
+from marram.foundation.protocol.replies import OK, Simple
 from marram.server.node.deferred import Deferred
 from tests.server.node.harness import ENGINES, PENDING, Client, World
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import (
+from marram.foundation.protocol.replies import (
     NO_REPLY,
     OK,
     PONG,

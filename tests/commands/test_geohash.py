@@ -18,8 +18,8 @@ from marram.commands.geohash import (
     ranges,
     text_of,
 )
-from marram.protocol.replies import DoubleText
-from marram.protocol.resp import encode
+from marram.foundation.protocol.replies import DoubleText
+from marram.foundation.protocol.resp import encode
 from tests.depth import SEED
 from tests.server.node.harness import World
 

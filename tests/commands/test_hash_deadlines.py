@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from marram.coding.batch import delete, edit
-from marram.coding.collections import ADD, HASH, REMOVE, UNTIL, number
 from marram.commands.hashes import _drawn
-from marram.native.elements import step
-from marram.protocol.replies import ErrorReply
+from marram.foundation.coding.batch import delete, edit
+from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, number
+from marram.foundation.native.elements import step
+from marram.foundation.protocol.replies import ErrorReply
 from tests.differential.inprocess import InProcess
 
 NOW_MS = 1_000_000

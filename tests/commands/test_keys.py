@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from marram.coding.batch import DATABASES, delete, delete_range, expire, put, swap
 from marram.commands.keys import prefix_stop
-from marram.protocol.replies import OK, ErrorReply, Simple
+from marram.foundation.coding.batch import DATABASES, delete, delete_range, expire, put, swap
+from marram.foundation.protocol.replies import OK, ErrorReply, Simple
 from tests.differential.inprocess import InProcess
 
 NOW_MS = 1_000_000

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.commands import ordered
-from marram.commands.table import lookup
-from marram.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.commands.table import lookup
 from tests.depth import deep
 from tests.differential.inprocess import InProcess
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import NO_REPLY, Push
+from marram.foundation.protocol.replies import NO_REPLY, Push
 from marram.server.node.settings import Settings
 from tests.server.node.harness import Client, World
 

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from marram.coding.batch import PATCH
 from marram.commands.registers import (
     EMPTY,
     REGISTERS,
@@ -20,7 +19,8 @@ from marram.commands.registers import (
     is_dense,
     registers_of,
 )
-from marram.protocol.replies import OK, ErrorReply
+from marram.foundation.coding.batch import PATCH
+from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.depth import SEED, deep
 from tests.differential.inprocess import InProcess
 from tests.server.node.harness import World

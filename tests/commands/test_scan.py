@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from marram.commands.scan import ScanCursors
-from marram.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply
 from tests.depth import deep
 from tests.differential.inprocess import InProcess, InProcessOnLsm
 

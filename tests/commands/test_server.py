@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import NO_REPLY, OK, ErrorReply, Push, Simple, Verbatim
+from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Push, Simple, Verbatim
 from marram.server.node.settings import OutputLimit, Settings
 from tests.server.node.harness import PENDING, Client, World
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from marram.commands import snapshots
-from marram.protocol.replies import OK, ErrorReply
+from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.server.commands import snapshots
 from marram.server.node.settings import Settings
 from tests.depth import deep
 from tests.server.node.harness import Client, World

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from marram.protocol.replies import NULL_ARRAY
+from marram.foundation.protocol.replies import NULL_ARRAY
 from tests.server.node.harness import Client, World
 
 

@@ -9,11 +9,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from marram.coding.batch import delete, expire, patch, put
 from marram.commands import numbers
 from marram.commands.lcs import Match, common_length, common_runs
 from marram.commands.values import MAX_STRING_BYTES, TOO_LONG
-from marram.protocol.replies import OK, ErrorReply
+from marram.foundation.coding.batch import delete, expire, patch, put
+from marram.foundation.protocol.replies import OK, ErrorReply
 from tests.depth import deep
 from tests.differential.inprocess import InProcess
 
@@ -182,7 +182,7 @@ def test_strings_are_refused_one_byte_past_the_limit_before_they_are_built(
     assert refused(server.ask(b"SETRANGE", b"k", last, b"xx")) == TOO_LONG
     assert server.ask(b"EXISTS", b"k") == 0
     # At the limit it is allowed; the handler itself builds nothing of that size.
-    from marram.commands.table import lookup
+    from marram.server.commands.table import lookup
 
     row = lookup(b"setrange")
     assert row is not None

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from marram.commands.spec import Arg, Command, Support
-from marram.commands.table import TABLE, lookup
+from marram.server.commands.table import TABLE, lookup
 from tests.each import for_each
 
 ROWS = [row for top in TABLE.values() for row in (top, *top.subcommands)]

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from marram.options import Options
-from marram.protocol.replies import NULL_ARRAY, OK, QUEUED, ErrorReply, Push
+from marram.foundation.options import Options
+from marram.foundation.protocol.replies import NULL_ARRAY, OK, QUEUED, ErrorReply, Push
 from marram.server.node.settings import Settings
-from marram.store.store import Store
+from marram.storage.store.store import Store
 from tests.depth import deep
 from tests.server.node.harness import Client, World
 from tests.simulated.disk import MemoryEnv

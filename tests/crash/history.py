@@ -14,7 +14,8 @@ from dataclasses import fields
 from typing import Any
 
 import marram
-from marram.coding.batch import (
+from marram.api.embedded.db import DB
+from marram.foundation.coding.batch import (
     KEYSPACES,
     Batch,
     Change,
@@ -26,7 +27,7 @@ from marram.coding.batch import (
     put,
     swap,
 )
-from marram.coding.collections import (
+from marram.foundation.coding.collections import (
     ADD,
     HASH,
     LIST,
@@ -37,11 +38,10 @@ from marram.coding.collections import (
     score_bytes,
     step,
 )
-from marram.coding.entry import Entry, deadline_of, entry_of, flat
-from marram.coding.live import edited
-from marram.embedded.db import DB
-from marram.env.api import Task
-from marram.options import ENGINES, Options
+from marram.foundation.coding.entry import Entry, deadline_of, entry_of, flat
+from marram.foundation.coding.live import edited
+from marram.foundation.env.api import Task
+from marram.foundation.options import ENGINES, Options
 from tests.simulated.disk import MemoryEnv
 
 DIRECTORY = "/data/db"

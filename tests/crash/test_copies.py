@@ -8,11 +8,11 @@ from collections.abc import Callable
 import pytest
 
 import marram
-from marram.env.api import Env
 from marram.errors import NotAStore
-from marram.options import ENGINES
-from marram.tools.convert import convert
-from marram.tools.restore import restore
+from marram.foundation.env.api import Env
+from marram.foundation.options import ENGINES
+from marram.storage.tools.convert import convert
+from marram.storage.tools.restore import restore
 from tests.crash.history import State, options_of, state_of
 from tests.depth import SEED, drawn
 from tests.simulated.disk import MemoryEnv

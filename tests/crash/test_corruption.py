@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 import marram
-from marram.embedded.db import DB
+from marram.api.embedded.db import DB
 from marram.errors import Corruption, NotAStore, StoreFull, UnsupportedFormat
-from marram.tools.verify import verify_directory
+from marram.storage.tools.verify import verify_directory
 from tests.crash.history import DIRECTORY, VARIANTS, State, options_of, state_of
 from tests.depth import some
 from tests.simulated.disk import MemoryEnv

@@ -10,13 +10,13 @@ import pytest
 
 import marram
 from marram.errors import Error, OutcomeUnknown, StoreFailed, StoreFull
-from marram.store.install import Installation
+from marram.storage.store.install import Installation
 from tests.crash.history import DIRECTORY, VARIANTS, History, check_recovered, options_of
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
-from tests.store.replicas import open_store, put, read_all, rows_of
-from tests.store.replicas import state_of as state_of_store
+from tests.storage.store.replicas import open_store, put, read_all, rows_of
+from tests.storage.store.replicas import state_of as state_of_store
 
 OPERATIONS = ["write", "sync", "sync_data", "allocate", "truncate", "rename", "remove", "sync_dir",
               "open", "close", "read", "list_dir", "make_dir"]  # fmt: skip

@@ -12,17 +12,17 @@ from contextlib import closing
 
 import pytest
 
-from marram.coding.batch import put_of
-from marram.embedded.db import DB
-from marram.store.aside import set_aside
-from marram.store.cut import truncate
-from marram.store.history import Mark
-from marram.store.install import Installation
-from marram.store.store import Store
+from marram.api.embedded.db import DB
+from marram.foundation.coding.batch import put_of
+from marram.storage.store.diverged import set_aside
+from marram.storage.store.history import Mark
+from marram.storage.store.install import Installation
+from marram.storage.store.rollback import truncate
+from marram.storage.store.store import Store
 from tests.crash.history import VARIANTS
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
-from tests.store.replicas import (
+from tests.storage.store.replicas import (
     DIRECTORY,
     batches_of,
     marks_of,

@@ -9,13 +9,13 @@ import random
 import pytest
 
 import marram
-from marram.env import layout
-from marram.tools.verify import verify_directory
+from marram.foundation.env import layout
+from marram.storage.tools.verify import verify_directory
 from tests.crash.history import DIRECTORY
 from tests.depth import SEED, some
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
-from tests.store.released import TRANSLATED, Released, disk, shown
+from tests.storage.store.released import TRANSLATED, Released, disk, shown
 
 STORES = [
     Released(release, *which)

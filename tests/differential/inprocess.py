@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from marram.coding.batch import Batch, Change, changes_of, decode, encode
-from marram.coding.entry import WrongType
 from marram.commands.scan import ScanCursors
 from marram.commands.spec import (
     WRONG_TYPE,
@@ -14,18 +12,20 @@ from marram.commands.spec import (
     CommandError,
     wrong_arity,
 )
-from marram.commands.table import lookup
-from marram.engines.contract import Engine
-from marram.engines.memory.engine import MemoryEngine
-from marram.options import Options
-from marram.protocol.replies import OK, ErrorReply
-from marram.protocol.resp import encode as encode_reply
-from marram.protocol.resp_client import ReplyParser
-from marram.store.chance import Chance
-from marram.store.eviction import Eviction
-from marram.store.expiry import Expiry
-from marram.store.store import Store
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, Change, changes_of, decode, encode
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.options import Options
+from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.foundation.protocol.resp import encode as encode_reply
+from marram.foundation.protocol.resp_client import ReplyParser
+from marram.server.commands.table import lookup
+from marram.storage.engines.contract import Engine
+from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.store.eviction import Eviction
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.random_numbers import Chance
+from marram.storage.store.store import Store
+from marram.storage.store.view import View
 from tests.simulated.disk import MemoryEnv
 
 

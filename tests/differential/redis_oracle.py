@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from marram.protocol.resp_client import ReplyParser, encode_command
+from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 from tests.ports import free_port
 
 MISSING = shutil.which("redis-server") is None

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import ErrorReply, Simple
+from marram.foundation.protocol.replies import ErrorReply, Simple
 from tests.cli.running import Cli
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
 from tests.server.serving import Running, serving

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from marram.protocol.resp import encode
-from marram.protocol.resp_client import ReplyParser
+from marram.foundation.protocol.resp import encode
+from marram.foundation.protocol.resp_client import ReplyParser
 from tests.differential.redis_oracle import MISSING, redis_server
 from tests.server.node.harness import World
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import ErrorReply
-from marram.protocol.resp_client import ReplyParser
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp_client import ReplyParser
 from tests.depth import SEED, deep
 from tests.differential.redis_oracle import MISSING, connect, redis_server
 from tests.server.serving import serving

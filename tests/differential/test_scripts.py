@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from marram.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply
 from tests.differential.redis_oracle import MISSING, connect, redis_server
 from tests.server.serving import serving
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import Push
-from marram.protocol.resp_client import ReplyParser
+from marram.foundation.protocol.replies import Push
+from marram.foundation.protocol.resp_client import ReplyParser
 from tests.differential.redis_oracle import MISSING, Connection, connect, redis_server
 from tests.server.serving import serving
 

@@ -24,8 +24,8 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
 
 import marram
-from marram.cli.shares import ask, ask_status, leaders, spread
-from marram.client.url import Target, parse_address
+from marram.api.client.url import Target, parse_address
+from marram.cli.cluster.rebalance import ask, ask_status, leaders, spread
 from tests.depth import DEPTH, SEED, deep
 from tests.e2e.cluster import DEADLINE_S, until
 from tests.e2e.group import Client, load

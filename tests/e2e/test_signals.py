@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 import marram
-from marram.shelf.handles import finished
-from marram.shelf.leases import Lease
+from marram.api.recipes.leases import Lease
+from marram.api.recipes.steps import finished
 from tests.depth import deep
 from tests.server.serving import DEADLINE_S
 
@@ -32,12 +32,12 @@ CASES = [
 
 CHILD = r"""
 import contextlib, faulthandler, gc, os, random, shutil, signal, sys
-import marram, marram.errors, marram.log.writer
+import marram, marram.errors, marram.storage.log.writer
 
 does, engine, durability, directory, count = *sys.argv[1:5], int(sys.argv[5])
 faulthandler.dump_traceback_later(60 + count // 20, exit=True)
 random_ = random.Random(count)
-marram.log.writer.LOOK_MS = 1  # how often the log sees whether it is in its place
+marram.storage.log.writer.LOOK_MS = 1  # how often the log sees whether it is in its place
 options = {"memtable_bytes": 100_000} if engine == "lsm" else {}
 
 def opened():

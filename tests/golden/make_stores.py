@@ -2,8 +2,9 @@
 
     python tests/golden/make_stores.py      # where the release is installed, with [all] and redis
 
-makes tests/golden/stores-VERSION.tar.xz, which tests/store/released.py finds. Run it once for each
-release, and never again for the same one. With the source of another release beside this one:
+makes tests/golden/stores-VERSION.tar.xz, which tests/storage/store/released.py finds. Run it once
+for each release, and never again for the same one. With the source of another release beside this
+one:
 
     MARRAM_PURE=1 PYTHONPATH=OTHER/src python tests/golden/make_stores.py
 
@@ -139,7 +140,11 @@ def make(root: Path, engine: str) -> None:
 
 def aside() -> Any:
     """The module that writes files of diverged batches."""
-    for name in ("marram.store.diverged", "marram.store.aside", "marram.storage.aside"):
+    for name in (
+        "marram.storage.store.diverged",
+        "marram.storage.store.diverged",
+        "marram.storage.aside",
+    ):
         try:
             return importlib.import_module(name)
         except ImportError:

@@ -17,7 +17,7 @@ import pytest
 from marram import compiled
 
 # Types, and what goes with them, that are inlined into leaves: its module serves the others.
-INLINED = {"marram.coding.folding", "marram.coding.raw"}
+INLINED = {"marram.foundation.coding.folding", "marram.foundation.coding.raw"}
 
 SOURCE = Path(__file__).parents[2] / "src"
 
@@ -59,16 +59,16 @@ def test_every_leaf_is_a_module() -> None:
 
 def test_only_a_checkout_can_be_outdated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     package = tmp_path / "src" / "marram"
-    (package / "store").mkdir(parents=True)
-    monkeypatch.setattr(compiled, "MODULES", ("marram.store.store",))
+    (package / "storage" / "store").mkdir(parents=True)
+    monkeypatch.setattr(compiled, "MODULES", ("marram.storage.store.store",))
     monkeypatch.setattr(compiled, "_PACKAGE", str(package))
     for seconds, suffix in enumerate((EXTENSION_SUFFIXES[0], ".py")):
-        path = package / "store" / f"store{suffix}"
+        path = package / "storage" / "store" / f"store{suffix}"
         path.touch()
         os.utime(path, (seconds, seconds))
     assert compiled.outdated() == []  # a wheel's files have the times at which they were unpacked
     (tmp_path / "setup.py").touch()
-    assert compiled.outdated() == ["marram.store.store"]
+    assert compiled.outdated() == ["marram.storage.store.store"]
 
 
 def test_every_file_of_types_belongs_to_a_leaf() -> None:
@@ -87,7 +87,7 @@ def test_only_leaves_ask_the_compiler() -> None:
         for path in SOURCE.rglob("*.py")
         if "cython.compiled" in path.read_text()
     }
-    assert asking <= {*compiled.MODULES} | {"marram.interpreted"}
+    assert asking <= {*compiled.MODULES} | {"marram.foundation.interpreted"}
 
 
 def test_the_list_is_sorted_and_has_no_twins() -> None:
@@ -96,7 +96,7 @@ def test_the_list_is_sorted_and_has_no_twins() -> None:
 
 def test_a_python_without_the_gil_is_warned_of_once() -> None:
     without = "import sys; sys._is_gil_enabled = lambda: False"
-    done = run(f"{without}\nimport marram; import marram.store.store")
+    done = run(f"{without}\nimport marram; import marram.storage.store.store")
     assert done.stderr.count("RuntimeWarning: marram does not support free-threaded Python") == 1
     assert done.stderr.startswith("<string>:2: ")  # the line that imports marram
     assert not run("import marram").stderr

@@ -11,10 +11,10 @@ import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
 import marram
-from marram.client.foreign.etcd import LACKS
+from marram.api.client.foreign.etcd import LACKS
 from marram.commands.spec import Command, Support
-from marram.commands.table import TABLE
 from marram.grpc import etcd_pb2, marram_pb2
+from marram.server.commands.table import TABLE
 
 ROOT = pathlib.Path(__file__).parents[2]
 RESP = ROOT / "docs" / "protocols" / "resp.md"
@@ -86,9 +86,9 @@ def test_the_resp_document_lists_every_command() -> None:
 
 
 def test_the_pages_about_http_and_grpc_list_every_error_code() -> None:
-    listeners = ROOT / "src" / "marram" / "server" / "doors"
+    listeners = ROOT / "src" / "marram" / "server" / "listeners"
     used = re.compile(r'(?:Refused\(|: \()\d{3}, "(\w+)"')
-    for page, sources in (("http", ("calls.py", "http*.py")), ("grpc", ("calls.py", "grpc.py"))):
+    for page, sources in (("http", ("calls.py", "http/*.py")), ("grpc", ("calls.py", "grpc.py"))):
         text = (ROOT / "docs" / "protocols" / f"{page}.md").read_text()
         files = [path for source in sources for path in listeners.glob(source)]
         codes = {code for path in files for code in used.findall(path.read_text())}

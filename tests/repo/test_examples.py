@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from tests.client.etcd_server import etcd
-from tests.client.faces import wait_ended
+from tests.api.client.etcd_server import etcd
+from tests.api.client.faces import wait_ended
 
 ROOT = pathlib.Path(__file__).parents[2]
 EXAMPLES = sorted((ROOT / "examples").glob("*.py"))

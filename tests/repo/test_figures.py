@@ -8,7 +8,7 @@ writes them anew.
 from __future__ import annotations
 
 from benchmarks import tables
-from marram.bench.comparisons.results import read_result
+from marram.cli.bench.comparisons.results import read_result
 from tests.repo.test_documents import ROOT, check
 
 FRONT, BENCHMARKS = ROOT / "README.md", ROOT / "docs" / "benchmarks.md"

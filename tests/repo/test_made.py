@@ -72,9 +72,9 @@ def by_client(method: Method) -> str:
 
 
 def client_blocking() -> Iterator[str]:
-    views = classes("embedded/aio_views.py")
-    by_hand = {method.name for method in methods(classes("client/sync.py")["RemoteDB"])}
-    store = classes("client/aio.py")["AsyncRemoteDB"], views["AsyncScans"]
+    views = classes("api/handles/aio_views.py")
+    by_hand = {method.name for method in methods(classes("api/client/sync.py")["RemoteDB"])}
+    store = classes("api/client/aio.py")["AsyncRemoteDB"], views["AsyncScans"]
     yield from map(by_client, methods(*store, known=by_hand | NOT_FOR_THREADS))
     face = Face("now")
     yield face.whole(views["AsyncBatch"])
@@ -89,7 +89,7 @@ def client_blocking() -> Iterator[str]:
 
 def shelf_blocking() -> Iterator[str]:
     face = Face("finished")
-    for method in methods(classes("shelf/methods.py")["AsyncShelf"], known=["run"]):
+    for method in methods(classes("api/recipes/methods.py")["AsyncShelf"], known=["run"]):
         *imports, last = method.body[1:] or method.body
         if isinstance(last, ast.Return) and last.value is not None:
             made = [*map(ast.unparse, imports), face.given(method, ast.unparse(last.value))]
@@ -97,9 +97,9 @@ def shelf_blocking() -> Iterator[str]:
         else:
             text = face.method(method)  # an overload
         yield text.replace("AsyncTypedDB", "TypedDB")  # which is a mapping, and written by hand
-    yield face.whole(classes("shelf/lock.py")["AsyncLock"], "", ["__reduce__"])
-    yield face.whole(classes("shelf/queue.py")["AsyncQueue"], "(Generic[V])")
-    yield face.whole(classes("shelf/jobs.py")["AsyncJob"], "(Generic[V])", ["keep"])
+    yield face.whole(classes("api/recipes/lock.py")["AsyncLock"], "", ["__reduce__"])
+    yield face.whole(classes("api/recipes/queue.py")["AsyncQueue"], "(Generic[V])")
+    yield face.whole(classes("api/recipes/jobs.py")["AsyncJob"], "(Generic[V])", ["keep"])
 
 
 # -- collections -----------------------------------------------------------------------------------
@@ -111,7 +111,9 @@ BY_PROTOCOLS = {"contains", "count", "list_get", "list_put", "list_range"}
 
 
 def element_methods() -> Iterator[str]:
-    calls = [each for each in module("embedded/element_calls.py").body if isinstance(each, Method)]
+    calls = [
+        each for each in module("api/handles/element_calls.py").body if isinstance(each, Method)
+    ]
     for kind, name in KINDS.items():
         found = [each for each in calls if each.name.startswith(kind + "_")]
         found = [each for each in found if each.name not in NO_METHODS]
@@ -141,9 +143,9 @@ def element_method(call: Method, name: str, wait: str) -> str:
 @pytest.mark.parametrize(
     ("path", "parts"),
     [
-        ("client/blocking.py", client_blocking),
-        ("shelf/blocking.py", shelf_blocking),
-        ("embedded/element_methods.py", element_methods),
+        ("api/client/blocking.py", client_blocking),
+        ("api/recipes/blocking.py", shelf_blocking),
+        ("api/handles/element_methods.py", element_methods),
     ],
 )
 def test_a_made_file_says_what_its_sources_do(

@@ -27,11 +27,11 @@ import click
 import marram
 from marram.cli.app import marram as command_line
 from marram.cli.serve import _parser
-from marram.commands.table import TABLE
 from marram.grpc import marram_pb2
-from marram.server.doors.http import ROUTES
-from marram.server.doors.http_json import Limits
-from marram.server.doors.openapi import document
+from marram.server.commands.table import TABLE
+from marram.server.listeners.http.app import ROUTES
+from marram.server.listeners.http.bodies import Limits
+from marram.server.listeners.http.openapi import document
 
 ROOT = Path(__file__).parents[2]
 RELEASED = ROOT / "tests" / "golden" / "public-names.txt"

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 
-from marram.env import Env, File, posix_env
-from marram.protocol.resp_client import ReplyParser
+from marram.foundation.env import Env, File, posix_env
+from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.app import Server, _loop_factory
 from marram.server.config import OFF, ServerConfig
 

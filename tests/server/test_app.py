@@ -19,9 +19,9 @@ from typing import Any
 import pytest
 
 import marram
-from marram.env import posix_env
 from marram.errors import Locked
-from marram.protocol.replies import ErrorReply, Simple
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import ErrorReply, Simple
 from marram.server.app import Server, StartFailed, serve
 from marram.server.config import ServerConfig
 from marram.server.screen import lines

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import marram
-from marram.protocol.replies import ErrorReply
-from tests.client.faces import url_of
+from marram.foundation.protocol.replies import ErrorReply
+from tests.api.client.faces import url_of
 from tests.server.serving import DEADLINE_S, Client, Running, serving
 
 

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from marram.coding.batch import Batch, put
-from marram.env import posix_env
-from marram.env.posix import PosixFile
 from marram.errors import OutcomeUnknown
-from marram.options import Options
+from marram.foundation.coding.batch import Batch, put
+from marram.foundation.env import posix_env
+from marram.foundation.env.posix import PosixFile
+from marram.foundation.options import Options
 from marram.server.commit import SHORT_NS, Committer, Waiter
-from marram.store.store import Store
+from marram.storage.store.store import Store
 from tests.server.serving import GatedEnv
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.options import Options
+from marram.foundation.options import Options
 from marram.server.config import OFF, OPTIONS, ServerConfig, is_loopback, load, values_of
 from tests.depth import SEED, deep
 

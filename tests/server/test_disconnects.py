@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.frames import Op, encode_ok, encode_request
+from marram.foundation.protocol.frames import Op, encode_ok, encode_request
 from marram.server import app
 from marram.server.app import Server
 from tests.server.serving import Client, Running, serving, wire

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from marram.env import posix_env
-from marram.protocol.frames import Op, Status, encode_request
-from marram.protocol.replies import ErrorReply, Simple
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.frames import Op, Status, encode_request
+from marram.foundation.protocol.replies import ErrorReply, Simple
 from tests.server.serving import GatedEnv, Running, serving, wire
 from tests.server.test_frames import Frames
 from tests.simulated.faulty import Fault, FaultyEnv

@@ -10,7 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from marram.protocol.frames import FrameReply, FrameReplyParser, Op, Status, encode_request
+from marram.foundation.protocol.frames import (
+    FrameReply,
+    FrameReplyParser,
+    Op,
+    Status,
+    encode_request,
+)
 from tests.server.serving import Client, GatedEnv, Running, serving
 
 OK = FrameReply(Status.OK, b"")

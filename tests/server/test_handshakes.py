@@ -16,12 +16,8 @@ from typing import Any, Final
 
 import pytest
 
-from marram.env.beside import read_all, start_beside
-from marram.protocol.frames import FrameParser, FrameReplyParser, Op, encode_ok, encode_request
-from marram.protocol.resp import RequestParser
-from marram.protocol.resp_client import ReplyParser
-from marram.replication.codec import Decoder, decode_hello, encode, encode_hello
-from marram.replication.words import (
+from marram.cluster.replication.codec import Decoder, decode_hello, encode, encode_hello
+from marram.cluster.replication.member_messages import (
     DECODERS,
     LARGE,
     Introduction,
@@ -29,6 +25,16 @@ from marram.replication.words import (
     Request,
     encode_word,
 )
+from marram.foundation.env.processes import read_all, start_beside
+from marram.foundation.protocol.frames import (
+    FrameParser,
+    FrameReplyParser,
+    Op,
+    encode_ok,
+    encode_request,
+)
+from marram.foundation.protocol.resp import RequestParser
+from marram.foundation.protocol.resp_client import ReplyParser
 from marram.shared.place import READY
 from tests.server.serving import DEADLINE_S, serving, wire
 

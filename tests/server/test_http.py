@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import OK
+from marram.foundation.protocol.replies import OK
 from tests.server.serving import GatedEnv, Running, serving
 
 JSON = {"Content-Type": "application/json"}

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from marram.server.config import OPTIONS
-from marram.server.doors.http import ROUTES
+from marram.server.listeners.http.app import ROUTES
 from tests.server.serving import Running, serving
 
 PAGE = (Path(__file__).parents[2] / "docs" / "protocols" / "http.md").read_text()

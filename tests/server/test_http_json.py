@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from marram.server.doors.http_json import Limits, read_batch, read_nothing, read_put
-from marram.server.doors.operations import Check, Delete, Put
-from marram.server.doors.refused import Refused
+from marram.server.listeners.http.bodies import Limits, read_batch, read_nothing, read_put
+from marram.server.listeners.operations import Check, Delete, Put
+from marram.server.listeners.refused import Refused
 from tests.depth import SEED, deep
 
 LIMITS = Limits(max_key_bytes=8, max_value_bytes=16, max_ops=3)

@@ -15,10 +15,10 @@ from typing import Any
 import pytest
 
 import marram
-from marram.protocol.frames import Op, Status, encode_request
-from marram.protocol.replies import ErrorReply
+from marram.foundation.protocol.frames import Op, Status, encode_request
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.app import ready_line
-from tests.client.faces import url_of
+from tests.api.client.faces import url_of
 from tests.server.serving import Running, serving
 
 LSM = {"engine": "lsm", "memtable_bytes": 64 << 10}

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from marram.server.doors.http import ROUTES
-from marram.server.doors.http_json import Limits
-from marram.server.doors.http_query import RANGE_PARAMETERS
-from marram.server.doors.levels import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
-from marram.server.doors.openapi import _DETAILS, document
+from marram.server.listeners.ack_headers import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
+from marram.server.listeners.http.app import ROUTES
+from marram.server.listeners.http.bodies import Limits
+from marram.server.listeners.http.openapi import _DETAILS, document
+from marram.server.listeners.http.query import RANGE_PARAMETERS
 
 DOCUMENT = document(ROUTES, Limits(65536, 1 << 29))
 

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from marram.env import posix_env
-from marram.protocol.frames import FrameReplyParser, Op, Status, encode_request
-from marram.protocol.replies import ErrorReply
-from marram.replication.codec import encode_hello
-from marram.replication.messages import Hello
-from marram.server.replication import uplink
+from marram.cluster.replication.codec import encode_hello
+from marram.cluster.replication.messages import Hello
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.cluster import upstream_connection
 from tests.cli.redis_process import redis_process
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, serving
@@ -297,7 +297,7 @@ def test_acks_of_one_write_over_http_and_resp(servers: Servers) -> None:
 def test_what_a_slow_disk_has_not_taken_is_bounded(
     servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(uplink, "UNWRITTEN_BYTES", 1 << 20)
+    monkeypatch.setattr(upstream_connection, "UNWRITTEN_BYTES", 1 << 20)
     primary, env = gated(servers)
     largest = 256 << 10
     with primary.connect() as client:

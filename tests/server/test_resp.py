@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 import redis
 
-from marram.protocol.replies import ErrorReply, Simple
-from marram.protocol.resp import encode
+from marram.foundation.protocol.replies import ErrorReply, Simple
+from marram.foundation.protocol.resp import encode
 from marram.server.app import Server
-from marram.server.doors.connection import (
+from marram.server.listeners.connection import (
     HELD_HIGH_BYTES,
     OUT_HIGH_BYTES,
     WRITE_HIGH_BYTES,

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from marram.env import posix_env
 from marram.errors import InvalidArgument
+from marram.foundation.env import posix_env
 from marram.server.app import Server
 from marram.server.systemd import listeners, notify
 from tests.server.serving import config_for

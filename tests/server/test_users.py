@@ -12,8 +12,8 @@ import pytest
 
 import marram
 from marram.errors import InvalidArgument
-from marram.protocol.frames import FrameReplyParser, Op, Status, encode_request
-from marram.protocol.replies import Simple
+from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
+from marram.foundation.protocol.replies import Simple
 from tests.e2e.cluster import until
 from tests.server.serving import Client, Running, serving
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import OK
-from marram.protocol.resp import RespLimits
+from marram.foundation.protocol.replies import OK
+from marram.foundation.protocol.resp import RespLimits
 from marram.server.app import Server
-from marram.server.doors.resp import HAVE_EPOLL, RespConnection, Wires
+from marram.server.listeners.resp import HAVE_EPOLL, RespConnection, Wires
 from tests.e2e.process import Replies, ServerProcess, command
 from tests.server.serving import Client, serving
 

@@ -14,12 +14,12 @@ import pytest
 
 import marram
 from marram.cli.app import describe
-from marram.env import beside
+from marram.foundation.env import processes
 from marram.server.app import Server
-from marram.server.doors import local
+from marram.server.listeners import local
 from marram.shared import place
 from marram.shared.place import read_error, told_error
-from tests.client.faces import open_shared, wait_ended
+from tests.api.client.faces import open_shared, wait_ended
 from tests.server.serving import config_for, serving
 from tests.shared.test_processes import owner_of
 
@@ -92,11 +92,11 @@ def test_c2_errors_travel_with_what_they_know() -> None:
 def test_starting_an_owner_closes_no_descriptor_of_another_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    others: list[beside.Turn] = []
+    others: list[processes.Turn] = []
 
     def read_all(fd: int) -> bytes:
         """What other threads open meanwhile has the numbers that were closed before."""
-        others.extend(beside.Turn(f"{tmp_path}/{number}") for number in range(4))
+        others.extend(processes.Turn(f"{tmp_path}/{number}") for number in range(4))
         return place.READY
 
     monkeypatch.setattr(place, "start_beside", lambda *about: None)
@@ -126,7 +126,7 @@ def test_another_users_client_is_cut_off(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(local, "uid_of", lambda sock: 4242)
 
     async def ask() -> bytes:
-        own = beside.listen(str(tmp_path), "s")
+        own = processes.listen(str(tmp_path), "s")
         with own, place.socket.socket(fileno=os.dup(own.fd)) as listener:
             server = Server(config_for(tmp_path), local=listener)
             await server.start()
@@ -162,9 +162,9 @@ def test_the_log_keeps_its_end(tmp_path: Path) -> None:
     path = tmp_path / "log"
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
     os.write(fd, b"".join(b"line %d\n" % n for n in range(1000)))
-    beside.bound_log(10_000, fd)
+    processes.bound_log(10_000, fd)
     assert path.read_bytes().startswith(b"line 0\n")
-    beside.bound_log(1000, fd)
+    processes.bound_log(1000, fd)
     os.close(fd)
     lines = path.read_text().splitlines()
     assert lines[-1] == "line 999"

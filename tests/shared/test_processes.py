@@ -19,7 +19,7 @@ import pytest
 
 import marram
 from marram.shared import place
-from tests.client.faces import LINGER_S, open_shared, wait_ended
+from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.server.serving import DEADLINE_S
 from tests.shared.crew import METHODS
 

@@ -8,7 +8,7 @@ import sys
 import time
 from pathlib import Path
 
-from tests.client.faces import open_shared
+from tests.api.client.faces import open_shared
 from tests.depth import SEED, deep
 from tests.shared import queue_crew
 

@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 
 import marram
-from tests.client.faces import LINGER_S, open_shared, wait_ended
+from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.depth import drawn
 from tests.shared.test_processes import kill, owner_of, until
 

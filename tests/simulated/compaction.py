@@ -26,12 +26,12 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from math import inf
 
-from marram.engines.lsm.job import MERGE, Job, OutputCuts
-from marram.engines.lsm.options import MIB, LevelOptions
-from marram.engines.lsm.picker import pick
-from marram.engines.lsm.shape import pressure
-from marram.engines.lsm.version import TableMeta, Version, VersionEdit, stop_after
 from marram.errors import InvalidArgument
+from marram.storage.engines.lsm.job import MERGE, Job, OutputCuts
+from marram.storage.engines.lsm.options import MIB, LevelOptions
+from marram.storage.engines.lsm.picker import pick
+from marram.storage.engines.lsm.shape import pressure
+from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit, stop_after
 
 _PROBES = 10_000
 """Keys that are looked up for the read amplification."""

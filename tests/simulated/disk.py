@@ -42,8 +42,8 @@ from posixpath import normpath
 from random import Random
 from typing import TypeVar
 
-from marram.env.api import Child, File, HeldDirectory, Taken, Task, Timer, Window
-from marram.env.posix import posix_env
+from marram.foundation.env.api import Child, File, HeldDirectory, Taken, Task, Timer, Window
+from marram.foundation.env.posix import posix_env
 
 T = TypeVar("T")
 

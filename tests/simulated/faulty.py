@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TypeVar
 
-from marram.env.api import Child, Env, File, HeldDirectory, Task, Timer, Window
+from marram.foundation.env.api import Child, Env, File, HeldDirectory, Task, Timer, Window
 
 _FILE_CALLS = [
     "read", "size", "write", "write_back", "allocate", "window", "truncate", "sync_data", "sync",

@@ -23,7 +23,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from marram.protocol.frames import Op, encode_request
+from marram.foundation.protocol.frames import Op, encode_request
 from tests.e2e.cluster import ask, until
 from tests.e2e.process import ServerProcess, command
 from tests.ports import free_port

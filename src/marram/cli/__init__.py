@@ -12,7 +12,7 @@ Owns arguments, terminals, exit codes and messages for people; not what is done 
     transfer.py    dump load; sink.py is where rows go
     redis_import.py  import, from what redis_source.py reads
     serve.py       serve
-    bench.py       bench; marram.bench measures
+    bench.py       bench; marram.cli.bench measures
     shell.py       shell; session.py runs its lines, with backends.py, words.py, parse.py,
                    grammar.py, completion.py, render.py, prompt.py
     progress.py    progress bars, on terminals only

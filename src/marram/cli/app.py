@@ -26,7 +26,7 @@ from marram.version import __version__
 
 _COMMANDS = {
     "serve": "app",
-    "shell": "shell",
+    "shell": "shell.command",
     "get": "oneshot",
     "put": "oneshot",
     "delete": "oneshot",
@@ -39,15 +39,15 @@ _COMMANDS = {
     "verify": "upkeep",
     "doctor": "doctor",
     "convert": "tables",
-    "cluster": "cluster",
-    "diverged": "diverged",
-    "promote": "promote",
-    "follow": "promote",
+    "cluster": "cluster.command",
+    "diverged": "cluster.diverged",
+    "promote": "cluster.promote",
+    "follow": "cluster.promote",
     "dump": "transfer",
     "load": "transfer",
-    "import": "redis_import",
-    "migrate": "migrate",
-    "bench": "bench",
+    "import": "imports.redis",
+    "migrate": "imports.migrate",
+    "bench": "bench.command",
 }
 """Commands by name, in the order help lists them, and the module of this package that has each."""
 

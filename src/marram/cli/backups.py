@@ -21,8 +21,8 @@ from marram.cli.options import (
     whole_place_options,
 )
 from marram.cli.render import size_text
-from marram.coding.position import Position
 from marram.errors import InvalidArgument
+from marram.foundation.coding.position import Position
 
 _DAY_S = 24 * 3600
 
@@ -65,10 +65,10 @@ def backup(
 
 
 def _add(place: Place, root: str, keep_days: int) -> tuple[str, Position]:
-    from marram.env import posix_env
-    from marram.options import Options
-    from marram.store.store import Store
-    from marram.tools.series import Series
+    from marram.foundation.env import posix_env
+    from marram.foundation.options import Options
+    from marram.storage.store.store import Store
+    from marram.storage.tools.series import Series
 
     assert place.directory is not None
     directory = os.path.abspath(place.directory)
@@ -81,9 +81,9 @@ def _add(place: Place, root: str, keep_days: int) -> tuple[str, Position]:
 
 
 def _list(root: str, as_json: bool) -> None:
-    from marram.env import posix_env
-    from marram.tools.restore import time_text
-    from marram.tools.series import backups_in, size_of
+    from marram.foundation.env import posix_env
+    from marram.storage.tools.restore import time_text
+    from marram.storage.tools.series import backups_in, size_of
 
     env = posix_env()
     if not env.exists(root):  # maybe the disk is not mounted: that is not the same as no backup
@@ -118,10 +118,10 @@ def restore(place: Place, as_json: bool, moment: str | None, source: str) -> Non
     SOURCE is a backup, or a directory of them, whose newest is taken that holds the moment. It is
     checked first; --dir must be new or empty.
     """
-    from marram.env import posix_env
-    from marram.tools.restore import moment_of
-    from marram.tools.restore import restore as restore_backup
-    from marram.tools.series import choose, is_series
+    from marram.foundation.env import posix_env
+    from marram.storage.tools.restore import moment_of
+    from marram.storage.tools.restore import restore as restore_backup
+    from marram.storage.tools.series import choose, is_series
 
     assert place.directory is not None
     env, path, target = posix_env(), os.path.abspath(source), os.path.abspath(place.directory)

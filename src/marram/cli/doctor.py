@@ -23,8 +23,8 @@ import click
 from marram.cli import progress
 from marram.cli.options import Place, json_option, print_json, whole_place_options
 from marram.cli.render import size_text
-from marram.env import layout
-from marram.env.api import Env
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
 
 _GIB: Final = 1 << 30
 _SLOW_SYNC_US: Final = 20_000
@@ -436,8 +436,8 @@ def doctor(place: Place, as_json: bool) -> int:
 
 
 def _of_server(place: Place) -> Figures:
-    from marram.cli.shares import ask, ask_status
-    from marram.client.figures import info_sections
+    from marram.api.client.figures import info_sections
+    from marram.cli.cluster.rebalance import ask, ask_status
 
     assert place.address is not None
     figures = info_sections(ask(place.target(), b"INFO", b"everything"))
@@ -448,13 +448,13 @@ def _of_server(place: Place) -> Figures:
 
 def _of_directory(directory: str) -> Figures:
     """What can be told without opening it: every byte is read, if nobody has it open."""
-    from marram.env import posix_env
     from marram.errors import Locked, NotAStore
-    from marram.server.replication.record import read_ballot, why_removed
-    from marram.store.clock import read_ahead
-    from marram.store.recovery import is_store
-    from marram.tools.machine import figures
-    from marram.tools.verify import verify_locked
+    from marram.foundation.env import posix_env
+    from marram.server.cluster.record import read_ballot, why_removed
+    from marram.storage.store.clock import read_ahead
+    from marram.storage.store.recovery import is_store
+    from marram.storage.tools.machine import figures
+    from marram.storage.tools.verify import verify_locked
 
     env = posix_env()
     if not env.exists(directory) or not is_store(env, directory):
@@ -466,7 +466,7 @@ def _of_directory(directory: str) -> Figures:
     own["data_bytes"] = os.path.getsize(layout.checkpoint_path(
         directory, layout.read_version(env, directory)))  # fmt: skip
     try:
-        from marram.env.lock import DirectoryLock
+        from marram.foundation.env.lock import DirectoryLock
 
         lock = DirectoryLock.acquire(env, directory, write=False)
     except Locked as error:

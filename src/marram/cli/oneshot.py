@@ -136,7 +136,7 @@ def scan(
     A line each: the key, a tab, the value. What is not plain text is quoted with escapes.
     --json prints a JSON object a line.
     """
-    from marram.cli.parse import quote
+    from marram.cli.shell.parse import quote
 
     def shown(data: bytes) -> str:
         return quote(data) if coding.name == "text" else coding.write(data).decode("ascii")
@@ -165,7 +165,7 @@ def _record(key: bytes, value: bytes) -> dict[str, str]:
     """Key and value as JSON says them: text, or base64 where the bytes are not UTF-8."""
     import json
 
-    from marram.tools.dump import dump_line
+    from marram.storage.interchange.dump import dump_line
 
     record: dict[str, str] = json.loads(dump_line((0, key, value, 0, 0)))
     return record

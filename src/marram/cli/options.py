@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 import click
 
 from marram.errors import InvalidArgument
-from marram.options import ENGINES
+from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
-    from marram.client.sync import RemoteDB
-    from marram.client.url import Target
-    from marram.embedded.db import DB
+    from marram.api.client.sync import RemoteDB
+    from marram.api.client.url import Target
+    from marram.api.embedded.db import DB
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -65,20 +65,20 @@ class Place:
         self, *, create: bool = False, engine: str | None = None, read_only: bool = False
     ) -> DB:
         """Open the store in the directory."""
-        from marram.embedded.db import open_db
+        from marram.api.embedded.db import open_db
 
         assert self.directory is not None
         return open_db(self.directory, create=create, engine=engine, read_only=read_only)
 
     def connect(self) -> RemoteDB:
         """Connect to the server."""
-        from marram.client.sync import connect
+        from marram.api.client.sync import connect
 
         return connect(self.target().url)
 
     def target(self) -> Target:
         """The server. Raises click.BadParameter."""
-        from marram.client.url import parse_address
+        from marram.api.client.url import parse_address
 
         assert self.address is not None
         try:
@@ -235,7 +235,7 @@ json_option: Decorator = click.option("--json", "as_json", is_flag=True, help="P
 
 def print_json(value: Any) -> None:
     """One line of JSON on stdout, in UTF-8 whatever the locale."""
-    from marram.tools.dump import json_text
+    from marram.storage.interchange.dump import json_text
 
     write_bytes(json_text(value).encode() + b"\n")
 

@@ -17,8 +17,16 @@ from collections.abc import Iterator
 from math import isfinite
 from typing import Any
 
-from marram.cli.parse import quote
-from marram.protocol.replies import ErrorReply, NullArray, Push, Reply, SetReply, Simple, Verbatim
+from marram.cli.shell.parse import quote
+from marram.foundation.protocol.replies import (
+    ErrorReply,
+    NullArray,
+    Push,
+    Reply,
+    SetReply,
+    Simple,
+    Verbatim,
+)
 
 _JOINERS = {"\u200c", "\u200d"}  # of scripts and emoji: unprintable alone, harmless
 _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")

@@ -19,7 +19,7 @@ from marram.errors import InvalidArgument
 from marram.server.config import OFF, OPTIONS, PORT, SWITCH, Option, ServerConfig, load
 
 if TYPE_CHECKING:
-    from marram.client.tls import Tls
+    from marram.api.client.tls import Tls
 
 _ALIASES: Final = {"replica_of": ("--backup-of",)}
 
@@ -76,7 +76,7 @@ def _serve_together(config: ServerConfig, port: int, count: int, arguments: Sequ
     """Run so many servers that share the keys, one directory each below the one that is named."""
     from pathlib import Path
 
-    from marram.cli.crew import Crew
+    from marram.cli.cluster.local_cluster import Crew
 
     host = "127.0.0.1" if config.host in ("", "0.0.0.0", "::") else config.host
     ports = {"http": config.http_port, "grpc": config.grpc_port}
@@ -101,7 +101,7 @@ def _serve_together(config: ServerConfig, port: int, count: int, arguments: Sequ
 
 def _tls(config: ServerConfig) -> Tls | None:
     """How the servers are connected to from here: as they connect to each other."""
-    from marram.client.tls import Tls
+    from marram.api.client.tls import Tls
 
     if not config.tls_cert:
         return None

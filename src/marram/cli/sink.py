@@ -15,19 +15,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from marram.coding.batch import PUT, Batch, Change
-from marram.coding.collections import by_clock
-from marram.coding.entry import TYPE_STRING
-from marram.store.clock import store_time
-from marram.store.group import BATCH_BYTES_MAX
-from marram.tools.dump import Row
-from marram.tools.rdb import payload_of
+from marram.foundation.coding.batch import PUT, Batch, Change
+from marram.foundation.coding.collections import by_clock
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.storage.interchange.dump import Row
+from marram.storage.interchange.rdb import payload_of
+from marram.storage.store.clock import store_time
+from marram.storage.store.group import BATCH_BYTES_MAX
 
 if TYPE_CHECKING:
-    from marram.client.calls import Call
-    from marram.client.sync import RemoteDB
-    from marram.embedded.db import DB
-    from marram.protocol.replies import Reply
+    from marram.api.client.calls import Call
+    from marram.api.client.sync import RemoteDB
+    from marram.api.embedded.db import DB
+    from marram.foundation.protocol.replies import Reply
 
 
 BATCH_ROWS = 1000
@@ -133,7 +133,7 @@ class ServerSink:
     """Batches to a server; each is of one keyspace."""
 
     def __init__(self, server: RemoteDB) -> None:
-        from marram.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES
+        from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES
 
         self._server = server
         found = server.call(_limits())
@@ -143,13 +143,13 @@ class ServerSink:
 
     def now_ms(self) -> int:
         """The server's time."""
-        from marram.client import calls
+        from marram.api.client import calls
 
         return self._server.call(calls.time_ms())
 
     def apply(self, rows: list[Row]) -> None:
         """Sink's."""
-        from marram.client.calls import Writes
+        from marram.api.client.calls import Writes
 
         strings = []
         for row in rows:
@@ -168,7 +168,7 @@ class ServerSink:
 
     def _store(self, key: bytes, type_: int, value: bytes, deadline_ms: int, keyspace: int) -> None:
         """Put one collection in a key's place."""
-        from marram.client.calls import Call, read_ok
+        from marram.api.client.calls import Call, read_ok
 
         until = (b"%d" % deadline_ms, payload_of(type_, value), b"REPLACE", b"ABSTTL")
         call = Call([(b"RESTORE", key, *until)], read_ok, writes=True, key=key)
@@ -199,7 +199,7 @@ class ServerSink:
 
 def _limits() -> Call[dict[bytes, int]]:
     """CONFIG GET of the limits; what the server does not tell is left out."""
-    from marram.client.calls import Call
+    from marram.api.client.calls import Call
 
     def read(replies: list[Reply]) -> dict[bytes, int]:
         found = replies[0] if isinstance(replies[0], dict) else {}

@@ -25,10 +25,10 @@ from marram.cli.options import (
 )
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
-from marram.options import ENGINES
+from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
-    from marram.client.sync import RemoteDB
+    from marram.api.client.sync import RemoteDB
 
 _POLL_S = 0.2
 
@@ -82,9 +82,9 @@ def _compact_there(
     if told is None:
         server.compact(start, stop)
         return
-    from marram.client import calls
-    from marram.env import posix_env
+    from marram.api.client import calls
     from marram.errors import Error
+    from marram.foundation.env import posix_env
 
     failures: list[Exception] = []
 
@@ -141,8 +141,8 @@ def convert(place: Place, target: str, engine: str, as_json: bool) -> None:
     stays as it is. Nobody may have it open. The copy is a store of its own, with an identity of
     its own: from here on the two may differ.
     """
-    from marram.env import posix_env
-    from marram.tools.convert import convert as convert_store
+    from marram.foundation.env import posix_env
+    from marram.storage.tools.convert import convert as convert_store
 
     assert place.directory is not None
     path = os.path.abspath(target)

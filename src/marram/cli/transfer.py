@@ -1,7 +1,7 @@
 """dump and load: a store as JSON Lines, and back.
 
-Owns where rows come from, and in which batches they go; the lines are tools/dump.py's, the
-places that batches go to sink.py's.
+Owns where rows come from, and in which batches they go; the lines are
+storage/interchange/dump.py's, the places that batches go to sink.py's.
 
 T1  a dump of a directory is the state at one position. Of a server it is one position for each
     keyspace; of groups that share the keys, for each group.
@@ -34,16 +34,16 @@ from marram.cli.options import (
 )
 from marram.cli.progress import Callback
 from marram.cli.sink import Batches, ServerSink, Sink, StoreSink, longest
-from marram.coding.collections import by_clock
-from marram.coding.live import TYPE_NUMBERS
-from marram.env import posix_env
 from marram.errors import ConnectionLost, InvalidArgument
-from marram.store.clock import wall_time
-from marram.tools.dump import Row, dump_line, parse_line, read_lines
+from marram.foundation.coding.collections import by_clock
+from marram.foundation.coding.live import TYPE_NUMBERS
+from marram.foundation.env import posix_env
+from marram.storage.interchange.dump import Row, dump_line, parse_line, read_lines
+from marram.storage.store.clock import wall_time
 
 if TYPE_CHECKING:
-    from marram.client.sync import RemoteDB
-    from marram.embedded.db import DB
+    from marram.api.client.sync import RemoteDB
+    from marram.api.embedded.db import DB
 
 Rows = Generator[Row, None, None]
 
@@ -137,7 +137,7 @@ def _store_rows(db: DB, only: int | None, told: Callback | None) -> Rows:
 
 
 def _server_rows(server: RemoteDB, only: int | None, told: Callback | None) -> Rows:
-    from marram.client import calls
+    from marram.api.client import calls
 
     stats = [each["keyspaces"] for each in server.everywhere(calls.stats())]
     held = stats[0] if len(stats) == 1 else {"0": _sum([each.get("0", {}) for each in stats])}

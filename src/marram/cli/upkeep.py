@@ -24,7 +24,7 @@ from marram.cli.options import (
 from marram.cli.render import size_text
 
 if TYPE_CHECKING:
-    from marram.tools.verify import Report
+    from marram.storage.tools.verify import Report
 
 EXIT_DAMAGED = 1
 
@@ -109,10 +109,10 @@ def verify(place: Place, as_json: bool) -> int:
 
 
 def _verify_directory(directory: str) -> Report:
-    from marram.env import posix_env
     from marram.errors import NotAStore
-    from marram.tools.series import is_series, verify_series
-    from marram.tools.verify import verify_directory
+    from marram.foundation.env import posix_env
+    from marram.storage.tools.series import is_series, verify_series
+    from marram.storage.tools.verify import verify_directory
 
     path = os.path.abspath(directory)
     env = posix_env()

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from marram.coding.batch import Batch, Change, patch, put
 from marram.commands.bitmaps import BAD_OFFSET, check_offset
 from marram.commands.grammar import KEY, block, one_of, optional, repeated, word
 from marram.commands.spec import (
@@ -28,7 +27,8 @@ from marram.commands.spec import (
     integer,
 )
 from marram.commands.values import check_size, string_entry
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, Change, patch, put
+from marram.storage.store.view import View
 
 _BAD_TYPE: Final = (
     "ERR Invalid bitfield type. Use something like i16 u8. "

@@ -14,7 +14,6 @@ from functools import reduce
 from operator import and_, or_, xor
 from typing import Final
 
-from marram.coding.batch import Batch, delete_of, put
 from marram.commands.grammar import END, KEY, KEYS, START, block, one_of, optional, word
 from marram.commands.spec import (
     SYNTAX,
@@ -27,7 +26,8 @@ from marram.commands.spec import (
     integer,
 )
 from marram.commands.values import MAX_STRING_BYTES, overwrite, string_entry
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, delete_of, put
+from marram.storage.store.view import View
 
 BAD_OFFSET: Final = "ERR bit offset is not an integer or out of range"
 _BAD_BIT: Final = "ERR bit is not an integer or out of range"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
-from marram.protocol.replies import Reply
+from marram.foundation.protocol.replies import Reply
 
 T = TypeVar("T")
 

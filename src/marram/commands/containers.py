@@ -24,7 +24,7 @@ from marram.commands.spec import (
     Support,
     flags,
 )
-from marram.protocol.replies import Simple
+from marram.foundation.protocol.replies import Simple
 
 _HELP_COLUMNS: Final = 76
 

@@ -14,22 +14,22 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from marram.coding.batch import Change
-from marram.coding.event import Place, Scope
-from marram.coding.position import Position
-from marram.coding.slots import Slots
 from marram.commands.spec import Args, Command, Reply
-from marram.engines.contract import Pin, Range
-from marram.protocol.replies import Push
-from marram.store.view import View
+from marram.foundation.coding.batch import Change
+from marram.foundation.coding.event import Place, Scope
+from marram.foundation.coding.position import Position
+from marram.foundation.coding.slots import Slots
+from marram.foundation.protocol.replies import Push
+from marram.storage.engines.contract import Pin, Range
+from marram.storage.store.view import View
 
 if TYPE_CHECKING:
-    from marram.commands.copying import Copies
-    from marram.commands.functions import Libraries
-    from marram.commands.rights import User
-    from marram.commands.scripting import Scripts
-    from marram.commands.tracking import Cached
-    from marram.tools.verify import Report
+    from marram.server.commands.copying import Copies
+    from marram.server.commands.functions import Libraries
+    from marram.server.commands.scripting import Scripts
+    from marram.server.commands.tracking import Cached
+    from marram.server.node.rights import User
+    from marram.storage.tools.verify import Report
 
 REPLY_ON: Final = 0
 REPLY_OFF: Final = 1

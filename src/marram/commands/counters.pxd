@@ -1,8 +1,8 @@
-from marram.coding.batch cimport put_of
-from marram.coding.entry cimport deadline_of, string_of
+from marram.foundation.coding.batch cimport put_of
+from marram.foundation.coding.entry cimport deadline_of, string_of
 from marram.commands.spec cimport integer
-from marram.native.digits cimport decimal
-from marram.store.view cimport View
+from marram.foundation.native.digits cimport decimal
+from marram.storage.store.view cimport View
 
 cpdef incr(View view, args)
 cpdef decr(View view, args)

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.coding.batch import Batch, put, put_of
-from marram.coding.entry import deadline_of, string_of
 from marram.commands import numbers
 from marram.commands.grammar import KEY
 from marram.commands.spec import (
@@ -25,8 +23,10 @@ from marram.commands.spec import (
     integer,
 )
 from marram.commands.values import string_entry
-from marram.native.digits import decimal
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, put, put_of
+from marram.foundation.coding.entry import deadline_of, string_of
+from marram.foundation.native.digits import decimal
+from marram.storage.store.view import View
 
 _MIN: Final = -(2**63)
 _MAX: Final = 2**63 - 1

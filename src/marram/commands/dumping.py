@@ -1,6 +1,6 @@
 """DUMP and RESTORE: a key's value as bytes that Redis knows, too.
 
-Owns their handlers and rows; the bytes are tools/rdb.py's.
+Owns their handlers and rows; the bytes are storage/interchange/rdb.py's.
 
 Threading: pure handlers (spec.py).
 """
@@ -10,9 +10,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.coding.batch import PUT, Batch, delete_of
-from marram.coding.collections import HASH, by_clock
-from marram.coding.entry import MAX_MS, flat
 from marram.commands.elements import row
 from marram.commands.spec import (
     SYNTAX,
@@ -23,10 +20,13 @@ from marram.commands.spec import (
     integer,
     invalid_time,
 )
-from marram.protocol.replies import OK
-from marram.store.clock import store_time
-from marram.store.view import View
-from marram.tools.rdb import NotWhole, payload_of, value_of
+from marram.foundation.coding.batch import PUT, Batch, delete_of
+from marram.foundation.coding.collections import HASH, by_clock
+from marram.foundation.coding.entry import MAX_MS, flat
+from marram.foundation.protocol.replies import OK
+from marram.storage.interchange.rdb import NotWhole, payload_of, value_of
+from marram.storage.store.clock import store_time
+from marram.storage.store.view import View
 
 
 def dump(view: View, args: Args) -> Reply:

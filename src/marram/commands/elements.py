@@ -11,9 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from marram.coding.batch import PUT, Batch, Change, delete, delete_of, edit, edit_of
-from marram.coding.collections import HASH, LIST, SET, SORTED_SET
-from marram.coding.streams import STREAM
 from marram.commands.glob import Glob
 from marram.commands.grammar import syntax
 from marram.commands.spec import (
@@ -27,8 +24,11 @@ from marram.commands.spec import (
     integer,
     parse_cursor,
 )
-from marram.native.elements import Table, step
-from marram.store.view import View
+from marram.foundation.coding.batch import PUT, Batch, Change, delete, delete_of, edit, edit_of
+from marram.foundation.coding.collections import HASH, LIST, SET, SORTED_SET
+from marram.foundation.coding.streams import STREAM
+from marram.foundation.native.elements import Table, step
+from marram.storage.store.view import View
 
 NOT_POSITIVE: Final = "ERR value is out of range, must be positive"
 _ONE: Final = (1, 1, 1)

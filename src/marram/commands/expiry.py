@@ -14,8 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from marram.coding.batch import Batch, delete_of, expire
-from marram.coding.entry import MAX_MS, deadline_of
 from marram.commands.grammar import KEY, one_of, optional, word
 from marram.commands.spec import (
     Arg,
@@ -27,8 +25,10 @@ from marram.commands.spec import (
     integer,
     invalid_time,
 )
-from marram.store.clock import store_time, wall_time
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, delete_of, expire
+from marram.foundation.coding.entry import MAX_MS, deadline_of
+from marram.storage.store.clock import store_time, wall_time
+from marram.storage.store.view import View
 
 _MIN_MS: Final = -MAX_MS - 1
 

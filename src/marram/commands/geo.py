@@ -12,8 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from marram.coding.batch import Batch
-from marram.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.commands.elements import row, store
 from marram.commands.geohash import (
     LATITUDE_MAX,
@@ -30,8 +28,10 @@ from marram.commands.numbers import of_float, to_text, whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
-from marram.protocol.replies import NULL_ARRAY, DoubleText
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
+from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText
+from marram.storage.store.view import View
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
 _SLICE: Final = 1000  # members that are looked at before it is asked if there are enough

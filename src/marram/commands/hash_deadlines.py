@@ -15,8 +15,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from marram.coding.batch import Batch, Change, edit
-from marram.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
 from marram.commands.elements import add, row, take
 from marram.commands.spec import (
     UNITS,
@@ -29,9 +27,11 @@ from marram.commands.spec import (
     invalid_time,
     wrong_arity,
 )
-from marram.native.elements import step
-from marram.store.clock import store_time, wall_time
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, Change, edit
+from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
+from marram.foundation.native.elements import step
+from marram.storage.store.clock import store_time, wall_time
+from marram.storage.store.view import View
 
 _LATEST_MS: Final = 2**46 - 1  # as in Redis
 _NO_FIELD, _NO_DEADLINE = -2, -1

@@ -1,12 +1,12 @@
 cimport cython
 
-from marram.coding.batch cimport edit_of
-from marram.coding.collections cimport Hash
+from marram.foundation.coding.batch cimport edit_of
+from marram.foundation.coding.collections cimport Hash
 from marram.commands.elements cimport adding, known, taking
 from marram.commands.spec cimport integer
-from marram.native.digits cimport decimal
-from marram.native.elements cimport step
-from marram.store.view cimport View
+from marram.foundation.native.digits cimport decimal
+from marram.foundation.native.elements cimport step
+from marram.storage.store.view cimport View
 
 cdef Hash _EMPTY
 

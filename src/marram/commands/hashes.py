@@ -10,8 +10,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.coding.batch import edit_of
-from marram.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
 from marram.commands import numbers
 from marram.commands.elements import adding, flat, known, random_count, row, sample, scanned, taking
 from marram.commands.spec import (
@@ -24,11 +22,13 @@ from marram.commands.spec import (
     integer,
     wrong_arity,
 )
-from marram.native.bulks import ARRAY, MAP
-from marram.native.digits import decimal
-from marram.native.elements import NAMES, VALUES, step
-from marram.protocol.replies import OK, Pairs
-from marram.store.view import View
+from marram.foundation.coding.batch import edit_of
+from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, Hash, number
+from marram.foundation.native.bulks import ARRAY, MAP
+from marram.foundation.native.digits import decimal
+from marram.foundation.native.elements import NAMES, VALUES, step
+from marram.foundation.protocol.replies import OK, Pairs
+from marram.storage.store.view import View
 
 _LISTED_MAX: Final = 512  # fields that HSCAN gives at once
 _MIN, _MAX = -(2**63), 2**63 - 1

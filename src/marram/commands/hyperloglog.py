@@ -10,8 +10,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from marram.coding.batch import Batch, Change, patch
-from marram.coding.entry import Entry
 from marram.commands.elements import row
 from marram.commands.registers import (
     EMPTY,
@@ -29,8 +27,10 @@ from marram.commands.registers import (
 )
 from marram.commands.spec import Args, Command, CommandError, Reply
 from marram.commands.values import string_entry, write
-from marram.protocol.replies import OK
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, Change, patch
+from marram.foundation.coding.entry import Entry
+from marram.foundation.protocol.replies import OK
+from marram.storage.store.view import View
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"

@@ -1,4 +1,4 @@
-from marram.coding.batch cimport delete, delete_of
-from marram.store.view cimport View
+from marram.foundation.coding.batch cimport delete, delete_of
+from marram.storage.store.view cimport View
 
 cpdef delete_keys(View view, args)

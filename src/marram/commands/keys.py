@@ -13,9 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from marram.coding.batch import DATABASES, Batch, Change, delete, delete_of, delete_range, put, swap
-from marram.coding.entry import Entry, flat
-from marram.coding.live import TYPE_NAMES
 from marram.commands.containers import container
 from marram.commands.elements import encoding
 from marram.commands.glob import Glob
@@ -32,8 +29,20 @@ from marram.commands.spec import (
     flags,
     integer,
 )
-from marram.protocol.replies import OK, Simple
-from marram.store.view import View
+from marram.foundation.coding.batch import (
+    DATABASES,
+    Batch,
+    Change,
+    delete,
+    delete_of,
+    delete_range,
+    put,
+    swap,
+)
+from marram.foundation.coding.entry import Entry, flat
+from marram.foundation.coding.live import TYPE_NAMES
+from marram.foundation.protocol.replies import OK, Simple
+from marram.storage.store.view import View
 
 SAME_OBJECT: Final = "ERR source and destination objects are the same"
 BAD_KEYSPACE: Final = "ERR DB index is out of range"

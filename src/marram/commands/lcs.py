@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from marram.coding.entry import WrongType
 from marram.commands.grammar import optional, word
 from marram.commands.spec import (
     SYNTAX,
@@ -32,7 +31,8 @@ from marram.commands.spec import (
     integer,
 )
 from marram.commands.values import MAX_STRING_BYTES
-from marram.store.view import View
+from marram.foundation.coding.entry import WrongType
+from marram.storage.store.view import View
 
 _CELL_BYTES: Final = 4
 

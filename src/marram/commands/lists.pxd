@@ -1,10 +1,10 @@
 cimport cython
 
-from marram.coding.batch cimport Batch, edit_of
-from marram.coding.collections cimport List
+from marram.foundation.coding.batch cimport Batch, edit_of
+from marram.foundation.coding.collections cimport List
 from marram.commands.elements cimport add, adding, span, take, taking
 from marram.commands.spec cimport integer
-from marram.store.view cimport View
+from marram.storage.store.view cimport View
 
 cdef bytes _FIRST
 cdef bytes _LAST

@@ -12,19 +12,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from marram.coding.batch import Batch, changes_of, edit_of
-from marram.coding.collections import (
-    DROP,
-    INSERT,
-    LIST,
-    POP_HEAD,
-    POP_TAIL,
-    PUSH_HEAD,
-    PUSH_TAIL,
-    REPLACE,
-    List,
-    number,
-)
 from marram.commands.context import Awaited, Context
 from marram.commands.elements import (
     NOT_POSITIVE,
@@ -45,9 +32,22 @@ from marram.commands.spec import (
     Reply,
     integer,
 )
-from marram.native.elements import step
-from marram.protocol.replies import NULL_ARRAY, OK
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, changes_of, edit_of
+from marram.foundation.coding.collections import (
+    DROP,
+    INSERT,
+    LIST,
+    POP_HEAD,
+    POP_TAIL,
+    PUSH_HEAD,
+    PUSH_TAIL,
+    REPLACE,
+    List,
+    number,
+)
+from marram.foundation.native.elements import step
+from marram.foundation.protocol.replies import NULL_ARRAY, OK
+from marram.storage.store.view import View
 
 _SIDES: Final = (b"LEFT", b"RIGHT")
 _NO_RANK: Final = (

@@ -15,8 +15,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from marram.coding.batch import Batch, Change, delete
-from marram.coding.entry import is_string, string_of
 from marram.commands.grammar import (
     EXPIRY,
     KEY,
@@ -44,8 +42,10 @@ from marram.commands.spec import (
     wall_deadline,
 )
 from marram.commands.values import string_entry, write
-from marram.store.clock import store_time
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, Change, delete
+from marram.foundation.coding.entry import is_string, string_of
+from marram.storage.store.clock import store_time
+from marram.storage.store.view import View
 
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000

@@ -18,7 +18,6 @@ from __future__ import annotations
 from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
 
-from marram.coding.live import TYPE_NAMES
 from marram.commands.glob import Glob
 from marram.commands.grammar import optional
 from marram.commands.keys import prefix_stop
@@ -33,7 +32,8 @@ from marram.commands.spec import (
     integer,
     parse_cursor,
 )
-from marram.store.view import View
+from marram.foundation.coding.live import TYPE_NAMES
+from marram.storage.store.view import View
 
 _CURSOR_MAX: Final = 2**63 - 1
 _DEFAULT_COUNT: Final = 10

@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.coding.collections cimport SortedSet
+from marram.foundation.coding.collections cimport SortedSet
 
 
 cdef class Range:

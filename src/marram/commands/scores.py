@@ -10,9 +10,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from marram.coding.collections import SortedSet
 from marram.commands.spec import NOT_A_FLOAT, CommandError
-from marram.native.elements import Pair
+from marram.foundation.coding.collections import SortedSet
+from marram.foundation.native.elements import Pair
 
 _FLOAT: Final = re.compile(
     rb"[+-]?(inf(inity)?|([0-9]+\.?[0-9]*|\.[0-9]+)(e[+-]?[0-9]+)?)", re.IGNORECASE

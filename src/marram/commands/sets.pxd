@@ -1,9 +1,9 @@
 cimport cython
 
-from marram.coding.collections cimport Set
+from marram.foundation.coding.collections cimport Set
 from marram.commands.elements cimport add, adding, known, take, taking
 from marram.commands.spec cimport integer
-from marram.store.view cimport View
+from marram.storage.store.view cimport View
 
 cdef Set _EMPTY
 

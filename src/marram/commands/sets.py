@@ -11,8 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from marram.coding.batch import Batch
-from marram.coding.collections import ADD, REMOVE, SET, Set
 from marram.commands.elements import (
     NOT_POSITIVE,
     add,
@@ -30,10 +28,12 @@ from marram.commands.elements import (
     taking,
 )
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
-from marram.native.bulks import SET as AS_SET
-from marram.native.elements import NAMES
-from marram.protocol.replies import SetReply
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.collections import ADD, REMOVE, SET, Set
+from marram.foundation.native.bulks import SET as AS_SET
+from marram.foundation.native.elements import NAMES
+from marram.foundation.protocol.replies import SetReply
+from marram.storage.store.view import View
 
 _LISTED_MAX: Final = 128  # members that SSCAN gives at once
 

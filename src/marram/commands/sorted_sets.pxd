@@ -1,11 +1,11 @@
 cimport cython
 
-from marram.coding.batch cimport Batch
-from marram.coding.collections cimport SortedSet
+from marram.foundation.coding.batch cimport Batch
+from marram.foundation.coding.collections cimport SortedSet
 from marram.commands.elements cimport adding, known, span, taking
 from marram.commands.scores cimport Range, by_score, ends_of, limited, pairs_in, score_of
 from marram.commands.spec cimport integer
-from marram.store.view cimport View
+from marram.storage.store.view cimport View
 
 cdef SortedSet _EMPTY
 

@@ -12,9 +12,6 @@ from functools import partial
 from math import isnan
 from typing import Any, Final
 
-from marram.coding.batch import Batch, changes_of
-from marram.coding.collections import ADD, FEW, REMOVE, SORTED_SET, Set, SortedSet
-from marram.coding.entry import WrongType
 from marram.commands.context import Awaited, Context
 from marram.commands.elements import (
     NOT_POSITIVE,
@@ -42,10 +39,13 @@ from marram.commands.scores import (
 )
 from marram.commands.sets import limit_of
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
-from marram.native.elements import Pair, score_bytes
-from marram.protocol.replies import NULL_ARRAY, Pairs
-from marram.protocol.resp import format_double
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, changes_of
+from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, Set, SortedSet
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.native.elements import Pair, score_bytes
+from marram.foundation.protocol.replies import NULL_ARRAY, Pairs
+from marram.foundation.protocol.resp import format_double
+from marram.storage.store.view import View
 
 _LISTED_MAX: Final = FEW  # members that ZSCAN gives at once
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"

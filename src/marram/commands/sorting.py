@@ -10,9 +10,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from marram.coding.batch import Batch
-from marram.coding.collections import HASH, LIST, PUSH_TAIL, SET, SORTED_SET
-from marram.coding.entry import WrongType, is_string, string_of
 from marram.commands.elements import row, store
 from marram.commands.scores import score_of
 from marram.commands.spec import (
@@ -24,7 +21,10 @@ from marram.commands.spec import (
     Reply,
     integer,
 )
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch
+from marram.foundation.coding.collections import HASH, LIST, PUSH_TAIL, SET, SORTED_SET
+from marram.foundation.coding.entry import WrongType, is_string, string_of
+from marram.storage.store.view import View
 
 _NO_NUMBER: Final = "ERR One or more scores can't be converted into double"
 _FIRST: Final = b""

@@ -30,10 +30,10 @@ from enum import Enum
 from typing import Any, Final
 
 from marram import compiled
-from marram.coding.entry import MAX_MS
 from marram.errors import Error
-from marram.store.clock import store_time
-from marram.store.view import View
+from marram.foundation.coding.entry import MAX_MS
+from marram.storage.store.clock import store_time
+from marram.storage.store.view import View
 
 Args = Sequence[bytes]
 

@@ -1,4 +1,4 @@
-from marram.native.digits cimport entry_id, next_id
+from marram.foundation.native.digits cimport entry_id, next_id
 
 cdef unsigned long long _part(bytes text) except? 0
 cpdef bytes id_of(bytes text, unsigned long long missing=*, bint may_end_in_star=*)

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from marram.coding.streams import LAST_ID, NO_ID, Group, Stream
 from marram.commands.spec import SYNTAX, Args, CommandError, integer
-from marram.native.digits import entry_id, next_id
+from marram.foundation.coding.streams import LAST_ID, NO_ID, Group, Stream
+from marram.foundation.native.digits import entry_id, next_id
 
 _MAX: Final = 2**64 - 1
 _DIGITS_MAX: Final = 127  # zeros that lead it included

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from marram.coding.streams import LAST_ID, NO_ID, Delivery, Group, Ids, Stream
 from marram.commands.stream_ids import lag_of
-from marram.native.digits import id_text
+from marram.foundation.coding.streams import LAST_ID, NO_ID, Delivery, Group, Ids, Stream
+from marram.foundation.native.digits import id_text
 
 Told = dict[bytes, Any]
 

@@ -1,13 +1,13 @@
 cimport cython
 
-from marram.coding.streams cimport Stream
+from marram.foundation.coding.streams cimport Stream
 from marram.commands.elements cimport adding
 from marram.commands.spec cimport integer
 from marram.commands.stream_ids cimport id_of, new_id
-from marram.native.bulks cimport Bulks
-from marram.native.digits cimport id_text, next_id
-from marram.native.elements cimport step
-from marram.store.view cimport View
+from marram.foundation.native.bulks cimport Bulks
+from marram.foundation.native.digits cimport id_text, next_id
+from marram.foundation.native.elements cimport step
+from marram.storage.store.view cimport View
 
 
 cdef class _Read:

@@ -14,25 +14,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from marram.coding.batch import Batch, Change, changes_of, edit
-from marram.coding.collections import ADD, REMOVE, number
-from marram.coding.streams import (
-    ACK,
-    CONSUMER,
-    GROUP,
-    LAST_ID,
-    NO_CONSUMER,
-    NO_GROUP,
-    NO_ID,
-    PENDING,
-    SET_LAST,
-    STREAM,
-    TRIM,
-    Delivery,
-    Group,
-    Ids,
-    Stream,
-)
 from marram.commands import stream_info
 from marram.commands.containers import container, subcommand
 from marram.commands.context import Awaited, Context, MustWait
@@ -56,10 +37,29 @@ from marram.commands.stream_ids import (
     read_after,
     trim_options,
 )
-from marram.native.digits import id_text, next_id
-from marram.native.elements import step
-from marram.protocol.replies import NULL_ARRAY, OK, ByKey
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, Change, changes_of, edit
+from marram.foundation.coding.collections import ADD, REMOVE, number
+from marram.foundation.coding.streams import (
+    ACK,
+    CONSUMER,
+    GROUP,
+    LAST_ID,
+    NO_CONSUMER,
+    NO_GROUP,
+    NO_ID,
+    PENDING,
+    SET_LAST,
+    STREAM,
+    TRIM,
+    Delivery,
+    Group,
+    Ids,
+    Stream,
+)
+from marram.foundation.native.digits import id_text, next_id
+from marram.foundation.native.elements import step
+from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey
+from marram.storage.store.view import View
 
 _NO_KEY: Final = (
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "

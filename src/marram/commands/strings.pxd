@@ -1,8 +1,8 @@
 cimport cython
 
-from marram.coding.batch cimport delete_of, put_of, puts_of
+from marram.foundation.coding.batch cimport delete_of, put_of, puts_of
 from marram.commands.spec cimport Unit, deadline
-from marram.store.view cimport View
+from marram.storage.store.view cimport View
 
 cdef dict _UNITS
 cdef dict _SPELLED

@@ -14,8 +14,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.coding.batch import Batch, delete_of, expire, put_of, puts_of
-from marram.coding.entry import WrongType
 from marram.commands.grammar import (
     END,
     EXPIRY,
@@ -46,13 +44,15 @@ from marram.commands.spec import (
     wrong_arity,
 )
 from marram.commands.values import check_size, overwrite, string_entry
-from marram.protocol.replies import OK
-from marram.store.view import View
+from marram.foundation.coding.batch import Batch, delete_of, expire, put_of, puts_of
+from marram.foundation.coding.entry import WrongType
+from marram.foundation.protocol.replies import OK
+from marram.storage.store.view import View
 
 if False:  # seen by the compiler only
     import cython
 else:
-    from marram import interpreted as cython
+    from marram.foundation import interpreted as cython
 
 # -- reading ---------------------------------------------------------------------------------------
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.coding.batch import Change, delete, patch, put
-from marram.coding.entry import TYPE_STRING, Entry, WrongType
 from marram.commands.spec import CommandError
-from marram.store.view import View
+from marram.foundation.coding.batch import Change, delete, patch, put
+from marram.foundation.coding.entry import TYPE_STRING, Entry, WrongType
+from marram.storage.store.view import View
 
 MAX_STRING_BYTES: Final = 512 << 20
 """How long a command may make a string, bytes; Redis's default for proto-max-bulk-len."""

@@ -4,8 +4,8 @@
     kv = KVStub(channel)
     kv.Put(PutRequest(key=b"k", value=b"v"))
 
-marram_pb2*.py are generated: see CONTRIBUTING.md. The server's end is server/doors/grpc.py. So is
-etcd_pb2.py, the messages that client/foreign/etcd.py exchanges with etcd.
+marram_pb2*.py are generated: see CONTRIBUTING.md. The server's end is server/listeners/grpc.py. So
+is etcd_pb2.py, the messages that client/foreign/etcd.py exchanges with etcd.
 """
 
 from marram.grpc.marram_pb2 import (

@@ -1,7 +1,7 @@
 """The asyncio shell around the node: listeners, back-pressure, commits, configuration.
 
 Owns sockets and the event loop; not what a command does (marram.commands), not the turn
-(marram.server.node), not the bytes of a protocol (marram.protocol).
+(marram.server.node), not the bytes of a protocol (marram.foundation.protocol).
 
     app.py         serve(config): open the store, listen, run, drain, close
     config.py      ServerConfig: one field an option; file, environment, flags

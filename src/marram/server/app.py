@@ -29,30 +29,30 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from marram.engines.choice import LSM
-from marram.env import Env, posix_env
-from marram.env.layout import OWNER_SOCKET, TABLES
 from marram.errors import Error, InvalidArgument
-from marram.protocol.resp import RespLimits
+from marram.foundation.env import Env, posix_env
+from marram.foundation.env.layout import OWNER_SOCKET, TABLES
+from marram.foundation.protocol.resp import RespLimits
 from marram.server import logs, screen, systemd
+from marram.server.cluster.figures import stats as replication_stats
+from marram.server.cluster.role import STRANGERS_MAX
+from marram.server.cluster.sockets import LinkShell
 from marram.server.commit import Committer
 from marram.server.config import AUTO, OFF, ServerConfig, is_loopback
-from marram.server.doors.bystanders import Bystanders, Listener
-from marram.server.doors.connection import Clients
-from marram.server.doors.frames import FrameConnection
-from marram.server.doors.local import LocalConnection
-from marram.server.doors.resp import HAVE_EPOLL, RespConnection, Wires
+from marram.server.listeners.connection import Clients
+from marram.server.listeners.frames import FrameConnection
+from marram.server.listeners.local import LocalConnection
+from marram.server.listeners.resp import HAVE_EPOLL, RespConnection, Wires
+from marram.server.listeners.while_busy import Bystanders, Listener
 from marram.server.logs import event
 from marram.server.node.node import Node
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import OutputLimit, ReplicationSettings, Settings
 from marram.server.recent import Recent
-from marram.server.replication.figures import stats as replication_stats
-from marram.server.replication.role import STRANGERS_MAX
-from marram.server.replication.sockets import LinkShell
 from marram.server.target import Target
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
-from marram.store.store import Store
+from marram.storage.engines.choice import LSM
+from marram.storage.store.store import Store
 from marram.version import __version__
 
 if TYPE_CHECKING:
@@ -348,8 +348,8 @@ class Server:
 
     async def _start_http(self, sock: socket.socket) -> None:
         # Imported here: a server without HTTP needs none of it installed.
-        from marram.server.doors.http import Api
-        from marram.server.doors.http_wire import HttpListener
+        from marram.server.listeners.http.app import Api
+        from marram.server.listeners.http.listener import HttpListener
         from marram.server.metrics import Metrics
 
         api = Api(
@@ -363,8 +363,8 @@ class Server:
         await listener.start(sock)
 
     async def _start_grpc(self, sock: socket.socket) -> None:
-        from marram.server.doors.calls import Calls
-        from marram.server.doors.grpc import GrpcListener
+        from marram.server.listeners.calls import Calls
+        from marram.server.listeners.grpc import GrpcListener
 
         sock.close()  # grpc takes no sockets; this one has found the port, or told who is there
         listener = GrpcListener(self.config, self.why_not_ready, self.tls)
@@ -528,9 +528,9 @@ def _loop_factory(name: str) -> Callable[[], asyncio.AbstractEventLoop]:
 
 # By listener: how it is called, the extra it needs, what that is for, and how much it is missed.
 _EXTRAS: Final = {
-    "http": ("HTTP", "server", ("marram.server.doors.http_wire", "marram.server.metrics"),
+    "http": ("HTTP", "server", ("marram.server.listeners.http.listener", "marram.server.metrics"),
              logging.WARNING),
-    "grpc": ("gRPC", "grpc", ("marram.server.doors.grpc",), logging.INFO),
+    "grpc": ("gRPC", "grpc", ("marram.server.listeners.grpc",), logging.INFO),
 }  # fmt: skip
 
 

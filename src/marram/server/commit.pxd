@@ -1,7 +1,7 @@
 cimport cython
 
-from marram.store.commit cimport CommitQueue
-from marram.store.waiting cimport Turn
+from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.wait_queue cimport Turn
 
 
 cdef class Waiter:

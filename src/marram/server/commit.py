@@ -25,12 +25,12 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from typing import Final, Protocol
 
-from marram.env.api import Env, Task
 from marram.errors import OutcomeUnknown, StoreFailed
+from marram.foundation.env.api import Env, Task
 from marram.server.logs import event
-from marram.store.commit import CommitQueue
-from marram.store.store import Store
-from marram.store.waiting import Turn
+from marram.storage.store.commit import CommitQueue
+from marram.storage.store.store import Store
+from marram.storage.store.wait_queue import Turn
 
 _logger = logging.getLogger("marram.server")
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from marram import compiled
 from marram.errors import InvalidArgument
-from marram.options import (
+from marram.foundation.options import (
     COMPRESSIONS,
     DURABILITIES,
     ENGINES,
@@ -30,7 +30,7 @@ from marram.options import (
     Options,
     closest,
 )
-from marram.server.replication.address import split_address
+from marram.server.cluster.address import split_address
 
 DEFAULT_FILE: Final = "marram.toml"
 """Read where it exists in the working directory and no other file is named."""

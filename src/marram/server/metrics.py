@@ -20,17 +20,17 @@ from prometheus_client.core import (
     Metric,
 )
 
-from marram.coding.batch import DATABASES
-from marram.env.api import Env
-from marram.log.figures import Figures
-from marram.server.doors.connection import Clients
+from marram.foundation.coding.batch import DATABASES
+from marram.foundation.env.api import Env
+from marram.server.cluster.figures import stats as replication_stats
+from marram.server.cluster.membership import Membership
+from marram.server.listeners.connection import Clients
 from marram.server.node.node import Node
 from marram.server.node.process import usage
 from marram.server.node.rows import Row
-from marram.server.replication.figures import stats as replication_stats
-from marram.server.replication.membership import Membership
-from marram.store.store import Store
-from marram.tools.machine import files
+from marram.storage.log.figures import Figures
+from marram.storage.store.store import Store
+from marram.storage.tools.machine import files
 from marram.version import __version__
 
 _LONGEST: Final = 25  # 2^24 us, 17 s

@@ -15,13 +15,13 @@ from collections import deque
 from contextlib import closing
 from typing import Any, Final
 
-from marram.env import layout
-from marram.env.api import Env
-from marram.log.figures import Figures
-from marram.server.doors.connection import Clients
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.server.listeners.connection import Clients
 from marram.server.node.node import Node
 from marram.server.node.process import usage
-from marram.store.store import Store
+from marram.storage.log.figures import Figures
+from marram.storage.store.store import Store
 
 EVERY_S: Final = 2
 KEPT: Final = 900

@@ -12,8 +12,8 @@ import socket
 from collections.abc import MutableMapping
 from typing import Final
 
-from marram.env.api import Env
 from marram.errors import InvalidArgument
+from marram.foundation.env.api import Env
 
 NAMES: Final = ("resp", "http", "frame")
 """What FileDescriptorName= may be; gRPC opens its own."""

@@ -11,8 +11,8 @@ import socket
 from collections.abc import Sequence
 from typing import Final
 
-from marram.protocol.replies import Reply
-from marram.protocol.resp_client import ReplyParser, encode_command
+from marram.foundation.protocol.replies import Reply
+from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 
 _READ_BYTES: Final = 64 << 10
 

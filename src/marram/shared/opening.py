@@ -14,18 +14,18 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Literal, overload
 
-from marram.embedded.db import DB
-from marram.embedded.db import open_db as open_embedded
-from marram.env.api import Env
-from marram.env.layout import MEMBER, ROLE
+from marram.api.embedded.db import DB
+from marram.api.embedded.db import open_db as open_embedded
 from marram.errors import InvalidArgument
-from marram.options import options_from
+from marram.foundation.env.api import Env
+from marram.foundation.env.layout import MEMBER, ROLE
+from marram.foundation.options import options_from
 
 if TYPE_CHECKING:
-    from marram.client.aio import AsyncRemoteDB
-    from marram.client.sync import RemoteDB
-    from marram.embedded.aio import AsyncDB
-    from marram.embedded.opening import Opening
+    from marram.api.client.aio import AsyncRemoteDB
+    from marram.api.client.sync import RemoteDB
+    from marram.api.embedded.aio import AsyncDB
+    from marram.api.handles.opening import Opening
     from marram.shared.place import Place
 
 LINGER_S = 5.0
@@ -61,13 +61,13 @@ def open_db(
     env: a stand-in for the operating system; the real one by default; not with `shared`.
     max_bytes, eviction: make it a cache that holds so much at most ("lru", "lfu", "ttl", "none");
     Options says what counts.
-    options: these and the other fields of marram.options.Options, by name.
+    options: these and the other fields of marram.foundation.options.Options, by name.
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
     if not shared:
         return open_embedded(directory, durability=durability or "sync", **options)
-    from marram.client.sync import handle
-    from marram.client.url import Target
+    from marram.api.client.sync import handle
+    from marram.api.client.url import Target
 
     place, given = _place(directory, durability=durability, **options)
     db = handle(Target(place.name, way=place), None, _CONNECTIONS)
@@ -99,12 +99,12 @@ def open_async(
     The arguments and errors are marram.open()'s. Recovery runs on a thread, or in another process.
     """
     if not shared:
-        from marram.embedded.aio import open_async as open_embedded_async
+        from marram.api.embedded.aio import open_async as open_embedded_async
 
         return open_embedded_async(directory, durability=durability or "sync", **options)
-    from marram.client.aio import over_lines
-    from marram.client.url import Target
-    from marram.embedded.opening import Opening
+    from marram.api.client.aio import over_lines
+    from marram.api.client.url import Target
+    from marram.api.handles.opening import Opening
 
     async def opened() -> AsyncRemoteDB:
         place, given = _place(directory, durability=durability, **options)
@@ -125,9 +125,9 @@ def _place(
     env: Env | None = None, **options: Any,
 ) -> tuple[Place, dict[str, Any]]:  # fmt: skip
     """The shared directory, made if it is missing, and the options that were given for it."""
-    from marram.env.posix import posix_env
+    from marram.foundation.env.posix import posix_env
     from marram.shared.place import Place
-    from marram.store.directory import prepare_directory
+    from marram.storage.store.directory import prepare_directory
 
     if env is not None:
         raise InvalidArgument("env does not go with shared=True: its owner is another process")

@@ -30,14 +30,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from typing import Any, Final
 
-from marram.env import posix_env
-from marram.env.beside import Turn, bound_log
-from marram.env.file import NO_FD
-from marram.env.kernel import FileWatch
-from marram.env.layout import OWNER_LOCK, OWNER_SOCKET
-from marram.env.lock import is_shared
 from marram.errors import Locked
-from marram.options import Options
+from marram.foundation.env import posix_env
+from marram.foundation.env.file import NO_FD
+from marram.foundation.env.kernel import FileWatch
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
+from marram.foundation.env.lock import is_shared
+from marram.foundation.env.processes import Turn, bound_log
+from marram.foundation.options import Options
 from marram.server.app import EXIT_FAILED, Server, collector_tuned, install_signals, serve
 from marram.server.config import AUTO, OFF, ServerConfig
 from marram.shared.place import READY, VERSION, told_error

@@ -30,9 +30,15 @@ from dataclasses import fields
 from typing import Any, Final
 
 from marram import errors
-from marram.client.near import Near
-from marram.env import posix_env
-from marram.env.beside import (
+from marram.api.client.near_cache import Near
+from marram.errors import ConnectionLost, Error, Locked, ReadOnly, Unsupported
+from marram.foundation.env import posix_env
+from marram.foundation.env.key_versions import Touches
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.lock import stopped
+from marram.foundation.env.ownership import explain
+from marram.foundation.env.posix import stopped_owner
+from marram.foundation.env.processes import (
     Descriptor,
     Turn,
     listen,
@@ -43,15 +49,9 @@ from marram.env.beside import (
     start_beside,
     uid_of,
 )
-from marram.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
-from marram.env.lock import stopped
-from marram.env.ownership import explain
-from marram.env.posix import stopped_owner
-from marram.env.touches import Touches
-from marram.errors import ConnectionLost, Error, Locked, ReadOnly, Unsupported
-from marram.options import Options
-from marram.protocol.resp_client import encode_command
-from marram.store.eviction import POLICIES
+from marram.foundation.options import Options
+from marram.foundation.protocol.resp_client import encode_command
+from marram.storage.store.eviction import POLICIES
 from marram.version import __version__
 
 READY: Final = b"ready"

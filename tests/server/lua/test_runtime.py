@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import ErrorReply, Reply
+from marram.foundation.protocol.replies import ErrorReply, Reply
 
 pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
 

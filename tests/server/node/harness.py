@@ -15,13 +15,13 @@ import heapq
 from collections.abc import Callable
 from typing import Any
 
-from marram.options import Options
-from marram.protocol.replies import ErrorReply
+from marram.foundation.options import Options
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
-from marram.store.store import Store
+from marram.storage.store.store import Store
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 

@@ -15,13 +15,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from marram.cluster.replication.codec import decode_hello
 from marram.commands.spec import CommandError
-from marram.protocol.frames import FrameParser, Op, encode_error
-from marram.replication.codec import decode_hello
+from marram.foundation.protocol.frames import FrameParser, Op, encode_error
+from marram.server.cluster.peers import Peer
+from marram.server.cluster.role import PUSH_S
+from marram.server.cluster.upstream_connection import Uplink
 from marram.server.node.settings import ReplicationSettings, Settings
-from marram.server.replication.peers import Peer
-from marram.server.replication.role import PUSH_S
-from marram.server.replication.uplink import Uplink
 from tests.server.node.harness import Client, World
 from tests.simulated.disk import MemoryEnv
 
@@ -237,7 +237,7 @@ class Net:
         return frozenset((id(one), id(other))) in self.cuts
 
     def accept(self, world: World, wire: Wire) -> None:
-        """What server/doors/frames.py does with op 3, and with op 7."""
+        """What server/listeners/frames.py does with op 3, and with op 7."""
         parser = FrameParser()
 
         def first(data: bytes) -> None:

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from marram.commands.table import TABLE
-from marram.protocol.resp import encode
-from marram.protocol.resp_client import ReplyParser
+from marram.foundation.protocol.resp import encode
+from marram.foundation.protocol.resp_client import ReplyParser
+from marram.server.commands.table import TABLE
 from marram.server.node.settings import Settings
 from tests.differential.redis_oracle import MISSING, Connection, redis_server
 from tests.server.node.harness import PENDING, Client, World

@@ -9,8 +9,8 @@ import pytest
 import marram
 from marram.cli.sink import StoreSink
 from marram.cli.transfer import _store_rows
-from marram.tools.backup import backup, extend
-from marram.tools.restore import restore
+from marram.storage.tools.backup import backup, extend
+from marram.storage.tools.restore import restore
 from tests.server.node.harness import Client, World
 from tests.server.node.replicas import Net, state, told
 from tests.simulated.disk import MemoryEnv

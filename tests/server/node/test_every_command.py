@@ -9,9 +9,9 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from marram.commands.spec import Command
-from marram.commands.table import TABLE
-from marram.protocol.replies import ErrorReply
-from marram.protocol.resp import encode
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp import encode
+from marram.server.commands.table import TABLE
 from marram.server.node.deferred import Deferred
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import Settings

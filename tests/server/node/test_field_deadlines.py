@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from marram.protocol.replies import NULL_ARRAY
+from marram.foundation.protocol.replies import NULL_ARRAY
 from marram.server.node.upkeep import EXPIRY_KEYS
 from tests.server.node.harness import World
 

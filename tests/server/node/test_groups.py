@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from marram.protocol.replies import OK
-from marram.replication.election import Follow, Rest
-from marram.server.replication.recover import recover
+from marram.cluster.replication.election import Follow, Rest
+from marram.foundation.protocol.replies import OK
+from marram.server.cluster.recover import recover
 from tests.depth import deep
 from tests.server.node.harness import PENDING
 from tests.server.node.replicas import Net

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from marram.errors import StoreFailed
-from marram.protocol.replies import OK
-from marram.server.replication import peers
+from marram.foundation.protocol.replies import OK
+from marram.server.cluster import peers
 from tests.server.node.replicas import Net
 from tests.simulated.faulty import Fault
 

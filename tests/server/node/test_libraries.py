@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from marram.coding.batch import OWN_KEYSPACE
-from marram.options import Options
-from marram.protocol.replies import OK, ErrorReply
+from marram.foundation.coding.batch import OWN_KEYSPACE
+from marram.foundation.options import Options
+from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.node.settings import Settings
-from marram.store.store import Store
+from marram.storage.store.store import Store
 from tests.server.node.harness import World
 from tests.server.node.replicas import Net, told
 

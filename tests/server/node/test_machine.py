@@ -13,10 +13,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from marram.coding.entry import entry_of, is_expired
-from marram.options import Options
-from marram.protocol.replies import NULL_ARRAY, OK, QUEUED, ErrorReply
-from marram.store.store import Store
+from marram.foundation.coding.entry import entry_of, is_expired
+from marram.foundation.options import Options
+from marram.foundation.protocol.replies import NULL_ARRAY, OK, QUEUED, ErrorReply
+from marram.storage.store.store import Store
 from tests.depth import deep
 from tests.server.node.harness import ENGINES, Client, World
 

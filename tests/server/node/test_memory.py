@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from marram.engines.engine import LARGE_BYTES
 from marram.errors import OutOfMemory
-from marram.protocol.replies import OK, ErrorReply
+from marram.foundation.protocol.replies import OK, ErrorReply
+from marram.storage.engines.engine import LARGE_BYTES
 from tests.server.node.harness import Client, World
 
 REFUSED = "OOM not enough memory"

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from marram.coding.batch import Batch, put
 from marram.commands.spec import Command, flags
-from marram.native.packed import KEY_BYTES
-from marram.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
+from marram.foundation.coding.batch import Batch, put
+from marram.foundation.native.packed import KEY_BYTES
+from marram.foundation.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
 from marram.server.node.node import OUT_OF_MEMORY
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.rows import Row

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from marram.env.layout import MEMBER, NEW_MEMBER, put_in_place, write_new
 from marram.errors import InvalidArgument
-from marram.protocol.replies import OK
-from marram.server.replication.recover import recover
-from marram.tools.backup import backup
+from marram.foundation.env.layout import MEMBER, NEW_MEMBER, put_in_place, write_new
+from marram.foundation.protocol.replies import OK
+from marram.server.cluster.recover import recover
+from marram.storage.tools.backup import backup
 from tests.server.node.replicas import Net
 from tests.simulated.disk import MemoryEnv
 

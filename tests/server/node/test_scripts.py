@@ -6,7 +6,7 @@ from hashlib import sha1
 
 import pytest
 
-from marram.protocol.replies import OK, Push
+from marram.foundation.protocol.replies import OK, Push
 from marram.server.node.settings import Settings
 from tests.server.node.harness import Client, World
 

@@ -9,17 +9,17 @@ from typing import Any
 
 import pytest
 
-from marram.client.feeds import Feed
-from marram.coding.batch import OWN_KEYSPACE, Batch, put
-from marram.coding.event import Event
-from marram.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
+from marram.api.client.feeds import Feed
+from marram.cluster.sharding.moves import Moves
+from marram.cluster.sharding.slot_map import decode
 from marram.errors import LogGone
-from marram.protocol.replies import NULL_ARRAY, OK, ErrorReply
-from marram.server.sharding.arriving import Arriving
-from marram.server.sharding.shard import Shard
-from marram.sharding.atlas import decode
-from marram.sharding.moves import Moves
-from marram.store.store import ARRIVES_KEY
+from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, put
+from marram.foundation.coding.event import Event
+from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
+from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply
+from marram.server.cluster.shard import Shard
+from marram.server.cluster.slot_import import Arriving
+from marram.storage.store.store import ARRIVES_KEY
 from tests.depth import SEED, deep
 from tests.server.node import harness
 from tests.server.node.harness import PENDING, Client, World
@@ -101,7 +101,7 @@ def test_h5_what_is_known_already_is_not_read_again(
     move(net, clients["b"], "0-99")
     net.advance(8000)
     read: list[bytes] = []
-    monkeypatch.setattr("marram.sharding.atlas.decode", read.append)
+    monkeypatch.setattr("marram.cluster.sharding.slot_map.decode", read.append)
     net.advance(5000)
     assert not read
 
@@ -716,7 +716,7 @@ def takes_without_the_tail(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def shows_what_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
     """A key shown twice: while it is copied both groups have it."""
-    monkeypatch.setattr("marram.coding.slots.Slots.flags", None)
+    monkeypatch.setattr("marram.foundation.coding.slots.Slots.flags", None)
 
 
 def reads_on_ahead_of_the_giver(monkeypatch: pytest.MonkeyPatch) -> None:

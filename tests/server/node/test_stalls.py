@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from marram.coding.batch import Batch
-from marram.engines.engine import EngineBase
-from marram.protocol.replies import OK, Simple
+from marram.foundation.coding.batch import Batch
+from marram.foundation.protocol.replies import OK, Simple
 from marram.server.node.stalls import LOOK_S
-from marram.store.store import Store
+from marram.storage.engines.engine import EngineBase
+from marram.storage.store.store import Store
 from tests.server.node.harness import PENDING, World
 
 LOOK_MS = int(LOOK_S * 1000)

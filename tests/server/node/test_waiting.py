@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from marram.protocol.replies import NULL_ARRAY, ErrorReply
-from marram.server.node.waiting import NO_MORE_WRITES
+from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply
+from marram.server.node.blocked import NO_MORE_WRITES
 from tests.server.node.harness import PENDING, World
 
 

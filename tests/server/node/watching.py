@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from marram.client.feeds import Feeds, Question, places_of
-from marram.client.groups import Groups
-from marram.client.route import Elsewhere, Route, read_told
-from marram.client.url import parse_url
-from marram.coding.event import Event
+from marram.api.client.feeds import Feeds, Question, places_of
+from marram.api.client.route import Elsewhere, Route, read_told
+from marram.api.client.shards import Groups
+from marram.api.client.url import parse_url
 from marram.errors import ConnectionLost, Error
+from marram.foundation.coding.event import Event
 from tests.server.node.harness import PENDING, Client
 from tests.server.node.replicas import Net
 

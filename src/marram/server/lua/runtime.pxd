@@ -1,7 +1,7 @@
 cimport cython
 
-from marram.native.digits cimport decimal
-from marram.native.lua cimport Function as Handle, Interpreter
+from marram.foundation.native.digits cimport decimal
+from marram.foundation.native.lua cimport Function as Handle, Interpreter
 
 cdef Py_ssize_t _EACH
 

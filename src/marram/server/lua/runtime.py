@@ -24,13 +24,13 @@ from typing import Any, Final, NamedTuple
 
 from marram.commands.numbers import whole
 from marram.errors import Error
-from marram.native.digits import decimal
-from marram.native.lua import Interpreter
-from marram.protocol.replies import ErrorReply, Reply, Simple, text_to_wire, wire_to_text
-from marram.protocol.resp import encode
-from marram.protocol.resp_client import ReplyLimits, ReplyParser
+from marram.foundation.native.digits import decimal
+from marram.foundation.native.lua import Interpreter
+from marram.foundation.protocol.replies import ErrorReply, Reply, Simple, text_to_wire, wire_to_text
+from marram.foundation.protocol.resp import encode
+from marram.foundation.protocol.resp_client import ReplyLimits, ReplyParser
 from marram.server.lua.lines import keep_lines
-from marram.server.lua.words import WORDS, ArgumentError
+from marram.server.lua.redis_libraries import WORDS, ArgumentError
 
 _logger = logging.getLogger("marram.server.scripts")
 

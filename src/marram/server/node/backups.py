@@ -13,12 +13,12 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.env.api import Env
+from marram.foundation.env.api import Env
 from marram.server.node.settings import Settings
-from marram.store.store import Store
+from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
-    from marram.tools.series import Backup
+    from marram.storage.tools.series import Backup
 
 _logger = logging.getLogger("marram.backup")
 
@@ -65,7 +65,7 @@ class Backups:
         pause_s = self.every_s
         started_ns = self._env.monotonic_ns()
         try:
-            from marram.tools.series import Series
+            from marram.storage.tools.series import Series
 
             settings = self._settings
             series = Series(self._store, settings.backup_dir, settings.backup_keep_s)

@@ -5,7 +5,7 @@ Owns the sessions by id and what is held back; not what a session is (session.py
 Four things hold commands back, each for itself: a pause, which somebody asked for and which ends
 at its time or by UNPAUSE; the stall of writes, which lasts while the store cannot keep up
 (upkeep.py); in an elected group, that nobody leads (replication/membership.py); and that the keys
-of a command are on their way to another group (sharding/shard.py).
+of a command are on their way to another group (cluster/shard.py).
 
 L1  ids are never reused while the node lives.
 L2  held commands run in the order they came, once nothing holds them, each session's first; what
@@ -22,8 +22,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from marram.env.api import Env
-from marram.protocol.replies import ErrorReply
+from marram.foundation.env.api import Env
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.loop import Loop, Timer
 from marram.server.node.rows import Row

@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Any
 
 from marram.commands.spec import CommandError
-from marram.engines.contract import Range
 from marram.errors import Interrupted
-from marram.store.store import Store
+from marram.storage.engines.contract import Range
+from marram.storage.store.store import Store
 
 NO_TABLES = "the memory engine has no tables to compact"
 PAUSED = "compactions are paused; COMPACT RESUME lets them go on"

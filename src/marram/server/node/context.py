@@ -10,16 +10,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from marram.coding.batch import DATABASES, Change
 from marram.commands.context import REPLY_ON, Awaited
 from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
-from marram.protocol.replies import Push
+from marram.foundation.coding.batch import DATABASES, Change
+from marram.foundation.protocol.replies import Push
 from marram.server.node import info
 from marram.server.node.session import Session
-from marram.store.view import View
+from marram.storage.store.view import View
 
 if TYPE_CHECKING:
+    from marram.server.cluster.role import Replication
     from marram.server.node.clients import Clients
     from marram.server.node.copies import Copies
     from marram.server.node.feeds import Feeds
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from marram.server.node.transactions import Transactions
     from marram.server.node.upkeep import Upkeep
     from marram.server.node.users import Users
-    from marram.server.replication.role import Replication
 
 
 class NodeContext:

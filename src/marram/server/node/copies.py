@@ -1,7 +1,7 @@
 """SYNC's answer: all data as an RDB file, for Redis's tools.
 
 Owns the way of the file to a client, and where MIGRATE begins (migration.py); the file's bytes are
-tools/rdb_file.py's.
+storage/interchange/rdb_file.py's.
 
 S1  a file shows one position, and none of it leaves before that is committed.
 S2  it is made in pieces, beside the node's thread: the next one once the client took most of the
@@ -17,20 +17,20 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
-from marram.coding.batch import DATABASES
-from marram.coding.collections import by_clock
-from marram.coding.entry import entry_of, flat
-from marram.coding.slots import slot_of
-from marram.commands.copying import BY_MARK, FUNCTIONS, NO_KEYS, Move
 from marram.commands.spec import CommandError
-from marram.engines.contract import Pin
-from marram.protocol.replies import NO_REPLY, Reply, Unframed
+from marram.foundation.coding.batch import DATABASES
+from marram.foundation.coding.collections import by_clock
+from marram.foundation.coding.entry import entry_of, flat
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.protocol.replies import NO_REPLY, Reply, Unframed
+from marram.server.commands.copying import BY_MARK, FUNCTIONS, NO_KEYS, Move
 from marram.server.node.deferred import Deferred
 from marram.server.node.migration import Migration
 from marram.server.node.work import Work
-from marram.store.clock import wall_time
-from marram.tools.dump import Row
-from marram.tools.rdb_file import pieces_of_file
+from marram.storage.engines.contract import Pin
+from marram.storage.interchange.dump import Row
+from marram.storage.interchange.rdb_file import pieces_of_file
+from marram.storage.store.clock import wall_time
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

@@ -20,14 +20,14 @@ from collections.abc import Callable
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from marram.coding.event import Event, Place, read_place, to_fields
 from marram.commands.context import WantedChanges
 from marram.errors import Error, LogGone
-from marram.protocol.replies import ErrorReply
+from marram.foundation.coding.event import Event, Place, read_place, to_fields
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.live import ByPrefix, Live
 from marram.server.node.work import Work
-from marram.store.feed import Feed
+from marram.storage.store.feed import Feed
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

@@ -14,12 +14,12 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.coding.batch import DATABASES
-from marram.commands.connection import COMPATIBLE_VERSION
+from marram.foundation.coding.batch import DATABASES
+from marram.server.cluster import figures
+from marram.server.commands.connection import COMPATIBLE_VERSION
 from marram.server.node.parameters import policy_name
 from marram.server.node.process import usage
-from marram.server.replication import figures
-from marram.tools import machine
+from marram.storage.tools import machine
 from marram.version import __version__
 
 if TYPE_CHECKING:

@@ -20,13 +20,12 @@ from collections.abc import Iterable, Iterator
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from marram.coding.batch import OWN_KEYSPACE, delete, put
-from marram.coding.entry import string_of
-from marram.commands.connection import COMPATIBLE_VERSION
 from marram.commands.spec import Args, CommandError
-from marram.engines.contract import Pin
-from marram.protocol.replies import ErrorReply, Reply, wire_to_text
-from marram.protocol.resp import split_inline
+from marram.foundation.coding.batch import OWN_KEYSPACE, delete, put
+from marram.foundation.coding.entry import string_of
+from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
+from marram.foundation.protocol.resp import split_inline
+from marram.server.commands.connection import COMPATIBLE_VERSION
 from marram.server.lua.runtime import (
     BAD_NAME,
     FUNCTION_NAME,
@@ -36,7 +35,8 @@ from marram.server.lua.runtime import (
     ScriptError,
 )
 from marram.server.node.scripts import Running, Scripts
-from marram.tools.rdb import NotWhole, libraries_of, libraries_payload
+from marram.storage.engines.contract import Pin
+from marram.storage.interchange.rdb import NotWhole, libraries_of, libraries_payload
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

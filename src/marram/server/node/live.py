@@ -17,11 +17,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from marram.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
-from marram.coding.event import Event, Place, Scope, events_of, is_move
 from marram.errors import InvalidArgument
-from marram.store.history import LogTail
-from marram.store.store import Store
+from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
+from marram.foundation.coding.event import Event, Place, Scope, events_of, is_move
+from marram.storage.store.history import LogTail
+from marram.storage.store.store import Store
 
 RECENT_BYTES: Final = 4 << 20
 _PIECE_BYTES: Final = 256 * 1024

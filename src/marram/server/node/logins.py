@@ -16,10 +16,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from marram.commands.rights import Denied, User
-from marram.protocol.replies import ErrorReply
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import Deferred
 from marram.server.node.loop import Loop
+from marram.server.node.rights import Denied, User
 from marram.server.node.session import Session
 from marram.server.node.users import Users
 

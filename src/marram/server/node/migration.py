@@ -15,17 +15,17 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from marram.coding.collections import by_clock
-from marram.coding.entry import entry_of, flat
-from marram.engines.contract import Pin
 from marram.errors import ProtocolError
-from marram.protocol.replies import OK, ErrorReply, Reply
+from marram.foundation.coding.collections import by_clock
+from marram.foundation.coding.entry import entry_of, flat
+from marram.foundation.protocol.replies import OK, ErrorReply, Reply
 from marram.server.node.deferred import Deferred
 from marram.server.node.work import Work
-from marram.tools.rdb import payload_of
+from marram.storage.engines.contract import Pin
+from marram.storage.interchange.rdb import payload_of
 
 if TYPE_CHECKING:
-    from marram.commands.copying import Move
+    from marram.server.commands.copying import Move
     from marram.server.node.copies import Target
     from marram.server.node.node import Node
     from marram.server.node.session import Session

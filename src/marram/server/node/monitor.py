@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from marram.protocol.replies import Simple
+from marram.foundation.protocol.replies import Simple
 from marram.server.node.session import Session
 from marram.server.node.slowlog import redacted
 

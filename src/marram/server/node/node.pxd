@@ -1,11 +1,11 @@
 cimport cython
-from marram.coding.batch cimport Batch
+from marram.foundation.coding.batch cimport Batch
 from marram.server.node.pipeline cimport Pipeline
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
-from marram.store.commit cimport CommitQueue
-from marram.store.clock cimport StoreClock, ask
-from marram.store.view cimport View
+from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.clock cimport StoreClock, ask
+from marram.storage.store.view cimport View
 
 
 cdef class Traffic:

@@ -29,33 +29,36 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from marram.coding.batch import KEYSPACES, PATCH, PUT, Batch, Change, changes_of, clears
-from marram.coding.entry import TYPE_STRING, WrongType
-from marram.coding.slots import slot_of
 from marram.commands.context import REPLY_OFF, REPLY_ON, REPLY_SKIP, REPLY_SKIP_NEXT, MustWait
-from marram.commands.diagnostics import DEBUG_OFF
 from marram.commands.spec import WRONG_TYPE, CommandError
-from marram.commands.table import TABLE
 from marram.commands.values import MAX_STRING_BYTES
-from marram.env.api import Env
 from marram.errors import Closed, Corruption, Error, LogGone, ReadOnly, StoreFailed, StoreFull
-from marram.protocol.replies import NO_REPLY, ErrorReply, Reply
+from marram.foundation.coding.batch import KEYSPACES, PATCH, PUT, Batch, Change, changes_of, clears
+from marram.foundation.coding.entry import TYPE_STRING, WrongType
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.env.api import Env
+from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
+from marram.server.cluster.role import Replication
+from marram.server.cluster.routing import REDIRECTS
+from marram.server.commands.diagnostics import DEBUG_OFF
+from marram.server.commands.table import TABLE
+from marram.server.node.blocked import Waiting
 from marram.server.node.clients import Clients
 from marram.server.node.context import NodeContext
 from marram.server.node.copies import Copies
 from marram.server.node.deferred import Deferred
+from marram.server.node.expired_events import Removals
 from marram.server.node.feeds import Feeds
 from marram.server.node.latency import Latency
 from marram.server.node.libraries import Libraries
 from marram.server.node.logins import Logins
 from marram.server.node.loop import Loop
 from marram.server.node.monitor import Monitors
-from marram.server.node.notices import Notices
+from marram.server.node.notifications import Notices
 from marram.server.node.parameters import Parameters
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.pubsub import Channels
-from marram.server.node.removals import Removals
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.scripts import Scripts, may_interrupt
 from marram.server.node.session import Push, Session
@@ -66,13 +69,10 @@ from marram.server.node.tracking import Tracking
 from marram.server.node.transactions import Transactions, because
 from marram.server.node.upkeep import Upkeep
 from marram.server.node.users import Users, no_longer_permitted, no_permission
-from marram.server.node.waiting import Waiting
-from marram.server.replication.role import Replication
-from marram.server.replication.routing import REDIRECTS
-from marram.store.clock import ask
-from marram.store.eviction import LimitReached
-from marram.store.store import Store
-from marram.store.view import View
+from marram.storage.store.clock import ask
+from marram.storage.store.eviction import LimitReached
+from marram.storage.store.store import Store
+from marram.storage.store.view import View
 
 _logger = logging.getLogger("marram.server.node")
 

@@ -25,11 +25,11 @@ from typing import Any, Final, Protocol
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
-from marram.options import Options
-from marram.server.node.notices import LETTERS, normal_form
+from marram.foundation.options import Options
+from marram.server.node.notifications import LETTERS, normal_form
 from marram.server.node.passwords import Password
 from marram.server.node.settings import OutputLimit, Settings
-from marram.store.store import Store
+from marram.storage.store.store import Store
 
 _INT64_MAX: Final = (1 << 63) - 1
 _UINT32_MAX: Final = (1 << 32) - 1

@@ -16,9 +16,9 @@ import base64
 import hashlib
 from typing import Final
 
-from marram.commands.rights import digest_of
+from marram.cluster.replication.credentials import Secret
 from marram.errors import InvalidArgument
-from marram.replication.credentials import Secret
+from marram.server.node.rights import digest_of
 
 # 16 MiB and some 50 ms.
 _LOG2_N: Final = 14
@@ -37,7 +37,7 @@ class Password:
     """What is kept of a password.
 
     secret: what replicas prove that they know. digest: what the user "default" logs in with
-    (commands/rights.py). random: RANDOM_BYTES of them, for this one alone.
+    (server/node/rights.py). random: RANDOM_BYTES of them, for this one alone.
     """
 
     __slots__ = ("digest", "secret")

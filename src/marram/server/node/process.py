@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from marram.env.api import Env
+from marram.foundation.env.api import Env
 
 _PAGE_BYTES: Final = 4096
 _TICKS_A_SECOND: Final = 100  # Linux's USER_HZ on every machine we know

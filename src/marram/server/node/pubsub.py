@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
-from marram.protocol.replies import Push
+from marram.foundation.protocol.replies import Push
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
 

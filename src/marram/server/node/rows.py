@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from marram.commands.spec import Args, Command
-from marram.native.requests import name_of
-from marram.protocol.replies import wire_to_text
+from marram.foundation.native.requests import name_of
+from marram.foundation.protocol.replies import wire_to_text
 
 _NAMES_CACHED_MAX: Final = 4096  # spellings such as "Get"; the commands have a few hundred
 _ANY_NUMBER: Final = 1 << 62

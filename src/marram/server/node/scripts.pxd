@@ -1,12 +1,12 @@
 cimport cython
 
-from marram.commands.scripting cimport count_keys
+from marram.server.commands.scripting cimport count_keys
 from marram.server.lua.runtime cimport Host, Lua
 from marram.server.node.pipeline cimport Pipeline
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
 from marram.server.node.transactions cimport Execution, Transactions
-from marram.store.clock cimport ask
+from marram.storage.store.clock cimport ask
 
 
 cdef class Running:

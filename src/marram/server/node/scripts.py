@@ -21,16 +21,16 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from marram.commands.connection import COMPATIBLE_VERSION
-from marram.commands.scripting import count_keys
 from marram.commands.spec import CommandError
 from marram.errors import Error
-from marram.protocol.replies import ErrorReply, Reply, wire_to_text
+from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
+from marram.server.commands.connection import COMPATIBLE_VERSION
+from marram.server.commands.scripting import count_keys
 from marram.server.lua.runtime import FLAGS, Host, Lua, ScriptError
 from marram.server.node.deferred import Deferred
 from marram.server.node.session import Session
 from marram.server.node.users import no_permission_in_script
-from marram.store.clock import ask
+from marram.storage.store.clock import ask
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

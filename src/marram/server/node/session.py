@@ -16,8 +16,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from marram.commands.context import REPLY_ON, OpenSnapshot
-from marram.commands.rights import User
-from marram.store.view import View
+from marram.server.node.rights import User
+from marram.storage.store.view import View
 
 if TYPE_CHECKING:
     from marram.server.node.deferred import Deferred

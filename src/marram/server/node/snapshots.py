@@ -17,7 +17,7 @@ from marram.commands.context import OpenSnapshot
 from marram.commands.spec import CommandError
 from marram.server.node.session import Session
 from marram.server.node.settings import Settings
-from marram.store.store import Store
+from marram.storage.store.store import Store
 
 
 class Snapshots:

@@ -18,9 +18,9 @@ from __future__ import annotations
 import logging
 from typing import Any, Final, Protocol
 
-from marram.env.api import Env
+from marram.foundation.env.api import Env
 from marram.server.node.loop import Loop
-from marram.store.store import Store
+from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
 

@@ -17,9 +17,9 @@ from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.coding.batch import DELETE_RANGE, SWAP, Change
-from marram.commands.tracking import Cached
-from marram.protocol.replies import Push
+from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change
+from marram.foundation.protocol.replies import Push
+from marram.server.commands.tracking import Cached
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

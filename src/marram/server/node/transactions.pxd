@@ -1,6 +1,6 @@
 from marram.server.node.pipeline cimport Pipeline
 from marram.server.node.session cimport Session
-from marram.store.commit cimport CommitQueue
+from marram.storage.store.commit cimport CommitQueue
 
 
 cdef class Execution:

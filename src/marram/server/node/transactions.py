@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Final
 
 from marram.commands.spec import CommandError
 from marram.errors import Error
-from marram.protocol.replies import NULL_ARRAY, QUEUED, ErrorReply, Reply
+from marram.foundation.protocol.replies import NULL_ARRAY, QUEUED, ErrorReply, Reply
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 from marram.server.node.watches import Watches
-from marram.store.store import Store
+from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

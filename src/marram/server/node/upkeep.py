@@ -20,17 +20,17 @@ from contextlib import suppress
 from typing import Any, Final, Protocol
 
 from marram.commands.spec import CommandError
-from marram.engines.contract import Range
-from marram.env.api import Env
 from marram.errors import Corruption, Error, StoreFull
-from marram.protocol.replies import ErrorReply
+from marram.foundation.env.api import Env
+from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.backups import Backups
 from marram.server.node.compaction import Compaction
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.loop import Loop
 from marram.server.node.settings import Settings
 from marram.server.node.stalls import Gate, Stalls
-from marram.store.store import Store
+from marram.storage.engines.contract import Range
+from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
 
@@ -233,7 +233,7 @@ class Upkeep:
 
         It is made in the directory that the operator chose for backups. Raises CommandError.
         """
-        from marram.tools.backup import backup
+        from marram.storage.tools.backup import backup
 
         root = self._settings.backup_dir
         if not root:
@@ -242,7 +242,7 @@ class Upkeep:
 
     def verify(self, answer: Callable[[Any], Any]) -> Deferred:
         """Read every byte of the store's files; answer(the report)."""
-        from marram.tools.verify import verify_store
+        from marram.storage.tools.verify import verify_store
 
         return self._run("verify", lambda: answer(verify_store(self._store)))
 

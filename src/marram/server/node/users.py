@@ -1,6 +1,6 @@
 """The users, and what was refused to them.
 
-Owns who there is, where users are kept, and ACL LOG; what a user may do is commands/rights.py's,
+Owns who there is, where users are kept, and ACL LOG; what a user may do is server/node/rights.py's,
 who is logged in as whom a session's own business.
 
 U1  users are a row in the store (coding/batch.py OWN_KEYSPACE): they are as durable as data, every
@@ -22,13 +22,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from marram.coding.batch import OWN_KEYSPACE, put
-from marram.coding.entry import entry_of
 from marram.commands.context import Refusal
-from marram.commands.rights import EVERYTHING, Denied, RuleError, User, read_user
 from marram.commands.spec import CommandError
-from marram.env.layout import put_in_place, write_new
 from marram.errors import InvalidArgument
+from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.env.layout import put_in_place, write_new
+from marram.server.node.rights import EVERYTHING, Denied, RuleError, User, read_user
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

@@ -18,12 +18,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from marram.coding.batch import DELETE, DELETE_RANGE, EXPIRE, SWAP, Change
-from marram.coding.entry import is_expired, lasts_until
-from marram.coding.live import next_due
-from marram.coding.slots import Slots, slot_of
-from marram.engines.contract import Space
+from marram.foundation.coding.batch import DELETE, DELETE_RANGE, EXPIRE, SWAP, Change
+from marram.foundation.coding.entry import is_expired, lasts_until
+from marram.foundation.coding.live import next_due
+from marram.foundation.coding.slots import Slots, slot_of
 from marram.server.node.session import Session
+from marram.storage.engines.contract import Space
 
 Place = tuple[int, bytes]
 """(keyspace, key)."""

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from marram.env.api import Env
+from marram.foundation.env.api import Env
 from marram.server.node.loop import Loop
 
 T = TypeVar("T")

@@ -1,0 +1,264 @@
+"""A blocking connection, and the handshake of all.
+
+Owns sockets and time limits; not what is asked (calls.py), not whether a broken call may be run
+again (links.py).
+
+N1  a connection in which anything went wrong is closed: the next call never reads the reply of an
+    earlier one.
+N2  a call that has many commands reads replies while it sends: two full buffers cannot lock both
+    sides up.
+
+Threading: a connection by one thread at a time.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from marram.api.client.refusals import refusal
+from marram.api.client.route import LOST, Elsewhere, Route, Told, check_leads, read_told
+from marram.api.client.tls import connected, reason
+from marram.api.client.url import Target
+from marram.errors import ConnectionLost, ProtocolError
+from marram.foundation.env import posix_env
+from marram.foundation.protocol.replies import ErrorReply, Push, Reply
+from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from marram.version import __version__
+
+T = TypeVar("T")
+
+_SMALL_BYTES = 32 << 10  # a request this small fits the socket's buffer: plain sendall()
+_RECEIVE_BYTES = 64 << 10
+_NO_CERTIFICATE = "it may want a certificate: cert= and key= in the URL"
+
+
+def handshake(target: Target) -> tuple[bytes, int]:
+    """What every connection says first, as bytes, and how many replies that brings: greeted() reads
+    them.
+    """
+    hello = [b"HELLO", b"3"]
+    if target.password:
+        hello += [b"AUTH", (target.user or "default").encode(), target.password.encode()]
+    commands = [
+        hello,
+        [b"CLIENT", b"SETINFO", b"LIB-NAME", b"marram"],
+        [b"CLIENT", b"SETINFO", b"LIB-VER", __version__.encode()],
+        [b"CLUSTER", b"MYID"],
+        [b"CLUSTER", b"SLOTS"],
+    ]
+    if target.keyspace:  # a new connection is about 0, and not everybody may run SELECT
+        commands.append([b"SELECT", b"%d" % target.keyspace])
+    return b"".join(map(encode_command, commands)), len(commands)
+
+
+def greeted(replies: list[Reply], *, leads: bool) -> Told | None:
+    """What a server says of the groups that share the keys; None: it is in none.
+
+    leads: a member of a group will do only if it leads. Raises what the server refused HELLO or
+    SELECT with; Elsewhere. The other replies are to courtesies whose failure does not matter.
+    """
+    hello, _, _, node, slots, *selected = replies
+    for reply in (hello, *selected):
+        if isinstance(reply, ErrorReply):
+            raise refusal(reply)
+    told = read_told(hello, node, slots)
+    if leads:
+        check_leads(hello, told)
+    return told
+
+
+class Unsent(ConnectionLost):
+    """The connection had ended, and nothing of the request was sent."""
+
+
+class Connection:
+    """A connection whose server has been greeted."""
+
+    __slots__ = (
+        "__weakref__",
+        "_parser",
+        "_poll",
+        "_socket",
+        "_target",
+        "address",
+        "forks",
+        "seat",
+        "timeout_s",
+        "told",
+        "touches",
+    )
+
+    def __init__(
+        self, target: Target, timeout_s: float | None, forks: int = 0, *, leads: bool = True
+    ) -> None:
+        """Connect and greet. timeout_s: the longest silence to bear, None for any.
+
+        leads: a member of a group will do only if it leads. Raises ConnectionLost: nobody answers
+        there; ServerError: the password is wrong; Elsewhere.
+        """
+        self._target = target
+        self.address: str = target.address
+        self.timeout_s: float | None = timeout_s
+        self.forks: int = forks  # of the pool, when this was made (pools.py N3)
+        self.seat: Any = None  # while it is in use
+        self.touches: tuple[int, int] | None = None  # the pool's, when this was made
+        self._socket = _connected(target, timeout_s)
+        self._poll = select.poll()
+        self._poll.register(self._socket, select.POLLIN)
+        self._parser = ReplyParser()
+        greeting, count = handshake(target)
+        try:
+            self.told: Told | None = greeted(self.exchange(greeting, count), leads=leads)
+        except ConnectionLost as error:
+            if target.tls is not None and target.tls.cert is None:
+                raise ConnectionLost(f"{error}; {_NO_CERTIFICATE}") from error
+            raise
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def quiet(self) -> bool:
+        """Whether nothing has come from the server since the last reply: no data, no end."""
+        return not self._poll.poll(0)
+
+    def exchange(self, request: bytes, count: int, *, patient: bool = False) -> list[Reply]:
+        """Send a request of `count` commands and return their replies.
+
+        patient: wait as long as it takes. Raises ConnectionLost, ProtocolError; closed then (N1).
+        A Unix socket tells at once if the server has gone: Unsent.
+        """
+        replies: list[Reply] = []
+        timeout_s = None if patient else self.timeout_s
+        try:
+            if self._socket.gettimeout() != timeout_s:  # setting it is a system call
+                self._socket.settimeout(timeout_s)
+            if len(request) <= _SMALL_BYTES:
+                self._socket.sendall(request)
+            else:
+                self._send_and_read(request, replies)
+            while len(replies) < count:
+                self._read(replies)
+        except OSError as error:
+            self.close()
+            is_unsent = self._target.way is not None and isinstance(error, BrokenPipeError)
+            lost = Unsent if is_unsent else ConnectionLost
+            raise lost(f"the connection to {self.address} broke: {reason(error)}") from error
+        except BaseException:
+            self.close()
+            raise
+        if len(replies) > count:
+            self.close()
+            raise ProtocolError(f"{self._target.address} sent more replies than commands came")
+        return replies
+
+    def send(self, request: bytes) -> None:
+        """Send a small request; exchange(b"", count) brings its replies. Raises ConnectionLost."""
+        try:
+            self._socket.settimeout(self.timeout_s)
+            self._socket.sendall(request)
+        except OSError as error:
+            self.close()
+            raise ConnectionLost(
+                f"the connection to {self._target.address} broke: {reason(error)}"
+            ) from error
+
+    def fileno(self) -> int:
+        """Of the socket, for select.poll()."""
+        return self._socket.fileno()
+
+    def listen(self, request: bytes) -> Iterator[Reply]:
+        """Send a request and yield everything that comes, pushes too, for as long as it comes.
+
+        Raises ConnectionLost. The connection is of no use for exchange() afterwards.
+        """
+        try:
+            self._socket.settimeout(None)
+            self._socket.sendall(request)
+            while data := self._socket.recv(_RECEIVE_BYTES):
+                yield from self._parser.feed(data)
+        except OSError as error:
+            raise ConnectionLost(
+                f"the connection to {self._target.address} broke: {reason(error)}"
+            ) from error
+        raise ConnectionLost(f"{self._target.address} closed the connection")
+
+    def hang_up(self) -> None:
+        """End the connection, also for a thread that waits for an answer on it."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        """Close the socket; idempotent."""
+        self._socket.close()
+
+    def _send_and_read(self, request: bytes, replies: list[Reply]) -> None:
+        """Keeps N2."""
+        left = memoryview(request)
+        timeout_s = self._socket.gettimeout()
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN | select.POLLOUT)
+        while left:
+            events = poll.poll(None if timeout_s is None else timeout_s * 1000)
+            if not events:
+                raise TimeoutError
+            if events[0][1] & ~select.POLLOUT:
+                if len(left) == len(request):  # there is nothing that it could answer yet
+                    raise BrokenPipeError("the server closed it")
+                self._read(replies)
+            else:
+                left = left[self._socket.send(left[:_RECEIVE_BYTES]) :]
+
+    def _read(self, replies: list[Reply]) -> None:
+        data = self._socket.recv(_RECEIVE_BYTES)
+        if not data:
+            raise ConnectionResetError("the server closed it")
+        found = self._parser.feed(data)
+        if self._parser.error is not None:
+            raise self._parser.error
+        replies += [reply for reply in found if not isinstance(reply, Push)]
+
+
+def _connected(target: Target, timeout_s: float | None) -> socket.socket:
+    if target.way is not None:
+        return target.way.connect()
+    try:
+        return connected(target.host, target.port, target.tls, timeout_s)
+    except OSError as error:
+        raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
+
+
+def try_on(
+    route: Route,
+    timeout_s: float | None,
+    attempt: Callable[[], T],
+    error: ConnectionLost | Elsewhere,
+) -> T:
+    """attempt() again, where the leader is by now; error: what it raised. Raises the last one."""
+    search = route.search(timeout_s)
+    while (pause_s := search.pause_s(error)) is not None:
+        posix_env().wait(pause_s)
+        try:
+            return attempt()
+        except LOST as another:
+            error = another
+    raise error
+
+
+def connect_to_leader(
+    route: Route, keyspace: int, timeout_s: float | None, forks: int = 0
+) -> Connection:
+    """A connection to the server that `route` leads to. Raises as Connection does."""
+
+    def attempt() -> Connection:
+        return Connection(replace(route.target, keyspace=keyspace), timeout_s, forks)
+
+    try:
+        return attempt()
+    except LOST as error:
+        return try_on(route, timeout_s, attempt, error)

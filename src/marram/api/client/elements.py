@@ -1,0 +1,62 @@
+"""db.hash(key) and its like over a connection.
+
+Owns how the calls of api/handles/element_calls.py are sent: several commands of one call between
+MULTI and EXEC, so that they are one step there as well.
+
+Threading: as the handle that it is mixed into.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol, TypeVar
+
+from marram.api.client.calls import MAX_ARGUMENTS, checked_key
+from marram.api.client.refusals import refusal
+from marram.api.handles.aio_elements import AsyncElements
+from marram.api.handles.element_methods import AsyncRun
+from marram.commands.call import Call
+from marram.errors import InvalidArgument, ProtocolError
+from marram.foundation.protocol.replies import ErrorReply, Reply
+
+T = TypeVar("T")
+
+
+def in_one_step(call: Call[T]) -> Call[T]:
+    """The same call as a server is to get it. Its reading raises what the server refused."""
+    if any(len(command) > MAX_ARGUMENTS for command in call.commands):
+        raise InvalidArgument(f"one step has at most {MAX_ARGUMENTS} arguments; split it")
+    if len(call.commands) < 2:
+        return call._replace(read=lambda replies: call.read(_answers(replies)))
+
+    def read(replies: list[Reply]) -> T:
+        *_, found = _answers(replies)
+        if not isinstance(found, list) or len(found) != len(call.commands):
+            raise ProtocolError("EXEC did not answer every command")
+        return call.read(_answers(found))
+
+    return call._replace(commands=[(b"MULTI",), *call.commands, (b"EXEC",)], read=read)
+
+
+def _answers(replies: Sequence[Reply]) -> list[Reply]:
+    """Replies without refusals, but for those of what the caller wants: the call reads these."""
+    for reply in replies:
+        if isinstance(reply, ErrorReply) and reply.code != "ERR":
+            raise refusal(reply)
+    return list(replies)
+
+
+class _Calls(Protocol):
+    async def call(self, call: Call[T]) -> T: ...
+
+
+class AsyncRemoteElements(AsyncElements):
+    """The collections of a server's store."""
+
+    __slots__ = ()
+
+    def _runs(self: _Calls, key: bytes) -> tuple[AsyncRun, bytes]:
+        async def run(call: Call[T], /) -> T:
+            return await self.call(in_one_step(call))
+
+        return run, checked_key(key)

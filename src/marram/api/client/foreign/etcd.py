@@ -1,0 +1,300 @@
+r"""etcd as an engine, by its v3 API: Range, Txn, Watch and leases.
+
+Owns what marram asks of etcd, and what etcd cannot do; not connections nor errors (etcd_link.py).
+
+E1  a position is (which cluster, revision): that of another cluster is not taken for this one's.
+E2  a commit is one Txn. Its conditions are revisions: for a key it is the very one, so that a
+    deletion counts as well; for a range none may be newer.
+E3  to etcd a range that ends at b"\0" has every key from its start on. A range of the API that ends
+    there has none, so it never gets here (engine.py S4).
+
+Threading: any thread, any loop.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from threading import Event, Lock, Semaphore
+from typing import Any, Final
+
+import grpc
+
+from marram.api.client.foreign.engine import (
+    Change,
+    Commit,
+    Count,
+    Done,
+    Engine,
+    Feed,
+    Found,
+    Page,
+    Range,
+    Row,
+)
+from marram.api.client.foreign.etcd_link import Link, refusal
+from marram.api.client.foreign.url import Place
+from marram.api.client.waiting import until
+from marram.errors import Conflict, Error, LogGone, ServerError
+from marram.foundation.coding.position import Position
+from marram.foundation.env import posix_env
+from marram.grpc import etcd_pb2 as messages
+
+LACKS: Final = {
+    "acks": "every write is on the disks of a majority before it returns",
+    "backup": "`etcdctl snapshot save` makes one",
+    "call": "it is for marram's own servers",
+    "checkpoint": "etcd makes its own",
+    "collections": "its values are strings; so no hash(), list(), set(), sorted_set()",
+    "compact": "it would end other programs' snapshots; see etcd's --auto-compaction-retention",
+    "follow": "etcd's members follow their leader by themselves",
+    "keyspace": "connect with another prefix instead",
+    "promote": "etcd elects its leader",
+    "verify": "`etcdctl endpoint hashkv` compares the members",
+}
+"""What etcd cannot do, or does by itself; docs/etcd.md shows this list."""
+
+_READS_AT_ONCE: Final = 128  # etcd's --max-txn-ops, if it is not told otherwise
+_ANSWERS_WAITING: Final = 16  # of a watch, which nobody has taken yet; then etcd has to wait
+
+_EPOCHS: Final = 2**31
+
+_KV: Final = "/etcdserverpb.KV"
+_LEASE: Final = "/etcdserverpb.Lease"
+
+
+class EtcdEngine(Engine):
+    """etcd. See engine.py for what each method promises."""
+
+    name = "etcd"
+    lacks: Mapping[str, str] = LACKS
+
+    def __init__(self, place: Place, timeout_s: float | None) -> None:
+        self._link = Link(place, timeout_s)
+
+    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+        if len(keys) == 1:
+            page = await self._range(messages.RangeRequest(key=keys[0], revision=at))
+            return Found(page.at, [page.rows[0] if page.rows else None])
+        rows: list[Row | None] = []
+        position = None
+        for begin in range(0, len(keys), _READS_AT_ONCE):
+            asked = [
+                messages.Operation(range=messages.RangeRequest(key=key, revision=at))
+                for key in keys[begin : begin + _READS_AT_ONCE]
+            ]
+            answer = await self._txn(messages.TxnRequest(success=asked), writes=False)
+            position = position or _position(answer)
+            at = at or position.sequence  # the rest is of the same moment
+            for each in answer.responses:
+                rows.append(_row(each.range.kvs[0]) if each.range.kvs else None)
+        return Found(position or (await self.read([b"\0"])).at, rows)
+
+    async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
+        request = _range_request(within, limit=limit, revision=at)
+        if reverse:
+            request.sort_order = messages.RangeRequest.DESCEND
+        return await self._range(request)
+
+    async def count(self, within: Range) -> Count:
+        answer = await self._ask_range(_range_request(within, count_only=True))
+        return Count(_position(answer), answer.count)
+
+    async def unchanged(self, within: Range, since: int) -> Position | None:
+        # If no key there is newer, all that are there were there: so equally many are the same.
+        newer = _range_request(within, min_mod_revision=since + 1, keys_only=True)
+        answer = await self._ask_range(newer)
+        if answer.kvs:
+            return None
+        position = _position(answer)
+        counts = [
+            (await self._ask_range(_range_request(within, count_only=True, revision=at))).count
+            for at in (since, position.sequence)
+        ]
+        return position if counts[0] == counts[1] else None
+
+    async def commit(self, commit: Commit) -> Done:
+        compare = messages.Compare
+        unchanged = [
+            compare(key=key, target=compare.MOD, result=compare.EQUAL, mod_revision=revision)
+            for key, revision in commit.unchanged.items()
+        ]
+        quiet = [
+            compare(
+                key=first,
+                range_end=end,
+                target=compare.MOD,
+                result=compare.LESS,
+                mod_revision=commit.since + 1,
+            )
+            for first, end in map(_bounds, commit.quiet)
+        ]
+        deletes = [
+            messages.Operation(delete_range=messages.DeleteRangeRequest(key=first, range_end=end))
+            for first, end in map(_bounds, commit.deletes)
+        ]
+        puts = [
+            messages.Operation(put=messages.PutRequest(key=key, value=value, lease=lease))
+            for key, value, lease in commit.puts
+        ]
+        request = messages.TxnRequest(compare=unchanged + quiet, success=deletes + puts)
+        answer = await self._txn(request, writes=True)
+        if not answer.succeeded:
+            raise Conflict("something that was read has changed or expired since")
+        return Done(_position(answer), sum(each.delete_range.deleted for each in answer.responses))
+
+    async def grant(self, ttl_ms: int) -> int:
+        request = messages.LeaseGrantRequest(ttl=-(-ttl_ms // 1000))
+        # A lease that nobody knows of ends by itself: so this is no write that could be in doubt.
+        answer = await self._link.call(f"{_LEASE}/LeaseGrant", request, messages.LeaseGrantResponse)
+        lease: int = answer.id
+        return lease
+
+    async def left_s(self, lease: int) -> float | None:
+        request, answer = (
+            messages.LeaseTimeToLiveRequest(id=lease),
+            messages.LeaseTimeToLiveResponse,
+        )
+        left_s: int = (await self._link.call(f"{_LEASE}/LeaseTimeToLive", request, answer)).ttl
+        return None if left_s < 0 else float(left_s)
+
+    async def watch(self, within: Range, after: int) -> EtcdFeed:
+        first, end = _bounds(within)
+        asked = messages.WatchRequest(
+            create_request=messages.WatchCreate(key=first, range_end=end, start_revision=after + 1)
+        )
+        over = Event()
+
+        def asking() -> Iterator[Any]:
+            yield asked
+            over.wait()  # the stream lasts as long as this side may ask for more
+
+        path = "/etcdserverpb.Watch/Watch"
+        return EtcdFeed(await self._link.stream(path, asking(), messages.WatchResponse), over)
+
+    async def stats(self) -> dict[str, Any]:
+        path = "/etcdserverpb.Maintenance/Status"
+        answer = await self._link.call(path, messages.StatusRequest(), messages.StatusResponse)
+        return {
+            "durability": "sync",
+            "version": answer.version,
+            "size_bytes": answer.db_size,
+            "raft": {"term": answer.raft_term, "index": answer.raft_index, "leader": answer.leader},
+        }
+
+    def check_open(self) -> None:
+        self._link.check_open()
+
+    def close(self) -> None:
+        self._link.close()
+
+    async def _range(self, request: Any) -> Page:
+        answer = await self._ask_range(request)
+        return Page(_position(answer), [_row(pair) for pair in answer.kvs], answer.more)
+
+    async def _ask_range(self, request: Any) -> Any:
+        return await self._link.call(f"{_KV}/Range", request, messages.RangeResponse)
+
+    async def _txn(self, request: Any, *, writes: bool) -> Any:
+        return await self._link.call(f"{_KV}/Txn", request, messages.TxnResponse, writes=writes)
+
+
+class EtcdFeed(Feed):
+    """What a watch of etcd's tells, read by a thread of its own."""
+
+    def __init__(self, answers: Any, over: Event) -> None:
+        """answers: gRPC's call; over: to be set when there is nothing more to ask."""
+        self._answers = answers
+        self._over = over
+        self._lock = Lock()
+        self._told: deque[list[Change] | Error] = deque()  # guarded by _lock
+        self._arrival: Future[None] = Future()  # guarded by _lock
+        self._room = Semaphore(_ANSWERS_WAITING)
+        posix_env().start("marram-watch", self._read)
+
+    async def more(self, wait_s: float | None) -> list[Change]:
+        while True:
+            with self._lock:
+                if self._told:
+                    told = self._told[0]
+                    if isinstance(told, Error):
+                        raise told  # and again for whoever asks again
+                    self._told.popleft()
+                    self._room.release()
+                    return told
+                if self._over.is_set():
+                    return []
+                arrival = self._arrival = Future()
+            try:
+                await until(arrival, wait_s)
+            except TimeoutError:
+                return []
+
+    def close(self) -> None:
+        self._over.set()
+        self._answers.cancel()
+        self._room.release()
+        self._ring()
+
+    def _read(self) -> None:
+        try:
+            for answer in self._answers:
+                changes = _changes(answer)
+                if changes:
+                    self._room.acquire()
+                    self._tell(changes)
+            self._tell(ServerError("etcd ended the watch"))
+        except Error as error:
+            self._tell(error)
+        except grpc.RpcError as error:
+            self._tell(refusal(error, writes=False))
+        finally:
+            self._over.set()
+
+    def _tell(self, told: list[Change] | Error) -> None:
+        with self._lock:
+            if not self._over.is_set():
+                self._told.append(told)
+        self._ring()
+
+    def _ring(self) -> None:
+        with self._lock:
+            if not self._arrival.done():
+                self._arrival.set_result(None)
+
+
+def _changes(answer: Any) -> list[Change]:
+    """The changes of an answer. Raises LogGone, ServerError: the watch is over."""
+    if answer.compact_revision:
+        raise LogGone(f"etcd has compacted its changes up to revision {answer.compact_revision}")
+    if answer.canceled:
+        raise ServerError(answer.cancel_reason or "etcd ended the watch")
+    deleted = messages.Event.DELETE
+    return [
+        Change(
+            event.kv.key, None if event.type == deleted else event.kv.value, event.kv.mod_revision
+        )
+        for event in answer.events
+    ]
+
+
+def _bounds(within: Range) -> tuple[bytes, bytes]:
+    """A range as etcd's `key` and `range_end` (E3)."""
+    start, stop = within
+    assert stop is None or stop > b"\0", "a range without room for a key"
+    return start or b"\0", b"\0" if stop is None else stop
+
+
+def _range_request(within: Range, **more: Any) -> Any:
+    first, end = _bounds(within)
+    return messages.RangeRequest(key=first, range_end=end, **more)
+
+
+def _position(answer: Any) -> Position:
+    """The position of an answer (E1)."""
+    return Position(answer.header.cluster_id % _EPOCHS, answer.header.revision)
+
+
+def _row(pair: Any) -> Row:
+    return Row(pair.key, pair.value, pair.mod_revision, pair.lease)

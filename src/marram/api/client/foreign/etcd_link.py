@@ -1,0 +1,227 @@
+"""Connections to etcd's members, and what their refusals mean.
+
+Owns channels, the login, which member is asked and how often; not what is asked (etcd.py).
+
+L1  a read goes on to the next member if the connection to one breaks; a write only if it was not
+    even made. A write that may have arrived is OutcomeUnknown.
+L2  a token that etcd has forgotten is renewed, and the call made again: it was refused unseen.
+L3  a forked child does not use its parent's connections: gRPC's threads are not there.
+
+Threading: any thread, any loop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import grpc
+
+from marram.api.client.foreign.url import Place
+from marram.api.client.tls import Tls, reason
+from marram.api.client.waiting import until
+from marram.errors import (
+    Closed,
+    Conflict,
+    ConnectionLost,
+    Error,
+    Forked,
+    InvalidArgument,
+    LogGone,
+    OutcomeUnknown,
+    ServerError,
+    StoreFull,
+)
+from marram.foundation.env import posix_env
+from marram.grpc import etcd_pb2 as messages
+
+T = TypeVar("T")
+
+_OPTIONS: Final = [
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.max_receive_message_length", -1),
+    # A member that comes back is found at once.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1000),
+    # Else a watch would wait for ever on a connection whose other end is gone without a word.
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+]
+
+_NOT_SENT: Final = "failed to connect to all addresses"
+_LOGIN_OVER: Final = ("invalid auth token", "revision of auth store is old")
+
+_MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
+    ("too many operations", InvalidArgument,
+     "etcd takes 128 operations in a transaction, if its --max-txn-ops says nothing else: the keys "
+     "that are written, and those that a transaction has read; split it"),
+    ("too large lease TTL", InvalidArgument, "etcd takes a ttl of 9,000,000,000 seconds at most"),
+    ("too large", InvalidArgument,
+     "etcd takes 1.5 MiB at once, if its --max-request-bytes says nothing else; split it"),
+    ("larger than max", InvalidArgument,
+     "etcd takes 1.5 MiB at once, if its --max-request-bytes says nothing else; split it"),
+    ("has been compacted", LogGone,
+     "etcd has compacted what it held at that position: begin with a new snapshot"),
+    ("lease not found", Conflict, "the ttl was over before the key was written; nothing changed"),
+)  # fmt: skip
+"""What a part of etcd's message means."""
+
+_BY_ETCD: Final = "etcdserver: "
+"""With this begins what etcd itself says when it refuses a call."""
+_BROKEN: Final = (
+    grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL, grpc.StatusCode.RESOURCE_EXHAUSTED,
+)  # fmt: skip
+"""What gRPC makes of a stream that the other end, or a proxy, reset: the call may have been done.
+Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors"."""
+
+
+def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
+    """The exception for a call that failed. writes: whether it may have changed anything."""
+    code, text = error.code(), error.details() or ""
+    if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+        if writes and not text.startswith(_NOT_SENT):
+            return OutcomeUnknown(f"etcd: {text}; the write may or may not have happened")
+        return ConnectionLost(f"etcd: {text}")
+    if code is grpc.StatusCode.CANCELLED:
+        return _closed(writes=writes)
+    for part, kind, meaning in _MEANINGS:
+        if part in text:
+            return kind(meaning)
+    if code in _BROKEN and not text.startswith(_BY_ETCD):
+        if writes:
+            return OutcomeUnknown(f"etcd: {text or code}; the write may or may not have happened")
+    elif "space exceeded" in text:
+        return StoreFull(text)
+    return ServerError(text or str(code))
+
+
+def _closed(*, writes: bool) -> Error:
+    """The exception for a call that ended because its handle was closed."""
+    closed = "the handle was closed meanwhile"
+    return OutcomeUnknown(f"{closed}; what was written is in doubt") if writes else Closed(closed)
+
+
+class Link:
+    """The members of a cluster; calls go to one of them, as long as it answers."""
+
+    def __init__(self, place: Place, timeout_s: float | None) -> None:
+        """timeout_s: how long a call may take; None for any time."""
+        self._place = place
+        self._timeout_s = timeout_s
+        self._credentials = None if place.tls is None else _credentials(place.tls)
+        self._pid = posix_env().pid()
+        self._member = 0
+        self._channels: list[grpc.Channel | None] = [None] * len(place.hosts)
+        self._login: tuple[tuple[str, str], ...] = ()
+        self._is_closed = False
+
+    async def call(
+        self, path: str, request: Any, answer: type[Any], *, writes: bool = False
+    ) -> Any:
+        """Ask, and return the answer. Raises what refusal() gives (L1)."""
+        tries = (
+            len(self._channels) + 1
+        )  # of an idle connection one learns by using it that it broke
+        while True:
+            tries -= 1
+            try:
+                if self._place.user and not self._login:
+                    await self._log_in()
+                return await self._ask(path, request, answer)
+            except grpc.FutureCancelledError:
+                raise _closed(writes=writes) from None
+            except grpc.RpcError as error:
+                if tries and any(part in (error.details() or "") for part in _LOGIN_OVER):
+                    self._login = ()  # L2
+                    continue
+                meant = refusal(error, writes=writes)
+                if isinstance(meant, ConnectionLost | OutcomeUnknown):
+                    self.move_on()
+                is_late = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+                if not tries or is_late or not isinstance(meant, ConnectionLost):
+                    raise meant from error
+
+    async def stream(self, path: str, requests: Any, answer: type[Any]) -> Any:
+        """A call whose answers go on: gRPC's, to iterate over. Use call() before."""
+        ask = self._channel().stream_stream(
+            path,
+            request_serializer=lambda request: request.SerializeToString(),
+            response_deserializer=answer.FromString,
+        )
+        # A member without a leader hears of no changes: so it has to say that.
+        metadata = (*self._login, ("hasleader", "true"))
+        return self._begin(lambda: ask(requests, metadata=metadata))
+
+    def move_on(self) -> None:
+        """Ask the next member from now on."""
+        self._member = (self._member + 1) % len(self._channels)
+
+    def check_open(self) -> None:
+        """Raises Closed, Forked (L3)."""
+        if self._is_closed:
+            raise Closed("the handle was closed")
+        if self._pid != posix_env().pid():
+            raise Forked("this handle is the parent process's: connect() anew after fork()")
+
+    def close(self) -> None:
+        """Close the connections; idempotent."""
+        self._is_closed = True
+        if self._pid == posix_env().pid():
+            for channel in filter(None, self._channels):
+                channel.close()
+
+    async def _ask(self, path: str, request: Any, answer: type[Any]) -> Any:
+        ask = self._channel().unary_unary(
+            path,
+            request_serializer=lambda request: request.SerializeToString(),
+            response_deserializer=answer.FromString,
+        )
+        timeout_s, metadata = self._timeout_s, self._login
+        return await until(
+            self._begin(lambda: ask.future(request, timeout=timeout_s, metadata=metadata))
+        )
+
+    def _begin(self, ask: Callable[[], T]) -> T:
+        """Begin a call. Raises Closed: another thread closed the handle just now."""
+        try:
+            return ask()
+        except ValueError:  # what gRPC says of a closed channel
+            self.check_open()
+            raise
+
+    async def _log_in(self) -> None:
+        request = messages.AuthenticateRequest(name=self._place.user, password=self._place.password)
+        path = "/etcdserverpb.Auth/Authenticate"
+        answer = await self._ask(path, request, messages.AuthenticateResponse)
+        self._login = (("token", answer.token),)
+
+    def _channel(self) -> grpc.Channel:
+        self.check_open()
+        member = self._member
+        channel = self._channels[member]
+        if channel is None:
+            host = self._place.hosts[member]
+            if self._credentials is None:
+                channel = grpc.insecure_channel(host, _OPTIONS)
+            else:
+                channel = grpc.secure_channel(host, self._credentials, _OPTIONS)
+            # Of two threads that get here, the one that is late leaves its channel unused.
+            self._channels[member] = channel
+        return channel
+
+
+def _credentials(tls: Tls) -> grpc.ChannelCredentials:
+    """Raises InvalidArgument: a file is not what it should be."""
+    if tls.insecure:
+        raise InvalidArgument(
+            "gRPC checks every certificate: give ca=FILE instead of insecure=true"
+        )
+    try:
+        files = [
+            None if path is None else Path(path).read_bytes()
+            for path in (tls.ca, tls.key, tls.cert)
+        ]
+    except OSError as error:
+        raise InvalidArgument(f"a certificate or key is of no use: {reason(error)}") from error
+    return grpc.ssl_channel_credentials(*files)

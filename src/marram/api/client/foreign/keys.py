@@ -1,0 +1,215 @@
+"""The keys of a handle: those of an engine that begin with its prefix, which nobody else sees.
+
+Owns adding and removing the prefix, what a batch comes to in the end, and refusing what the engine
+lacks; not what a method of the API does (aio.py).
+
+K1  a batch's changes count in their order, though an engine is told of each key once.
+K2  a scan shows one position: that of its first page.
+
+Threading: Keys from any thread; a Changes or a Pages by one at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
+from marram.api.client.foreign.engine import Commit, Count, Done, Engine, Found, Page, Range, Row
+from marram.errors import InvalidArgument, Unsupported
+from marram.foundation.arguments import check_seconds, to_bytes
+from marram.foundation.coding.position import Position
+from marram.foundation.coding.prefix import prefix_range
+
+
+class Keys:
+    """An engine, as far as it is this handle's."""
+
+    __slots__ = ("engine", "prefix")
+
+    def __init__(self, engine: Engine, prefix: bytes) -> None:
+        self.engine: Engine = engine
+        self.prefix: bytes = prefix
+
+    def need(self, name: str) -> None:
+        """Raises Unsupported if the engine lacks what the API calls so; Closed."""
+        self.engine.check_open()
+        reason = self.engine.lacks.get(name)
+        if reason is not None:
+            raise Unsupported(f"{self.engine.name} has no {name}: {reason}")
+
+    def within(self, start: bytes, stop: bytes | None) -> Range:
+        """A range of this handle's keys as one of the engine's."""
+        stop = None if stop is None else self.prefix + stop
+        return prefix_range(self.prefix, self.prefix + start, stop)
+
+    async def position(self) -> Position:
+        """The newest."""
+        return (await self.read([b"\0"])).at
+
+    async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
+        """Engine.read(), of this handle's keys; an empty one is missing."""
+        found = await self.engine.read([self.prefix + key for key in keys if key], at)
+        rows = iter(found.rows)
+        return Found(found.at, [next(rows) if key else None for key in keys])
+
+    async def scan(self, slices: Slices, at: int) -> Page:
+        """Engine.scan(), of the next slice."""
+        within = self.within(slices.low, slices.high)
+        if not has_room(within):
+            return Page((await self.read([b"\0"], at)).at, [], more=False)
+        page = await self.engine.scan(within, slices.wanted, reverse=slices.reverse, at=at)
+        if not self.prefix:
+            return page
+        bare = len(self.prefix)
+        return page._replace(rows=[row._replace(key=row.key[bare:]) for row in page.rows])
+
+    async def count(self) -> Count:
+        """Engine.count()."""
+        return await self.engine.count(self.within(b"", None))
+
+    async def commit(
+        self,
+        changes: Changes,
+        unchanged: Mapping[bytes, int] | None = None,
+        quiet: Sequence[Range] = (),
+        since: int = 0,
+    ) -> Done:
+        """Engine.commit(). A ttl counts from now."""
+        leases = {0: 0}
+        for ttl_ms in {ttl_ms for _, ttl_ms in changes.puts.values()} - {0}:
+            self.need("ttl")
+            leases[ttl_ms] = await self.engine.grant(ttl_ms)
+        return await self.engine.commit(
+            Commit(
+                puts=[
+                    (self.prefix + key, value, leases[ttl_ms])
+                    for key, (value, ttl_ms) in changes.puts.items()
+                ],
+                deletes=self._ranges(changes.deletes()),
+                unchanged={self.prefix + key: at for key, at in (unchanged or {}).items() if key},
+                quiet=self._ranges(quiet),
+                since=since,
+            )
+        )
+
+    def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
+        """Ranges of this handle's keys, as the engine takes them."""
+        return [within for within in (self.within(*each) for each in ranges) if has_room(within)]
+
+
+def has_room(within: Range) -> bool:
+    r"""Whether a range can hold a key (engine.py S4).
+
+    >>> has_room((b"", b"\0")), has_room((b"", b"\0\0"))
+    (False, True)
+    """
+    start, stop = within
+    return stop is None or max(start, b"\0") < stop
+
+
+class Changes:
+    """The changes of a batch or transaction, and what they come to (K1)."""
+
+    __slots__ = ("_count", "_deletes", "_ranges", "puts")
+
+    def __init__(self) -> None:
+        self._count = 0
+        self.puts: dict[bytes, tuple[bytes, int]] = {}  # value, and ttl in ms or 0
+        self._deletes: dict[bytes, None] = {}
+        self._ranges: list[Range] = []  # each may have a later put within it
+
+    def __len__(self) -> int:
+        return self._count
+
+    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> Changes:
+        """Add a put. Raises InvalidType, InvalidArgument."""
+        key, value = checked_key(key), checked_value(value)
+        self.puts[key] = value, 0 if ttl is None else check_seconds(ttl, "ttl")
+        self._deletes.pop(key, None)
+        self._count += 1
+        return self
+
+    def delete(self, key: bytes) -> Changes:
+        """Add a deletion. Raises InvalidType, InvalidArgument."""
+        key = checked_key(key)
+        self.puts.pop(key, None)
+        self._deletes[key] = None
+        self._count += 1
+        return self
+
+    def delete_range(self, start: bytes, stop: bytes | None) -> Changes:
+        """Add the deletion of [start, stop), unless that is empty. Raises InvalidType."""
+        start = to_bytes(start, "start")
+        stop = None if stop is None else to_bytes(stop, "stop")
+        if stop is None or start < stop:
+            for key in [*_inside(self.puts, start, stop)]:
+                del self.puts[key]
+            self._ranges.append((start, stop))
+            self._count += 1
+        return self
+
+    def deletes(self) -> Iterator[Range]:
+        """What is deleted in the end: no range has a key of `puts`."""
+        for key in self._deletes:
+            yield key, key + b"\0"
+        for start, stop in self._ranges:
+            low = start
+            for key in sorted(_inside(self.puts, start, stop)):
+                if low < key:
+                    yield low, key
+                low = key + b"\0"
+            if stop is None or low < stop:
+                yield low, stop
+
+
+def _inside(keys: Mapping[bytes, object], start: bytes, stop: bytes | None) -> Iterator[bytes]:
+    return (key for key in keys if key >= start and (stop is None or key < stop))
+
+
+class View:
+    """The position that reads are as of: the newest, until one is set."""
+
+    __slots__ = ("is_closed", "position")
+
+    def __init__(self, position: Position | None = None) -> None:
+        self.position: Position | None = position
+        self.is_closed: bool = False
+
+    @property
+    def at(self) -> int:
+        """The sequence to read at, 0 for the newest. Raises InvalidArgument: it was closed."""
+        if self.is_closed:
+            raise InvalidArgument("the snapshot is closed")
+        return 0 if self.position is None else self.position.sequence
+
+
+class Pages:
+    """The chunks of a scan (K2), as opening.py's Rows and Lists take them."""
+
+    __slots__ = ("_keys", "_slices", "_view", "changed")
+
+    def __init__(self, keys: Keys, slices: Slices, view: View) -> None:
+        self._keys = keys
+        self._slices = slices
+        self._view = view
+        self.changed: dict[bytes, int] = {}
+        """The last page's keys, with the sequence of the last change of each."""
+
+    async def fetch(self) -> list[Pair] | None:
+        """The next chunk; None at the end."""
+        slices, at = self._slices, self._view.at
+        if slices.done:
+            return None
+        page = await self._keys.scan(slices, at)
+        self._view.position = self._view.position or page.at
+        self.changed = {row.key: row.changed for row in page.rows}
+        rows = [(row.key, row.value) for row in page.rows]
+        onward = None
+        if page.more:
+            onward = rows[-1][0] if slices.reverse else rows[-1][0] + b"\0"
+        return slices.taken(Slice(onward, rows))
+
+
+def value_of(row: Row | None) -> bytes | None:
+    """What a key holds; None where it is missing."""
+    return None if row is None else row.value

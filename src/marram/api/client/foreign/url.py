@@ -1,0 +1,81 @@
+"""Where a foreign engine is: etcd://[user:password@]host[:port][,host[:port]...][/prefix].
+
+etcds:// is the same over TLS, and may name files as marrams:// does (client/url.py). The prefix is
+that of all keys of the handle, with a "/" behind it; without one the handle has all keys.
+
+Owns the syntax, and that a password does not leak: str() and repr() mask it.
+
+Threading: frozen values.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+from urllib.parse import quote, quote_from_bytes, unquote, unquote_to_bytes
+
+from marram.api.client.foreign import ENGINES
+from marram.api.client.tls import Tls
+from marram.api.client.url import address_of, hosts_of, query_of, tls_of
+from marram.errors import InvalidArgument
+
+_URL = re.compile(
+    rf"(?P<scheme>{'|'.join(ENGINES)})(?P<tls>s?)://"
+    r"(?:(?P<user>[^:@/]+):(?P<password>[^@/]*)@)?"
+    r"(?P<hosts>[^/@?#\s]+)"
+    r"(?:/(?P<prefix>[^?#\s]*))?"
+    r"(?:\?(?P<query>[^#\s]*))?"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """An engine, and which of its keys are meant. hosts: host:port of each member that is named."""
+
+    scheme: str
+    hosts: tuple[str, ...]
+    prefix: bytes = b""
+    user: str = ""
+    password: str = field(default="", repr=False)
+    tls: Tls | None = None
+
+    @property
+    def url(self) -> str:
+        """The whole URL, password included: for a new connection, not for a message."""
+        return self._url(quote(self.password, safe=""))
+
+    def __str__(self) -> str:
+        return self._url("***")
+
+    def _url(self, password: str) -> str:
+        login = f"{quote(self.user, safe='')}:{password}@" if self.user else ""
+        scheme = self.scheme + ("s" if self.tls else "")
+        prefix = quote_from_bytes(self.prefix)
+        return f"{scheme}://{login}{','.join(self.hosts)}/{prefix}{query_of(self.tls)}"
+
+
+def parse_place(url: str) -> Place:
+    """The place that a URL names. Raises InvalidArgument, without repeating a password.
+
+    >>> parse_place("etcd://one,two:2479/config").hosts
+    ('one:2379', 'two:2479')
+    >>> parse_place("etcd://one/config").prefix
+    b'config/'
+    """
+    match = _URL.fullmatch(url)
+    hosts = [] if match is None else hosts_of(match["hosts"], ENGINES[match["scheme"]].port)
+    if match is None or not hosts or not all(1 <= number <= 65535 for _, number in hosts):
+        raise InvalidArgument(
+            "the URL is not etcd://[user:password@]host[:port][,host...][/prefix], nor etcds://..."
+            + ("; write @ : / in a password as %40 %3A %2F" if url.count("@") > 1 else "")
+        )
+    prefix = unquote_to_bytes(match["prefix"] or "")
+    return Place(
+        match["scheme"],
+        tuple(address_of(*host) for host in hosts),
+        # Else the keys of "app" would be among those of "ap".
+        prefix if not prefix or prefix.endswith(b"/") else prefix + b"/",
+        unquote(match["user"] or ""),
+        unquote(match["password"] or ""),
+        tls_of(match["tls"], match["query"]),
+    )

@@ -1,0 +1,164 @@
+"""Batch, snapshot and transaction over a foreign engine.
+
+Owns what a transaction has been shown, for that has to be so yet when it commits.
+
+V1  a transaction commits only if each key that it was shown is unchanged, a missing one still
+    missing, and nothing was put into a range that it scanned.
+
+Threading: one task, or thread, at a time each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from marram.api.client.calls import Pair, Slices
+from marram.api.client.foreign.keys import Changes, Keys, Pages, View, value_of
+from marram.api.client.reads import ReadsAndWrites
+from marram.api.client.views import Overlaid
+from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.opening import Wanted
+from marram.foundation.arguments import checked_count, ended, scan_bounds, to_bytes
+from marram.foundation.coding.position import Position
+
+_CHECKED_ROWS = 100
+"""Rows that a transaction's scan fetches at once: every one of them is checked at its end."""
+
+
+class AsyncForeignBatch(AsyncBatch):
+    """A batch for a foreign engine."""
+
+    __slots__ = ("_collected", "_has_ended", "_keys")
+
+    def __init__(self, keys: Keys) -> None:
+        """Use AsyncForeignDB.batch()."""
+        self._keys = keys
+        self._collected = Changes()
+        self._has_ended = False
+
+    @property
+    def _changes(self) -> Changes:
+        if self._has_ended:
+            raise ended("batch")
+        return self._collected
+
+    async def _end(self, *, commits: bool) -> None:
+        changes, self._collected = self._collected, Changes()
+        self._has_ended = True
+        if commits and changes:
+            await self._keys.commit(changes)
+
+
+class AsyncForeignSnapshot(AsyncSnapshot):
+    """A snapshot that lasts as long as the engine keeps its state: then reading raises LogGone."""
+
+    __slots__ = ("_keys", "view")
+
+    def __init__(self, keys: Keys, position: Position) -> None:
+        """Use AsyncForeignDB.snapshot()."""
+        self._keys = keys
+        self.view: View = View(position)
+
+    @property
+    def position(self) -> Position:
+        """The position it shows."""
+        assert self.view.position is not None
+        return self.view.position
+
+    async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """The values of `keys` at the position, None for missing ones."""
+        found = await self._keys.read([to_bytes(key, "key") for key in keys], self.view.at)
+        return [value_of(row) for row in found.rows]
+
+    async def close(self) -> None:
+        """Refuse reads from now on; idempotent. The engine holds nothing for it."""
+        self.view.is_closed = True
+
+    async def _value(self, key: bytes) -> bytes | None:
+        (value,) = await self.get_many([key])
+        return value
+
+    def _chunks(self, wanted: Wanted) -> Pages:
+        return Pages(self._keys, Slices(*wanted), self.view)
+
+
+class _Noted:
+    """Chunks as a transaction sees them, which notes what of the store it was shown (V1)."""
+
+    __slots__ = ("_chunks", "_pages", "_shown", "_written")
+
+    def __init__(
+        self, pages: Pages, chunks: Overlaid, shown: dict[bytes, int], written: set[bytes]
+    ) -> None:
+        self._pages = pages
+        self._chunks = chunks
+        self._shown = shown
+        self._written = written
+
+    async def fetch(self) -> list[Pair] | None:
+        """The next chunk; None at the end."""
+        rows = await self._chunks.fetch()
+        changed = self._pages.changed
+        for key, _ in rows or ():
+            if key in changed and key not in self._written:
+                self._shown[key] = changed[key]
+        return rows
+
+
+class AsyncForeignTransaction(AsyncTransaction):
+    """A transaction that notes what it was shown (V1)."""
+
+    __slots__ = ("_has_ended", "_keys", "_log", "_shown", "_snapshot")
+
+    def __init__(self, keys: Keys, position: Position) -> None:
+        """Use AsyncForeignDB.transaction()."""
+        self._keys = keys
+        self._snapshot = AsyncForeignSnapshot(keys, position)
+        self._log = ReadsAndWrites(Changes())
+        self._has_ended = False
+        self._shown: dict[bytes, int] = {}  # key: the sequence of its last change, 0 if missing
+
+    @property
+    def position(self) -> Position:
+        """The position the reads see."""
+        return self._snapshot.position
+
+    async def commit(self) -> None:
+        """Commit now. Raises Conflict: nothing was written."""
+        log, self._log = self._log, ReadsAndWrites(Changes())
+        self._has_ended = True
+        at = self._snapshot.view.at if log.writes else 0
+        await self._snapshot.close()
+        if log.writes:
+            await self._keys.commit(log.writes, self._shown, log.ranges, at)
+
+    async def rollback(self) -> None:
+        """Forget the writes."""
+        self._log = ReadsAndWrites(Changes())
+        self._has_ended = True
+        await self._snapshot.close()
+
+    @property
+    def _writes(self) -> ReadsAndWrites[Changes]:
+        if self._has_ended:
+            raise ended("transaction")
+        return self._log
+
+    async def _value(self, key: bytes) -> bytes | None:
+        key = to_bytes(key, "key")
+        if not self._log.read_key(key):
+            return self._log.written[key]
+        (row,) = (await self._keys.read([key], self._snapshot.view.at)).rows
+        self._shown[key] = 0 if row is None else row.changed
+        return value_of(row)
+
+    def _chunks(self, wanted: Wanted) -> _Noted:
+        prefix, start, stop, reverse, limit, chunk = wanted
+        left = checked_count(limit, "limit")
+        low, high = scan_bounds(prefix, start, stop)
+        chunk = min(chunk, _CHECKED_ROWS, _CHECKED_ROWS if left is None else left)
+        slices = Slices(prefix, start, stop, reverse, None, chunk)
+        pages = Pages(self._keys, slices, self._snapshot.view)
+        overlay = self._log.read_range(low, high, reverse=reverse)
+        written = set(self._log.written)
+        return _Noted(pages, Overlaid(pages, overlay, left), self._shown, written)

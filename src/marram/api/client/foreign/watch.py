@@ -1,0 +1,166 @@
+"""db.watch() over a foreign engine.
+
+Owns the events and their positions, the first copy, and how a feed goes on when its connection
+breaks; iterating is api/handles/watch.py's and aio_watch.py's.
+
+W1  a position within a commit counts the changes with the feed's prefix: go on with the same one.
+W2  an iteration does not end while the store holds what it has not told: a feed may be late, so
+    the store is asked first.
+W3  a first copy begins with the deletion of all that there may be, and shows one moment, from which
+    the changes go on.
+
+Threading: more() by one task, or thread, at a time; close() from any thread.
+"""
+
+from __future__ import annotations
+
+from marram.api.client.calls import Slices
+from marram.api.client.foreign.engine import Change, Feed
+from marram.api.client.foreign.keys import Keys, Pages, View
+from marram.api.client.waiting import PAUSE_S, Patience, pause
+from marram.api.handles.opening import CHUNK_ROWS
+from marram.errors import ConnectionLost, LogGone
+from marram.foundation.coding.event import Event, Place
+from marram.foundation.coding.prefix import after_prefix
+
+
+class AsyncForeignSource:
+    """The changes of a handle's keys."""
+
+    def __init__(
+        self,
+        keys: Keys,
+        prefix: bytes,
+        after: Place | None,
+        *,
+        copies: bool,
+        patience_s: float | None,
+    ) -> None:
+        self._keys = keys
+        self._prefix = prefix
+        self._within = keys.within(prefix, after_prefix(prefix))
+        self._after = after
+        self._copies = copies
+        self._patience = Patience(patience_s)
+        self._is_open = True
+        self._feed: Feed | None = None
+        self._copy: _Copy | None = None
+        self._equal_at = 0  # a sequence that all that was told leads to, behind `after`
+
+    async def begin(self) -> None:
+        """Have it begin here and now, if nothing else was said."""
+        if self._after is None and not self._copies:
+            self._after = Place(*await self._keys.position())
+
+    async def more(self, wait_s: float | None) -> list[Event]:
+        """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
+        until_ns = self._patience.end_of(wait_s)
+        while self._is_open:
+            try:
+                events = await self._next(self._patience.left_s(until_ns))
+            except ConnectionLost as error:
+                self._let_go()
+                self._patience.lost(error)
+                await pause(PAUSE_S)
+                continue
+            except LogGone:
+                self._let_go()
+                if not self._copies:
+                    raise
+                self._after = self._copy = None
+                continue
+            self._patience.heard()
+            if events or (self._copy is None and self._patience.is_over(until_ns)):
+                return events
+        self._let_go()
+        return []
+
+    def close(self) -> None:
+        """End it, also for whoever waits; idempotent."""
+        self._is_open = False
+        feed = self._feed
+        if feed is not None:
+            feed.close()
+
+    def __del__(self) -> None:
+        if hasattr(self, "_feed"):
+            self._let_go()
+
+    def _let_go(self) -> None:
+        feed, self._feed = self._feed, None
+        if feed is not None:
+            feed.close()
+
+    async def _next(self, wait_s: float | None) -> list[Event]:
+        await self.begin()
+        if self._after is None:
+            self._copy = self._copy or _Copy(self._keys, self._prefix)
+            events, self._after = await self._copy.next()
+            if self._after is not None:
+                self._copy = None
+            return events
+        if self._feed is None:
+            self._feed = await self._follow(self._after)
+        changes = await self._feed.more(wait_s)
+        if not changes and self._is_open and await self._is_behind(self._after):
+            changes = await self._feed.more(None)
+        return self._told(changes, self._after) if changes else []
+
+    async def _follow(self, after: Place) -> Feed:
+        """The changes behind a place. Raises LogGone."""
+        newest = await self._keys.position()
+        if after.epoch != newest.epoch or after.sequence > newest.sequence:
+            raise LogGone(f"{after} is not here, the newest position is {newest}")
+        return await self._keys.engine.watch(self._within, _whole(after))
+
+    async def _is_behind(self, after: Place) -> bool:
+        """Whether the feed owes something (W2)."""
+        try:
+            since = max(_whole(after), self._equal_at)
+            newest = await self._keys.engine.unchanged(self._within, since)
+        except LogGone:
+            return False  # nothing came for so long that it is not kept: the feed is not late
+        self._equal_at = self._equal_at if newest is None else newest.sequence
+        return newest is None
+
+    def _told(self, changes: list[Change], after: Place) -> list[Event]:
+        """The events of whole commits; what `after` has of the first was told before."""
+        events = []
+        bare, number, last = len(self._keys.prefix), 0, len(changes) - 1
+        for at, (key, value, sequence) in enumerate(changes):
+            number += 1
+            is_last = at == last or changes[at + 1].sequence != sequence
+            place = Place(after.epoch, sequence, 0 if is_last else number)
+            if sequence > after.sequence or number > after.part:
+                kind = "delete" if value is None else "put"
+                events.append(Event(kind, key[bare:], value, 0, str(place)))
+            number = 0 if is_last else number
+            self._after = place
+        return events
+
+
+class _Copy:
+    """All there is, as events (W3)."""
+
+    def __init__(self, keys: Keys, prefix: bytes) -> None:
+        stop = after_prefix(prefix)
+        self._view = View()
+        self._pages = Pages(keys, Slices(prefix, None, None, False, None, CHUNK_ROWS), self._view)
+        # One is held back: the last one has the position from which the changes go on.
+        self._held = Event("delete_range", prefix, stop, 0, "", "")
+
+    async def next(self) -> tuple[list[Event], Place | None]:
+        """The next events, and with the last ones where to go on."""
+        rows = await self._pages.fetch()
+        if rows is None:
+            assert self._view.position is not None
+            place = Place(*self._view.position)
+            return [self._held._replace(position=str(place))], place
+        events = [self._held, *(Event("put", key, value, 0, "") for key, value in rows)]
+        self._held = events.pop()
+        return events, None
+
+
+def _whole(after: Place) -> int:
+    """The newest commit that was told whole."""
+    return after.sequence - 1 if after.part else after.sequence

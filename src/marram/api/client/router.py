@@ -1,0 +1,333 @@
+"""Which group's connections a call uses, and what all groups have to answer.
+
+Owns how a call finds the group that has its key, wherever that and its leader are by now; not what
+is asked (calls.py), nor which group has which keys (groups.py). The connections to a group are a
+Link: pools.py has one for threads, lines.py one for event loops, and what is here serves both
+(waiting.py).
+
+R1  a write is sent once. If its connection breaks it is in doubt: OutcomeUnknown, never a retry.
+R2  a read whose idle connection turns out to be dead is sent once more, on a new connection.
+
+Threading: as the links.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from marram.api.client import calls
+from marram.api.client.calls import Call, Opened
+from marram.api.client.near_cache import Near
+from marram.api.client.refusals import refusal
+from marram.api.client.route import LOST, Elsewhere, Route, Search
+from marram.api.client.shards import Answer, Groups, are_whole, not_whole, partly
+from marram.api.client.url import Target
+from marram.api.client.waiting import PAUSE_S, Patience, outcomes, pause
+from marram.errors import ConnectionLost, CrossSlot, Error, OutcomeUnknown
+from marram.foundation.coding.slots import Slots
+from marram.foundation.protocol.replies import ErrorReply, Reply
+from marram.foundation.protocol.resp_client import encode_command
+
+T = TypeVar("T")
+A = TypeVar("A", bound=Answer)
+
+
+class Held(Protocol):
+    """A snapshot of a group's keys, and its connection: the server's snapshots end with that.
+
+    opened: as the server has it; slots: those that the group had. Dropped, it is closed.
+    """
+
+    opened: Opened
+    slots: Slots
+
+    def check(self) -> object:
+        """Raises InvalidArgument: it is closed."""
+        ...
+
+    async def run(self, call: Call[T]) -> T:
+        """Run a call where it is. Raises ConnectionLost, OutcomeUnknown, and as check()."""
+        ...
+
+    async def end(self, call: Call[None]) -> None:
+        """Run the call that ends the snapshot. Raises Conflict, which ends it too, and as run()."""
+        ...
+
+    async def close(self) -> None:
+        """Close the snapshot; idempotent."""
+        ...
+
+
+class Lone(Protocol):
+    """A connection for one caller, who asks on it and does other things until the answer comes."""
+
+    def ask(self, call: Call[Any]) -> None:
+        """Send a call, one at a time. Raises ConnectionLost."""
+        ...
+
+    async def answer(self) -> Any:
+        """What the call that was sent gives. Raises ConnectionLost, and as the call."""
+        ...
+
+    def close(self) -> None:
+        """Close it; idempotent."""
+        ...
+
+    def hang_up(self) -> None:
+        """End it, also for who waits for an answer on it; idempotent, from any thread."""
+        ...
+
+
+class Link(Protocol):
+    """The connections to one group and keyspace: SELECT is a property of a connection.
+
+    groups: hear what each new server says of them. timeout_s: the longest silence to bear. near:
+    the values that are remembered, if any are.
+    """
+
+    groups: Groups
+    near: Near | None
+    route: Route
+    keyspace: int
+    timeout_s: float | None
+    closed: bool
+
+    @property
+    def target(self) -> Target:
+        """Whom a new connection goes to."""
+        ...
+
+    def check(self) -> None:
+        """Raises Closed."""
+        ...
+
+    async def run(self, call: Call[T]) -> T:
+        """Run a call at the group's leader (R1, R2). Raises ConnectionLost, Elsewhere."""
+        ...
+
+    async def run_aside(self, call: Call[T]) -> T:
+        """Run a call that may take long: others do not wait for it. Raises as run()."""
+        ...
+
+    async def hold(self) -> Held:
+        """Open a snapshot. Raises as run()."""
+        ...
+
+    async def lone(self) -> Lone:
+        """A connection to the leader for this caller, after one try. Raises as run()."""
+        ...
+
+    async def answering(self, lones: Sequence[Any]) -> Sequence[Lone]:
+        """Those of some connections of lone(), of any group, that have an answer; waits for one."""
+        ...
+
+    async def ask(self, target: Target) -> None:
+        """Hear from a server which group has what. Raises ConnectionLost."""
+        ...
+
+    async def close(self) -> None:
+        """Close the connections; idempotent."""
+        ...
+
+
+Make = Callable[[Groups, Route, int, float | None], Link]
+
+
+class Links:
+    """A link for each group and keyspace in use. make: a new one."""
+
+    __slots__ = ("_links", "_make", "groups", "timeout_s")
+
+    def __init__(self, target: Target, timeout_s: float | None, make: Make) -> None:
+        self.groups: Groups = Groups(target)
+        self.timeout_s: float | None = timeout_s
+        self._make = make
+        self._links: dict[tuple[Route, int], Link] = {}
+
+    def link(self, route: Route, keyspace: int) -> Link:
+        """The link of a group and keyspace."""
+        link = self._links.get((route, keyspace))
+        if link is None:
+            # Of two threads that get here, both go on with the one that was first.
+            made = self._make(self.groups, route, keyspace, self.timeout_s)
+            link = self._links.setdefault((route, keyspace), made)
+        return link
+
+    async def close(self) -> None:
+        """Close them all."""
+        for link in list(self._links.values()):
+            await link.close()
+
+    # -- one group ---------------------------------------------------------------------------------
+
+    async def run(self, call: Call[T], home: Link) -> T:
+        """Run a call where its key is, or at `home`; in a group, by its leader."""
+        if not call.commands:
+            return call.read([])
+        try:
+            if self.groups.slots is None:  # again, which saves a coroutine
+                return await home.run(call)
+            return await self._run(call, home)
+        except LOST as error:
+            return await self.again(call, home, error)
+
+    async def again(self, call: Call[T], home: Link, last: Error) -> T:
+        """run(), after a first try that raised ConnectionLost or Elsewhere."""
+        search = Search(home.route, self.timeout_s, self.groups, call.key)
+        while (pause_s := search.pause_s(last)) is not None:
+            await pause(pause_s)
+            try:
+                if search.ask is not None:
+                    await home.ask(search.ask)
+                return await self._run(call, home)
+            except LOST as error:
+                last = error
+        raise last
+
+    async def _run(self, call: Call[T], home: Link) -> T:
+        groups = self.groups
+        if groups.slots is None:
+            return await home.run(call)
+        home.check()
+        groups.check_keyspace(home.keyspace)
+        return await self.link(groups.route_of(call.key), home.keyspace).run(call)
+
+    # -- several -----------------------------------------------------------------------------------
+
+    async def by_group(
+        self, keys: Sequence[bytes], home: Link, run: Callable[[list[int]], Awaitable[None]]
+    ) -> None:
+        """run() with the indexes of the keys that each group has.
+
+        It returns, or raises what the first of them raised, when all have ended.
+        """
+        groups = self.groups
+        parts = groups.split(keys)
+        while parts:
+            refused = []
+            for part, outcome in zip(parts, await outcomes(run, parts), strict=True):
+                if isinstance(outcome, CrossSlot):  # some of them have moved
+                    refused.append(part)
+                elif outcome is not None:
+                    raise outcome
+            parts = []
+            for part in refused:
+                with suppress(*LOST):
+                    await home.ask(groups.route_of(keys[part[0]]).target)
+                parts += groups.split_again(keys, part)
+
+    async def each(
+        self, keys: Sequence[bytes], home: Link, command: Callable[[int], Sequence[bytes]]
+    ) -> list[Reply]:
+        """The replies to a command for each key, by the group that has it; not atomic.
+
+        command: gives the one for the key at an index. Raises what a refusal means; the others may
+        have run.
+        """
+        replies: list[Reply] = [None] * len(keys)
+        left = list(range(len(keys)))
+        while left:
+            wanted, left = left, []
+            run = partial(self._each, keys, home, command, wanted, replies, left)
+            await self.by_group([keys[index] for index in wanted], home, run)
+        return replies
+
+    async def _each(
+        self,
+        keys: Sequence[bytes],
+        home: Link,
+        command: Callable[[int], Sequence[bytes]],
+        wanted: list[int],
+        replies: list[Reply],
+        left: list[int],
+        part: list[int],
+    ) -> None:
+        """A group's part of each(). left: gets the indexes of keys that have moved."""
+        asked = [wanted[at] for at in part]
+
+        def read(found: list[Reply]) -> list[int]:
+            moved = []
+            for index, reply in zip(asked, found, strict=True):
+                replies[index] = reply
+                if isinstance(reply, ErrorReply):
+                    error = refusal(reply)
+                    moved.append(index)
+                    if not isinstance(error, Elsewhere) or len(moved) == len(asked):
+                        raise error  # where none has run, the call looks for the group
+            return moved
+
+        commands = [command(index) for index in asked]
+        left += await self.run(Call(commands, read, writes=True, key=keys[asked[0]]), home)
+
+    async def everywhere(self, call: Call[T], home: Link) -> list[T]:
+        """What each group answers (groups.py G2)."""
+        groups = self.groups
+        if not groups.is_known:
+            await self.run(calls.ping(), home)
+        if not groups.is_elected:
+            return [await self.run(call, home)]
+        asked = partly(call, is_elected=True)
+        return [part.value for part in await self.whole(home, lambda link: link.run(asked))]
+
+    async def whole(self, home: Link, ask: Callable[[Link], Awaitable[A]]) -> list[A]:
+        """Ask each group, until the answers are of all slots. Raises ConnectionLost."""
+        groups, patience = self.groups, Patience(self.timeout_s)
+        while True:
+            home.check()
+            groups.check_keyspace(home.keyspace)
+            found: list[A] = []
+            for route in groups.routes:
+                try:
+                    found.append(await ask(self.link(route, home.keyspace)))
+                except LOST as error:
+                    if not groups.is_elected:
+                        raise
+                    patience.lost(error)
+                    await self._look_around(home, route, error)
+                    break
+            else:
+                if are_whole(found):
+                    return found
+                patience.lost(not_whole())
+                for route in groups.routes:
+                    with suppress(*LOST):
+                        await home.ask(route.target)
+            await pause(PAUSE_S)
+
+    async def _look_around(
+        self, home: Link, route: Route, error: ConnectionLost | Elsewhere
+    ) -> None:
+        """After an error of a group: go to another member, and hear what others know."""
+        target = self.groups.whom_to_ask(route, error, is_lost=True)
+        if target is None or isinstance(error, ConnectionLost):
+            route.go_on(error)
+        if target is not None:
+            with suppress(*LOST):
+                await home.ask(target)
+
+
+def request_of(call: Call[T]) -> bytes:
+    """A call as bytes."""
+    if len(call.commands) == 1:
+        return encode_command(call.commands[0])
+    return b"".join(map(encode_command, call.commands))
+
+
+def answer_of(call: Call[T], replies: list[Reply]) -> T:
+    """What the replies come to. A read that the server leaves in doubt was not answered: as if its
+    connection had broken, it may be sent again.
+    """
+    try:
+        return call.read(replies)
+    except OutcomeUnknown as error:
+        if call.writes:
+            raise
+        raise ConnectionLost(str(error)) from error
+
+
+def in_doubt(error: ConnectionLost) -> OutcomeUnknown:
+    """What a connection that broke during a write means to it (R1)."""
+    return OutcomeUnknown(f"{error}; the write may or may not have happened")

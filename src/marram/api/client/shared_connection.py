@@ -1,0 +1,316 @@
+"""The connection that all tasks of an event loop share: a Link for them.
+
+Owns which connection a call has, and that none is lost; not what is asked, nor which group is
+(links.py). Calls are pipelined on one connection; those that may take long have one of their own.
+
+V1  a snapshot that is dropped without being closed is closed by a message nobody waits for.
+
+Threading: on the loop that made it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from marram.api.client import calls
+from marram.api.client.calls import Call, Opened
+from marram.api.client.connection import Unsent
+from marram.api.client.near_cache import Near
+from marram.api.client.route import LOST, Route
+from marram.api.client.router import answer_of, in_doubt, request_of
+from marram.api.client.shards import Groups, Part, partly
+from marram.api.client.stream import Stream
+from marram.api.client.url import Target
+from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument, OutcomeUnknown
+from marram.foundation.coding.slots import Slots
+
+T = TypeVar("T")
+
+_SNAPSHOTS = 16  # a connection may have, by a server's defaults
+
+
+class Line:
+    """The connection to one server and keyspace, made anew when it is gone.
+
+    groups: hear what each new server says of them.
+    """
+
+    __slots__ = (
+        "_connecting", "_lones", "_more", "_stream", "closed", "groups", "keyspace", "near",
+        "route", "timeout_s",
+    )  # fmt: skip
+
+    def __init__(
+        self, groups: Groups, route: Route, keyspace: int, timeout_s: float | None
+    ) -> None:
+        self.groups: Groups = groups
+        self.route: Route = route
+        self.keyspace: int = keyspace
+        self.timeout_s: float | None = timeout_s
+        self.closed: bool = False
+        self.near: Near | None = None
+        self._stream: Stream | None = None
+        self._more: list[Stream] = []  # for more snapshots than one connection may have
+        self._lones: WeakSet[Stream] = WeakSet()
+        self._connecting: asyncio.Task[Stream] | None = None
+
+    @property
+    def target(self) -> Target:
+        """Whom a new connection goes to."""
+        return replace(self.route.target, keyspace=self.keyspace)
+
+    async def stream(self) -> Stream:
+        """The connection. Raises ConnectionLost, ServerError, Closed; Elsewhere."""
+        self.check()
+        stream = self._stream
+        if stream is not None and not stream.closed:
+            if stream.address == self.route.target.address:
+                return stream
+            stream.close()  # another one leads now
+        if self._connecting is None:
+            self._connecting = asyncio.create_task(Stream.connect(self.target, self.timeout_s))
+            self._connecting.add_done_callback(self._connected)
+        # Shielded: a caller that gives up must not take the connection from the others.
+        return await asyncio.shield(self._connecting)
+
+    async def roomy(self) -> Stream:
+        """A connection that may have one more snapshot, which is counted. Raises as stream()."""
+        self._more = [stream for stream in self._more if not stream.closed]
+        for stream in (await self.stream(), *self._more):
+            if stream.snapshots < _SNAPSHOTS and not stream.closed:
+                stream.snapshots += 1
+                return stream
+        stream = await Stream.connect(self.target, self.timeout_s)
+        if self.closed:
+            stream.close()
+        self.check()
+        stream.snapshots = 1
+        self._more.append(stream)
+        return stream
+
+    # -- links.Link --------------------------------------------------------------------------------
+
+    def check(self) -> None:
+        """As links.Link says."""
+        if self.closed:
+            raise Closed("the connection was closed")
+
+    async def run(self, call: Call[T]) -> T:
+        """As links.Link says."""
+        if call.patient:
+            return await self.run_aside(call)
+        stream = await self.stream()
+        was_used = stream.was_used
+        try:
+            return await run_on(stream, call)
+        except OutcomeUnknown as error:
+            if stream.closed:  # else the server said so
+                self.route.leave(stream.address, error)
+            raise
+        except ConnectionLost as error:
+            if not was_used or isinstance(error.__cause__, TimeoutError):
+                raise
+            self.check()
+        return await run_on(await self.stream(), call)
+
+    async def run_aside(self, call: Call[T]) -> T:
+        """As links.Link says."""
+        self.check()
+        stream = await Stream.connect(self.target, None if call.patient else self.timeout_s)
+        try:
+            return await run_on(stream, call)
+        finally:
+            stream.close()
+            await stream.wait_closed()
+
+    async def hold(self) -> StreamSnapshot:
+        """As links.Link says."""
+        while True:
+            stream = await self.roomy()
+            was_used = stream.was_used
+            call = partly(calls.open_snapshot(), is_elected=stream.told is not None)
+            opening = asyncio.ensure_future(run_on(stream, call))
+            try:
+                return StreamSnapshot(stream, await asyncio.shield(opening))
+            except ConnectionLost as error:
+                stream.snapshots -= 1
+                is_idle_one = was_used and stream.closed
+                if not is_idle_one or isinstance(error.__cause__, TimeoutError):
+                    raise
+            except asyncio.CancelledError:
+                # It will be open all the same: whoever gets the answer drops it (V1).
+                opening.add_done_callback(partial(_abandon, stream))
+                raise
+            except BaseException:
+                stream.snapshots -= 1
+                raise
+
+    async def lone(self) -> LoneStream:
+        """As links.Link says."""
+        self.check()
+        stream = await Stream.connect(self.target, self.timeout_s)
+        self.groups.learn(stream.told, self.route)
+        if self.closed:
+            stream.close()
+        self.check()
+        self._lones.add(stream)
+        return LoneStream(stream)
+
+    async def answering(self, lones: Sequence[LoneStream]) -> Sequence[LoneStream]:
+        """As links.Link says."""
+        asked = [lone.asked for lone in lones]
+        await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
+        return [lone for lone in lones if lone.asked.done()]
+
+    async def ask(self, target: Target) -> None:
+        """As links.Link says."""
+        stream = await Stream.connect(target, self.timeout_s, leads=False)
+        stream.close()
+        await stream.wait_closed()
+        self.groups.learn(stream.told)
+
+    async def close(self) -> None:
+        """As links.Link says."""
+        self.closed = True
+        self.near = None
+        connecting = self._connecting
+        if connecting is not None:
+            connecting.cancel()
+            with suppress(asyncio.CancelledError, ConnectionLost):
+                await connecting
+        for stream in (self._stream, *self._more, *self._lones):
+            if stream is not None:
+                stream.close()
+                await stream.wait_closed()
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _connected(self, task: asyncio.Task[Stream]) -> None:
+        self._connecting = None
+        if task.cancelled() or task.exception() is not None:
+            return
+        stream = task.result()
+        self.groups.learn(stream.told, self.route)
+        if self.closed:
+            stream.close()
+        else:
+            self._stream = stream
+            way = self.route.target.way
+            self.near = None if way is None else way.near(self.near)
+
+
+def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
+    if opening.cancelled() or opening.exception() is not None:
+        stream.snapshots -= 1
+    else:
+        StreamSnapshot(stream, opening.result())
+
+
+class StreamSnapshot:
+    """A snapshot of a group's keys, on a connection that has others: links.Held."""
+
+    __slots__ = ("_stream", "closed", "opened", "slots")
+
+    opened: Opened
+    slots: Slots
+
+    def __init__(self, stream: Stream, part: Part[Opened]) -> None:
+        self._stream = stream
+        self.opened, self.slots = part
+        self.closed: bool = False
+
+    async def run(self, call: Call[T]) -> T:
+        """Run a call where the snapshot is. Raises InvalidArgument: it is closed."""
+        self.check()
+        return await run_on(self._stream, call)
+
+    def check(self) -> None:
+        """Raises InvalidArgument: it is closed."""
+        if self.closed:
+            raise InvalidArgument("the snapshot is closed")
+
+    async def end(self, call: Call[None]) -> None:
+        """Run the call that ends the snapshot. Raises Conflict, and what run() does."""
+        try:
+            await self.run(call)
+        except (Conflict, ConnectionLost, OutcomeUnknown):
+            self._ended()
+            raise
+        except BaseException:
+            self._forget()  # refused, it may be open yet
+            raise
+        self._ended()
+
+    async def close(self) -> None:
+        """Close the snapshot; idempotent."""
+        if self.closed:
+            return
+        self._ended()
+        with suppress(*LOST):  # the server forgets the snapshot with the connection
+            await run_on(self._stream, calls.close_snapshot(self.opened))
+
+    def __del__(self) -> None:
+        if not self.closed:
+            self._forget()
+
+    def _ended(self) -> None:
+        self.closed = True
+        self._stream.snapshots -= 1
+
+    def _forget(self) -> None:
+        """Close it without waiting (V1); also from another thread, or after the loop's end."""
+        self._ended()
+        call = calls.close_snapshot(self.opened)
+        self._stream.post_soon(request_of(call), len(call.commands))
+
+
+class LoneStream:
+    """A connection for one task: links.Lone."""
+
+    __slots__ = ("_stream", "asked")
+
+    asked: asyncio.Future[Any]
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+
+    def ask(self, call: Call[Any]) -> None:
+        """As links.Lone says."""
+        self.asked = asyncio.ensure_future(run_on(self._stream, call))
+        # Where nobody waits for it any more, an error is no reason for a complaint.
+        self.asked.add_done_callback(lambda asked: asked.cancelled() or asked.exception())
+
+    async def answer(self) -> Any:
+        """As links.Lone says."""
+        return await asyncio.shield(self.asked)
+
+    def hang_up(self) -> None:
+        """As links.Lone says."""
+        self.close()
+
+    def close(self) -> None:
+        """As links.Lone says."""
+        self._stream.close()
+
+    def __del__(self) -> None:
+        with suppress(RuntimeError):  # the loop has ended
+            self._stream.close()
+
+
+async def run_on(stream: Stream, call: Call[T]) -> T:
+    """Run a call on a connection. Raises ConnectionLost; OutcomeUnknown for a write in doubt."""
+    if not call.commands:
+        return call.read([])
+    try:
+        replies = await stream.exchange(request_of(call), len(call.commands))
+    except ConnectionLost as error:
+        if call.writes and not isinstance(error, Unsent):
+            raise in_doubt(error) from error
+        raise
+    return answer_of(call, replies)

@@ -1,0 +1,149 @@
+"""db.watch() over connections: CHANGES, again and again, of each group that shares the keys.
+
+Owns the connections, and how a feed goes on when one breaks; what is asked and told is feeds.py's,
+iterating api/handles/watch.py's and aio_watch.py's.
+
+W1  a feed has connections of its own, one to each group: it would keep others waiting.
+
+Threading: a source by one task, or thread, at a time; close() from any thread.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from marram.api.client.feeds import Feeds, Places, Question
+from marram.api.client.route import LOST, Route
+from marram.api.client.router import Link, Links, Lone
+from marram.api.client.waiting import PAUSE_S, Patience, now, pause
+from marram.api.handles.aio_watch import AsyncSource
+from marram.errors import Error
+from marram.foundation.coding.event import Event
+
+
+class AsyncRemoteSource:
+    """The servers' changes."""
+
+    def __init__(
+        self, links: Links, home: Link, prefix: bytes, after: Places | None, *, copies: bool
+    ) -> None:
+        self._links = links
+        self._home = home
+        self._is_now = after is None and not copies
+        self._feeds = Feeds(
+            links.groups, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
+        )
+        self._patience = Patience(home.timeout_s)
+        self._lones: dict[Route, Lone] = {}
+        self._asked: dict[Lone, Question] = {}
+        self._is_open = True
+        self._is_torn = False  # an interrupt came between asking and taking the answer
+
+    @property
+    def position(self) -> str:
+        """Up to where it told all."""
+        return self._feeds.position
+
+    async def begin(self) -> None:
+        """Have it begin here and now, if nothing else was said."""
+        while self._is_now and not self._feeds.has_begun:
+            await self._go_on(0)
+
+    async def more(self, wait_s: float | None) -> list[Event]:
+        """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
+        feeds, patience = self._feeds, self._patience
+        until_ns = patience.end_of(wait_s)
+        feeds.hurry()
+        while self._is_open:
+            events = feeds.take()
+            if events or (feeds.is_quiet and patience.is_over(until_ns)):
+                return events
+            left_s = patience.left_s(until_ns)
+            await self._go_on(None if left_s is None else int(left_s * 1000))
+        return []
+
+    def close(self) -> None:
+        """Close the connections, which ends a wait, too; idempotent."""
+        self._is_open = False
+        for lone in list(self._lones.values()):
+            lone.hang_up()
+
+    async def _go_on(self, wait_ms: int | None) -> None:
+        """Ask what there is to ask, and take the first answers. Raises what ends the feed."""
+        if self._is_torn:
+            self._ask_anew()
+        self._is_torn = True
+        for question in self._feeds.questions(wait_ms):
+            await self._ask(question)
+        if self._asked:
+            self._is_torn = False  # whoever is interrupted here goes on waiting the next time
+            lones = await self._home.answering(list(self._asked))
+            self._is_torn = True
+            for lone in lones:
+                question = self._asked.pop(lone)
+                try:
+                    found = await lone.answer()
+                except Error as error:
+                    await self._failed(question, error)
+                else:
+                    self._feeds.answered(question, found)
+        self._is_torn = False
+
+    def _ask_anew(self) -> None:
+        """Forget all that was asked, and the connections that it was asked on."""
+        for route in list(self._lones):
+            self._let_go(route)
+        self._feeds.forget()
+
+    async def _ask(self, question: Question) -> None:
+        """Send a question, on a new connection if the group's still has to answer another one."""
+        route = question.route
+        if self._lones.get(route) in self._asked:
+            self._let_go(route)
+        try:
+            if route not in self._lones:
+                link = self._links.link(route, self._home.keyspace)
+                self._lones[route] = await link.lone()
+            lone = self._lones[route]
+            lone.ask(question.call)
+        except Error as error:
+            await self._failed(question, error)
+        else:
+            self._asked[lone] = question
+
+    async def _failed(self, question: Question, error: Error) -> None:
+        self._let_go(question.route)
+        if self._is_open:
+            self._feeds.failed(question, error)
+            if isinstance(error, LOST):
+                await pause(PAUSE_S)
+
+    def _let_go(self, route: Route) -> None:
+        lone = self._lones.pop(route, None)
+        if lone is not None:
+            self._asked.pop(lone, None)
+            lone.close()
+
+
+class Begun(AsyncSource, Protocol):
+    """A source that begins when it is told to."""
+
+    async def begin(self) -> None:
+        """Have it begin here and now, if nothing else was said."""
+        ...
+
+
+class Waited:
+    """The same source for a thread: embedded.watch.Source."""
+
+    def __init__(self, source: Begun) -> None:
+        self._source = source
+        now(source.begin())
+
+    def more(self, wait_s: float | None) -> list[Event]:
+        """As Source says."""
+        return now(self._source.more(wait_s))
+
+    def close(self) -> None:
+        """As Source says."""
+        self._source.close()

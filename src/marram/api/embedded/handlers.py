@@ -1,0 +1,132 @@
+"""The commands' handlers over a store in this process: what a server does, without one.
+
+Owns the step from a call (commands/call.py) to its value: handlers run under the store's lock, and
+what they change is written there and then. What a handler does is commands/'s.
+
+H1  nobody sees a store between two commands of a call. Only one of them may write, so that no crash
+    parts them either (element_calls.py M1).
+H2  a value, and a refusal, is given away once no crash can undo what it tells of.
+
+Threading: by any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
+from typing import Any, TypeVar
+
+from marram.api.embedded.key_methods import in_one_go
+from marram.api.handles.element_methods import Run
+from marram.api.handles.elements import Elements
+from marram.commands.call import Call
+from marram.commands.spec import Command, CommandError
+from marram.errors import StoreFailed, StoreFull
+from marram.foundation.arguments import check_key, check_value
+from marram.foundation.coding.batch import Batch, Change, changes_of
+from marram.foundation.env.api import Env
+from marram.foundation.native.bulks import Bulks
+from marram.foundation.protocol.replies import ErrorReply, NullArray, Pairs, loose
+from marram.storage.store.store import Store
+from marram.storage.store.view import View
+
+T = TypeVar("T")
+
+
+@cache
+def _rows() -> dict[bytes, Command]:
+    """The commands of collections: loaded when the first is asked for."""
+    from marram.commands import hash_deadlines, hashes, lists, sets, sorted_sets
+
+    families = hashes, hash_deadlines, lists, sets, sorted_sets
+    return {row.name.upper().encode(): row for family in families for row in family.ROWS}
+
+
+class Handlers:
+    """Runs calls on one keyspace of a store."""
+
+    __slots__ = ("_position", "_store", "view")
+
+    def __init__(self, store: Store, keyspace: int) -> None:
+        self._store = store
+        self._position = 0  # guarded by the store's lock
+        self.view: View = store.view(keyspace)  # likewise
+
+    @property
+    def _env(self) -> Env:
+        env: Env = self._store.env
+        return env
+
+    @in_one_go
+    def run(self, call: Call[T]) -> T:
+        """The value of a call. Raises WrongType, what the call's replies mean, as db.put()."""
+        if not call.commands:
+            return call.read([])
+        store = self._store
+        store.commit.check_outermost()
+        limit = store.options.max_value_bytes
+        for command in call.commands:
+            for item in command[2:]:
+                check_value(item, limit)
+        position = 0
+        try:
+            with store.lock:
+                store.check_open()
+                self._position = 0
+                try:
+                    replies = [self._reply(command) for command in call.commands]
+                finally:
+                    position = self._position
+        finally:
+            store.wait(position)
+        return call.read(replies)
+
+    def append(self, changes: list[Change]) -> None:
+        """Write what a handler found to be changed."""
+        if changes:
+            self._depend_on(self._store.write(Batch(None, changes)))
+
+    def _reply(self, command: Sequence[bytes]) -> Any:
+        row, view = _rows()[command[0]], self.view
+        view.begin(self._store.now_ms())
+        try:
+            reply = row.run(view, list(command))
+        except CommandError as error:
+            return ErrorReply(str(error))
+        finally:
+            self._depend_on(view.reads_at)
+            self._bury()
+        if isinstance(reply, Batch):
+            self.append(changes_of(reply))
+            reply = reply.reply
+        if isinstance(reply, Pairs):
+            return reply.items
+        if isinstance(reply, Bulks):
+            return loose(reply)
+        return None if isinstance(reply, NullArray) else reply
+
+    def _bury(self) -> None:
+        """Delete what was found expired, before anything is written there: seen as gone, it stays
+        gone. A store that takes no writes now just hides it.
+        """
+        found, store = dict.fromkeys(self.view.expired), self._store
+        if found and not store.read_only:
+            with suppress(StoreFull, StoreFailed):
+                self.append(store.expiry.burials(store.engine.spaces, found, self.view.now_ms))
+
+    def _depend_on(self, position: int) -> None:
+        self._position = max(self._position, position)
+
+
+class OwnElements(Elements):
+    """db.hash(key) and its like, of a store in this process."""
+
+    __slots__ = ()
+
+    _store: Store
+    _keyspace: int
+    _max_key: int
+
+    def _runs(self, key: bytes) -> tuple[Run, bytes]:
+        return Handlers(self._store, self._keyspace).run, check_key(key, self._max_key)

@@ -1,0 +1,226 @@
+"""Points: reading and writing single keys, the part of the embedded API whose calls are counted.
+
+Owns what DB (db.py) says of one key, its promises D1 and D2; not ranges, nor what is done in one
+step with more than one key.
+
+Apart from db.py because DB is a MutableMapping, a Python class, which slows compiled methods down:
+this is its base, compiled to a C type.
+
+Threading: every method from any thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
+
+from marram.errors import Behind, InvalidArgument, Reentered, StoreFailed, StoreFull
+from marram.foundation.arguments import check_key, check_seconds, check_value, to_bytes
+from marram.foundation.coding.batch import delete_of, put_of
+from marram.foundation.coding.entry import Stored, string_of
+from marram.foundation.coding.live import is_gone
+from marram.foundation.coding.position import Position
+from marram.foundation.env.api import Env
+from marram.foundation.env.uninterrupted import shielded
+from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.engines.memory.space import Space
+from marram.storage.store.commit import CommitQueue
+from marram.storage.store.store import Store
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class _OfStore(Protocol):
+    _store: Store
+
+    @property
+    def _env(self) -> Env: ...
+
+
+S = TypeVar("S", bound=_OfStore)
+
+
+class Points:
+    """The keys of one keyspace, one at a time."""
+
+    __slots__ = ("_commit", "_keyspace", "_max_key", "_max_value", "_store")
+
+    def __init__(self, store: Store, keyspace: int = 0) -> None:
+        """Use marram.open()."""
+        self._store = store
+        self._commit: CommitQueue = store.commit
+        self._keyspace = keyspace
+        self._max_key = store.options.max_key_bytes
+        self._max_value = store.options.max_value_bytes
+
+    @property
+    def _env(self) -> Env:
+        env: Env = self._store.env
+        return env
+
+    @overload
+    def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
+    @overload
+    def get(self, key: bytes, default: T, *, at_least: Position | None = None) -> bytes | T: ...
+    def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
+        """The value of `key`, or `default` where there is none.
+
+        at_least: of a state that holds this position; for replicas (connect()), here it does, or
+        Behind is raised. Raises InvalidType for a key that is not bytes; WrongType for a value that
+        is no string.
+        """
+        if at_least is not None:
+            self._check_reached(at_least)
+        if type(key) is not bytes:
+            key = to_bytes(key, "key")
+        commit = self._commit
+        committed = commit.committed
+        held = newest(commit, self._keyspace, key)
+        if commit.uses is not None and held is not None:
+            commit.uses.touch(key)
+        if commit.last != committed:
+            held = settled(self._store, self._keyspace, key, held, committed)
+        if type(held) is bytes:
+            return held
+        return default if held is None else self._unwrap(key, held, default)
+
+    def put(self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0) -> None:
+        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never.
+
+        acks: replicas that have to have it; 0 here, where there are none. Raises InvalidType,
+        InvalidArgument, StoreFull (nothing changed), OutcomeUnknown.
+        """
+        if acks:
+            raise no_replicas()
+        key = check_key(key, self._max_key)
+        value = check_value(value, self._max_value)
+        commit: CommitQueue = self._commit
+        commit.check_outermost()
+        deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
+        sequence = commit.write(put_of(None, self._keyspace, key, value, deadline_ms))
+        if commit.committed < sequence:
+            self._store.wait(sequence)
+
+    def delete(self, key: bytes, *, acks: int = 0) -> bool:
+        """Remove `key`; returns whether it was there."""
+        if acks:
+            raise no_replicas()
+        key = check_key(key, self._max_key)
+        store = self._store
+        self._commit.check_outermost()
+        with store.lock:
+            store.check_open()
+            if live(store, self._keyspace, key) is None:
+                sequence = store.settles_at(key)
+                found = False
+            else:
+                sequence = store.write(delete_of(None, self._keyspace, key))
+                found = True
+        store.wait(sequence)
+        return found
+
+    def _check_reached(self, position: Position) -> None:
+        """Raises Behind."""
+        reached = self._store.position
+        if reached < position:
+            raise Behind(f"the store is at {reached}, and {position} was asked for")
+
+    def _unwrap(self, key: bytes, held: Stored, default: Any) -> Any:
+        if not is_gone(held, self._store.now_ms()):
+            return string_of(held)
+        # Seen as gone, it must stay gone: so its end goes into the log. A store that takes no
+        # writes now just hides it.
+        with suppress(StoreFull, StoreFailed, Reentered):
+            self._store.wait(self._store.expire_key(self._keyspace, key))
+        return default
+
+
+def _shield() -> None:
+    """Keep signal handlers out of plain methods (foundation/env/uninterrupted.py); compiled ones
+    are C.
+
+    A look-up in memory alone takes no lock and changes nothing, and stays as quick as it is.
+    """
+    get, get_apart = Points.get, shielded(Points.get)
+
+    def get_plainly(self: Points, key: bytes, default: Any = None, **options: Any) -> Any:
+        found = get if type(self._commit.engine) is MemoryEngine else get_apart
+        return found(self, key, default, **options)
+
+    Points.get = wraps(get)(get_plainly)  # type: ignore
+    Points.put = shielded(Points.put)  # type: ignore
+    Points.delete = shielded(Points.delete)  # type: ignore
+
+
+if not cython.compiled:
+    _shield()
+
+
+def in_one_go(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
+    """A method that reads under the store's lock, and that signal handlers must not interrupt.
+
+    The memory engine's is C where it is compiled; the lsm engine may have to open a table.
+    """
+    call_apart = shielded(method)
+    if not cython.compiled:
+        return call_apart
+
+    @wraps(method)
+    def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
+        in_memory = type(self._store.engine) is MemoryEngine
+        return (method if in_memory else call_apart)(self, *args, **kwargs)
+
+    return call  # type: ignore[return-value]  # mypy gives `self` a name
+
+
+def newest(commit: CommitQueue, keyspace: int, key: bytes) -> Stored | None:
+    """What a key holds now, expired or not, settled or not."""
+    engine = commit.engine
+    if type(engine) is MemoryEngine:
+        memory: MemoryEngine = engine
+        space: Space = memory.spaces[keyspace]
+        return space.get(key)
+    return engine.spaces[keyspace].get(key)
+
+
+def settled(
+    store: Store, keyspace: int, key: bytes, held: Stored | None, committed: int
+) -> Stored | None:
+    """What a key holds, once no crash can undo it (db.py D2).
+
+    held: what was read without the lock; committed: commit.committed from before that.
+    """
+    commit: CommitQueue = store.commit
+    if commit.stepwise > committed:
+        # It may be from between two steps of a batch (store/commit.py C6), which never was a state.
+        held, position = store.env.apart(partial(_look_again, store, keyspace, key))
+    else:
+        position = commit.settles_at(key)
+    if position:
+        store.wait(position)
+    return held
+
+
+def _look_again(store: Store, keyspace: int, key: bytes) -> tuple[Stored | None, int]:
+    """What a key holds, and the position that settles it, of one moment."""
+    with store.lock:
+        return newest(store.commit, keyspace, key), store.settles_at(key)
+
+
+def live(store: Store, keyspace: int, key: bytes) -> Stored | None:
+    """What a key holds now, None where it is expired. Under the lock."""
+    held = newest(store.commit, keyspace, key)
+    return None if held is None or is_gone(held, store.now_ms()) else held
+
+
+def no_replicas() -> InvalidArgument:
+    """What asking an embedded store for acks comes to."""
+    return InvalidArgument("acks is for servers (connect()): an embedded store has no replicas")

@@ -1,0 +1,225 @@
+"""Snapshot: what DB.snapshot() gives, the state at one position as a readable object.
+
+Owns the public read view and its scans; the pinning itself is the engine's.
+
+N1  every answer is as of one position and one time: deadlines are judged by the time it was taken.
+N2  the position is one no crash can undo before anything is shown.
+
+Threading: any thread; each slice of a scan takes the store's lock for a moment.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, Self, TypeVar, overload
+
+from marram.api.handles.mapping import Ordered
+from marram.errors import InvalidArgument
+from marram.foundation.arguments import checked_count, scan_bounds, to_bytes
+from marram.foundation.coding.entry import Stored, is_string, string_of
+from marram.foundation.coding.live import is_gone
+from marram.foundation.coding.position import Position
+from marram.foundation.env.api import Env
+from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.storage.engines.contract import SLICE_KEYS, Pin, Rows
+from marram.storage.store.store import Store
+
+T = TypeVar("T")
+
+CHUNK_ROWS = SLICE_KEYS
+"""Rows a scan yields at a time, if not told otherwise."""
+
+_EXAMINED_MIN = 4
+
+_MISSING: Any = object()
+
+
+class Snapshot(Ordered):
+    """The state at one position, as of the time it was taken; close it to let old versions go."""
+
+    __slots__ = ("_keyspace", "_now_ms", "_pin", "_store", "is_closed")
+
+    def __init__(self, store: Store, keyspace: int) -> None:
+        """Use DB.snapshot(). Returns once the position is one no crash can undo."""
+        self.is_closed: bool = True  # until there is something to release
+        self._store = store
+        self._keyspace = keyspace
+        self._pin: Pin = store.snapshot()
+        self.is_closed = False
+        self._now_ms = store.now_ms()
+        try:
+            store.wait(self._pin.position)
+        except BaseException:
+            self.close()
+            raise
+
+    @property
+    def _env(self) -> Env:
+        return self._store.env
+
+    @property
+    def pin(self) -> Pin:
+        """The engine's snapshot behind it, for Store.changed_since()."""
+        return self._pin
+
+    @property
+    def position(self) -> Position:
+        """The position it shows."""
+        return self._store.position_at(self._pin.position)
+
+    @overload
+    def get(self, key: bytes) -> bytes | None: ...
+    @overload
+    def get(self, key: bytes, default: T) -> bytes | T: ...
+    def get(self, key: bytes, default: Any = None) -> Any:
+        """The value of `key` at the position, or `default`."""
+        held = self.held(to_bytes(key, "key"))
+        if held is None:
+            return default
+        return held if isinstance(held, bytes) else string_of(held)
+
+    @shielded_if_plain
+    def held(self, key: bytes) -> Stored | None:
+        """get(), with deadline and type: a value as the store holds it (entry.py), or None."""
+        self._check()
+        held = self._pin.get(self._keyspace, key)
+        return None if held is None or is_gone(held, self._now_ms) else held
+
+    @shielded_if_plain
+    def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
+        """The values of `keys` at the position, None for missing ones. Raises WrongType."""
+        wanted = [to_bytes(key, "key") for key in keys]
+        self._check()
+        now_ms = self._now_ms
+        return [
+            held
+            if held is None or isinstance(held, bytes)
+            else None
+            if is_gone(held, now_ms)
+            else string_of(held)
+            for held in self._pin.get_many(self._keyspace, wanted)
+        ]
+
+    def scan(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """As DB.scan(), at the snapshot's position."""
+        return chain.from_iterable(self.scan_chunks(prefix, start, stop, reverse, limit))
+
+    def scan_chunks(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        chunk: int = CHUNK_ROWS,
+    ) -> Iterator[list[tuple[bytes, bytes]]]:
+        """scan(), in lists of at most `chunk` pairs."""
+        left = checked_count(limit, "limit")
+        for rows in self.entries(prefix, start, stop, reverse, left, chunk):
+            pairs = _strings(rows)
+            if left is not None:  # of pairs: collections do not count
+                pairs = pairs[:left]
+                left -= len(pairs)
+            if pairs:
+                yield pairs
+            if left == 0:
+                return
+
+    def first(
+        self, count: int, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool
+    ) -> list[tuple[bytes, bytes]]:
+        """The first `count` pairs of scan(), at once: a short scan costs less than a generator."""
+        low, high = scan_bounds(prefix, start, stop)
+        self._check()
+        found: list[tuple[bytes, bytes]] = []
+        if count:
+            scan = self._begin(low, high, reverse, max(count, _EXAMINED_MIN))
+            while len(found) < count and (rows := self._next(scan)) is not None:
+                found += _strings(rows)
+        return found if len(found) <= count else found[:count]
+
+    def entries(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        wanted: int | None = None,
+        chunk: int = CHUNK_ROWS,
+        **former: int | None,
+    ) -> Iterator[list[tuple[bytes, Stored]]]:
+        """All rows of a range, with deadlines and types: values as the store holds them (entry.py).
+
+        wanted: how many the caller is likely to take, None for all; a list has not many more.
+        limit: how many there are at most, by name.
+        """
+        low, high = scan_bounds(prefix, start, stop)
+        left = checked_count(former.pop("limit", None), "limit")
+        if former:
+            raise TypeError(f"entries() has no argument {next(iter(former))!r}")
+        wanted = left if wanted is None else wanted
+        size = checked_count(chunk, "chunk") or 1
+        if wanted is not None:
+            # Not below some: a key may turn out deleted or expired, and a list costs a lock.
+            size = min(size, max(wanted, _EXAMINED_MIN))
+        self._check()
+        scan = self._begin(low, high, reverse, size)
+        while left is None or left > 0:
+            self._check()
+            rows = self._next(scan)
+            if rows is None:
+                return
+            if left is not None:
+                rows = rows[:left]
+                left -= len(rows)
+            yield rows
+
+    @shielded_if_plain
+    def _begin(self, low: bytes, high: bytes | None, reverse: bool, wanted: int) -> Iterator[Rows]:
+        return self._pin.scan(
+            self._keyspace, low, high, self._now_ms, reverse=reverse, chunk=wanted,
+            lock=self._store.lock,
+        )  # fmt: skip
+
+    @shielded_if_plain
+    def _next(self, scan: Iterator[Rows]) -> Rows | None:
+        return next(scan, None)
+
+    def close(self) -> None:
+        """Let go of the position; idempotent."""
+        if not self.is_closed:
+            self.is_closed = True
+            if self._store.closed is None:
+                self._store.release(self._pin)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        if hasattr(self, "is_closed"):  # else a signal handler raised before it was made
+            self.close()
+
+    def _check(self) -> None:
+        if self._store.closed is not None:
+            self._store.check_open()
+        if self.is_closed:
+            raise InvalidArgument("the snapshot is closed")
+
+
+def _strings(rows: Rows) -> list[tuple[bytes, bytes]]:
+    """The rows with the strings alone: the same list where they are nothing else."""
+    for row in rows:
+        if type(row[1]) is not bytes:
+            return [(key, string_of(held)) for key, held in rows if is_string(held)]
+    return rows  # type: ignore[return-value]

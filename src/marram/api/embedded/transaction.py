@@ -1,0 +1,269 @@
+"""Batch and Transaction: many changes, one commit.
+
+Owns collecting changes and, for a transaction, noting what was read; the check itself is
+Store.changed_since().
+
+X1  a batch or transaction commits whole or not at all, and only when its context ends normally.
+X2  a transaction commits only if no key it read and no range it scanned was written since its
+    snapshot, and nothing it was shown has come to its deadline: so what it wrote is as if it had
+    run alone at its end.
+X3  what has ended takes no more changes: they would be lost without a word.
+
+Threading: one thread at a time each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
+
+from marram.api.embedded.key_methods import in_one_go
+from marram.api.embedded.snapshot import Snapshot
+from marram.api.handles.mapping import Writable
+from marram.errors import Conflict
+from marram.foundation.arguments import (
+    check_key,
+    check_seconds,
+    check_value,
+    checked_count,
+    ended,
+    scan_bounds,
+    to_bytes,
+)
+from marram.foundation.coding.batch import Batch, Change, delete, delete_range, put
+from marram.foundation.coding.entry import Stored, is_string, lasts_until, string_of
+from marram.foundation.coding.position import Position
+from marram.foundation.env.api import Env
+from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.api.embedded.db import DB
+
+T = TypeVar("T")
+
+_MISSING: Any = object()
+
+
+class WriteBatch:
+    """Collects changes for one atomic commit."""
+
+    __slots__ = ("_changes", "_commit", "_has_ended", "_keyspace", "_store")
+
+    def __init__(self, store: Store, keyspace: int, commit: Callable[[list[Change]], None]) -> None:
+        """Use DB.batch()."""
+        self._store = store
+        self._keyspace = keyspace
+        self._commit = commit
+        self._changes: list[Change] = []
+        self._has_ended = False
+
+    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+        """Set a key when the batch commits."""
+        store = self._store
+        deadline_ms = 0 if ttl is None else store.now_ms() + check_seconds(ttl, "ttl")
+        key = check_key(key, store.options.max_key_bytes)
+        value = check_value(value, store.options.max_value_bytes)
+        self._add(put(self._keyspace, key, value, deadline_ms))
+
+    def delete(self, key: bytes) -> None:
+        """Remove a key when the batch commits; a missing one is fine."""
+        key = check_key(key, self._store.options.max_key_bytes)
+        self._add(delete(self._keyspace, key))
+
+    def delete_range(self, start: bytes, stop: bytes | None) -> None:
+        """Remove every key of [start, stop) when the batch commits; None: to the end."""
+        start = to_bytes(start, "start")
+        if stop is not None:
+            stop = to_bytes(stop, "stop")
+        self._add(delete_range(self._keyspace, start, stop))
+
+    def __len__(self) -> int:
+        return len(self._changes)
+
+    def __enter__(self) -> Self:
+        self._store.check_open()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.end(commits=kind is None)
+
+    def end(self, *, commits: bool) -> None:
+        """Commit what was collected, or forget it."""
+        changes, self._changes = self._changes, []
+        self._has_ended = True
+        if commits:
+            self._commit(changes)
+
+    def _add(self, change: Change) -> None:
+        if self._has_ended:
+            raise ended("batch")
+        self._changes.append(change)
+
+
+class DBBatch(WriteBatch):
+    """A WriteBatch of a handle; `marram.Batch(db)` is what `db.batch()` gives."""
+
+    __slots__ = ()
+
+    def __init__(self, db: DB) -> None:
+        """Changes to the handle's keyspace."""
+        super().__init__(db.store, db.number, db.commit)
+
+
+class Transaction(Writable):
+    """Reads one snapshot, collects writes, commits if nothing it read has changed since.
+
+    Reads see the transaction's own writes. Ranges count as read too: a key that another writer
+    adds to a scanned range is a conflict.
+    """
+
+    __slots__ = (
+        "_changes", "_keys", "_keyspace", "_ranges", "_snapshot", "_store", "_until_ms", "_written",
+    )  # fmt: skip
+
+    def __init__(self, store: Store, keyspace: int, snapshot: Snapshot) -> None:
+        """Use DB.transaction()."""
+        self._store = store
+        self._keyspace = keyspace
+        self._snapshot = snapshot
+        self._keys: list[tuple[int, bytes]] = []
+        self._ranges: list[tuple[int, bytes, bytes | None]] = []
+        self._changes: list[Change] = []
+        self._written: dict[bytes, bytes | None] = {}
+        self._until_ms = 0  # the earliest deadline of what it was shown, or 0
+
+    @property
+    def _env(self) -> Env:
+        return self._store.env
+
+    @property
+    def position(self) -> Position:
+        """The position the reads see."""
+        return self._snapshot.position
+
+    @overload
+    def get(self, key: bytes) -> bytes | None: ...
+    @overload
+    def get(self, key: bytes, default: T) -> bytes | T: ...
+    def get(self, key: bytes, default: Any = None) -> Any:
+        """The value of `key` as this transaction sees it."""
+        key = to_bytes(key, "key")
+        if key in self._written:
+            value = self._written[key]
+            return default if value is None else value
+        self._keys.append((self._keyspace, key))
+        held = self._snapshot.held(key)
+        return default if held is None else self._shown(held)
+
+    def scan(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """As DB.scan(), with this transaction's own writes in place."""
+        low, high = scan_bounds(prefix, start, stop)
+        self._ranges.append((self._keyspace, low, high))
+        written = sorted(
+            ((k, v) for k, v in self._written.items() if k >= low and (high is None or k < high)),
+            reverse=reverse,
+        )
+        found = self._snapshot.entries(prefix, start, stop, reverse)
+        stored = (
+            (key, self._shown(held)) for rows in found for key, held in rows if is_string(held)
+        )
+        merged = _overlay(stored, written, reverse)
+        left = checked_count(limit, "limit")
+        for pair in merged:
+            if left is not None:
+                if left == 0:
+                    return
+                left -= 1
+            yield pair
+
+    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+        """Set a key when the transaction commits."""
+        self._check_open()
+        store = self._store
+        key = check_key(key, store.options.max_key_bytes)
+        value = check_value(value, store.options.max_value_bytes)
+        deadline_ms = 0 if ttl is None else store.now_ms() + check_seconds(ttl, "ttl")
+        self._changes.append(put(self._keyspace, key, value, deadline_ms))
+        self._written[key] = value
+
+    def delete(self, key: bytes) -> None:
+        """Remove a key when the transaction commits; a missing one is fine."""
+        self._check_open()
+        key = check_key(key, self._store.options.max_key_bytes)
+        self._changes.append(delete(self._keyspace, key))
+        self._written[key] = None
+
+    @in_one_go
+    def commit(self) -> None:
+        """Commit now; the context does it at its end. Raises Conflict: nothing was written."""
+        store = self._store
+        changes, self._changes = self._changes, []
+        try:
+            if not changes:
+                return
+            store.commit.check_outermost()
+            with store.lock:
+                store.commit.check_open()
+                if 0 < self._until_ms <= store.now_ms() or store.changed_since(
+                    self._snapshot.pin, self._keys, self._ranges
+                ):
+                    raise Conflict("something this transaction read has changed or expired since")
+                sequence = store.write(Batch(None, changes))
+        finally:
+            self._snapshot.close()
+        store.wait(sequence)
+
+    def _check_open(self) -> None:
+        if self._store.closed is not None:
+            self._store.check_open()
+        if self._snapshot.is_closed:
+            raise ended("transaction")
+
+    def _shown(self, held: Stored) -> bytes:
+        """The string that a key holds, whose deadline counts from now on (X2)."""
+        self._until_ms = lasts_until(self._until_ms, held)
+        return string_of(held)
+
+    def rollback(self) -> None:
+        """Forget the writes; the context does it when an exception leaves it."""
+        self._changes = []
+        self._snapshot.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is None:
+            self.commit()
+        else:
+            self.rollback()
+
+
+def _overlay(
+    stored: Iterator[tuple[bytes, bytes]],
+    written: list[tuple[bytes, bytes | None]],
+    reverse: bool,
+) -> Iterator[tuple[bytes, bytes]]:
+    """Merge two ordered runs; on the same key the written one wins, and None hides it."""
+    at = 0
+    for key, value in stored:
+        while at < len(written) and (written[at][0] > key if reverse else written[at][0] < key):
+            if written[at][1] is not None:
+                yield written[at]  # type: ignore[misc]
+            at += 1
+        if at < len(written) and written[at][0] == key:
+            if written[at][1] is not None:
+                yield written[at]  # type: ignore[misc]
+            at += 1
+        else:
+            yield key, value
+    for late_key, late_value in written[at:]:
+        if late_value is not None:
+            yield late_key, late_value

@@ -1,0 +1,1 @@
+"""What embedded and remote handles share."""

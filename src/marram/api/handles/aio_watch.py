@@ -1,0 +1,84 @@
+"""db.watch() for asyncio; see watch.py.
+
+Threading: everything on its loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Protocol, Self
+
+from marram.api.handles.watch import AT_ONCE, Closes, Heard, Watched
+from marram.foundation.coding.event import Event
+
+
+class AsyncSource(Closes, Protocol):
+    """Where changes come from; as Source."""
+
+    async def more(self, wait_s: float | None) -> list[Event]:
+        """As Source.more()."""
+        ...
+
+
+class AsyncWatch(Watched[AsyncSource]):
+    """Watch, for `async for`."""
+
+    __slots__ = ()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        if not self._events and self._is_open:
+            self._events.extend(await self._source.more(self._timeout_s))
+        if not self._events or not self._is_open:
+            raise StopAsyncIteration
+        return self._events.popleft()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.close()
+
+
+class LoopBell:
+    """A Bell for a task. loop: where it waits; None before it does."""
+
+    __slots__ = ("loop", "rang")
+
+    def __init__(self) -> None:
+        self.loop: asyncio.AbstractEventLoop | None = None
+        self.rang: asyncio.Event = asyncio.Event()
+
+    def ring(self) -> None:
+        """As Bell.ring()."""
+        if self.loop is not None:
+            with suppress(RuntimeError):  # it has ended, and who waited with it
+                self.loop.call_soon_threadsafe(self.rang.set)
+
+
+class AsyncLocalSource(Heard[LoopBell]):
+    """A store's feed, for a task."""
+
+    __slots__ = ()
+
+    async def more(self, wait_s: float | None) -> list[Event]:
+        """Source's."""
+        self._bell.loop = loop = asyncio.get_running_loop()
+        until_s = None if wait_s is None else loop.time() + wait_s
+        while self._is_open:
+            self._bell.rang.clear()
+            if self._is_to_look():
+                await asyncio.to_thread(self._expire)
+            events = self._feed.read(AT_ONCE)
+            if events:
+                return events
+            left_s = None if until_s is None else max(0, until_s - loop.time())
+            if left_s == 0 or not self._is_open:
+                break
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._look_within(left_s)):
+                    await self._bell.rang.wait()
+        return []

@@ -1,0 +1,309 @@
+"""The shelf for threads. Made from methods.py, lock.py, queue.py and jobs.py: change those.
+
+tests/repo/test_made.py makes this file, and says when it is stale. Nothing else of the shelf is
+imported before it is used: opening a store loads no more than this.
+
+Threading: Shelf as the handle, a queue by any thread; a lock or a job by one at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
+
+from marram.api.recipes.steps import finished
+
+if TYPE_CHECKING:
+    from marram.api.recipes.codecs import Codec
+    from marram.api.recipes.jobs import AsyncJob
+    from marram.api.recipes.lock import AsyncLock
+    from marram.api.recipes.memo import Memoize
+    from marram.api.recipes.queue import AsyncQueue, Counts, Entry
+    from marram.api.recipes.typed import TypedDB
+
+K = TypeVar("K")
+V = TypeVar("V")
+T = TypeVar("T")
+Tx = TypeVar("Tx")
+
+
+class Shelf(Generic[Tx]):
+    """For a handle whose methods return when they are done. Tx: its transactions."""
+
+    __slots__ = ()
+
+    def run(self, function: Callable[[Tx], T], attempts: int = 50) -> T:
+        """Call `function` with a transaction and commit; again, if another writer came first.
+
+        Returns what the function does. It may be called several times, with a pause that grows
+        between: what it does besides the transaction should bear that. Raises Conflict: as many
+        attempts were not enough; what the function raises, and then nothing is written.
+        """
+        from marram.api.recipes.running import run
+
+        result: T = finished(run(self, function, attempts))
+        return result
+
+    # -- made from here on --
+
+    def lock(self, name: str, ttl: float = 30.0) -> Lock:
+        """`with db.lock("nightly") as lock`: one holder at a time, also among machines.
+
+        ttl: how long it stays taken if its holder dies, seconds. lock.token grows with every
+        holder: what the lock guards can refuse a smaller one than it has seen.
+        """
+        from marram.api.recipes.lock import AsyncLock
+
+        return Lock(AsyncLock(self, name, ttl))
+
+    @overload
+    def queue(
+        self, name: str, value: type[V] | Codec[V], *, lease: float = 30.0, attempts: int = 5
+    ) -> Queue[V]: ...
+
+    @overload
+    def queue(
+        self, name: str, value: Literal["str"], *, lease: float = 30.0, attempts: int = 5
+    ) -> Queue[str]: ...
+
+    @overload
+    def queue(
+        self, name: str, value: Literal["bytes"], *, lease: float = 30.0, attempts: int = 5
+    ) -> Queue[bytes]: ...
+
+    @overload
+    def queue(
+        self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
+    ) -> Queue[Any]: ...
+
+    def queue(
+        self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
+    ) -> Queue[Any]:
+        """`for job in db.queue("mails", Mail)`: jobs, each one worker's until it is done.
+
+        value: the type of the jobs, as typed() has them. lease: seconds until another worker gets
+        the job of one that died. attempts: how often a job is given before it counts as dead.
+        """
+        from marram.api.recipes.codecs import value_codec
+        from marram.api.recipes.queue import AsyncQueue
+
+        return Queue(AsyncQueue(self, name, value_codec(value), lease, attempts))
+
+    def memoize(
+        self,
+        ttl: float | None = None,
+        *,
+        ignore: Sequence[str] = (),
+        name: str | None = None,
+        version: int | str = 0,
+        value: Any = None,
+        hold: float = 30.0,
+    ) -> Memoize:
+        """`@db.memoize(ttl=60)`: keep a function's results; one caller computes, the others wait.
+
+        Arguments are numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts
+        and sets of them. The result is read as the return annotation says (typed() has the types).
+        ttl: seconds that a result is kept. ignore: arguments that do not matter. name: in place of
+        the function's module and name. version: another one drops all results. value: a codec, in
+        place of the annotation. hold: seconds until another caller takes over from one that died.
+        The function has forget() with the same arguments.
+        """
+        from marram.api.recipes.memo import Memoize
+
+        return Memoize(self, ttl, ignore, name, version, value, hold)
+
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: type[V] | Codec[V], prefix: bytes | str = b""
+    ) -> TypedDB[K, V]: ...
+
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: Literal["str"], prefix: bytes | str = b""
+    ) -> TypedDB[K, str]: ...
+
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: Literal["bytes"], prefix: bytes | str = b""
+    ) -> TypedDB[K, bytes]: ...
+
+    @overload
+    def typed(
+        self, key: type[K] | Codec[K], value: Any, prefix: bytes | str = b""
+    ) -> TypedDB[K, Any]: ...
+
+    @overload
+    def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]: ...
+
+    def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
+        """A view of this store with typed keys and values, as a mapping that keeps its order.
+
+        key: str, int, bytes, or a tuple[...] of these. value: "json", "msgpack", "str", "bytes", a
+        dataclass, a class of pydantic or msgspec; either may be a marram.Codec, two functions.
+        prefix: what the view's keys begin with; it sees no others.
+        Raises InvalidType: there is no codec for it; Unsupported: a package is missing.
+        """
+        from marram.api.recipes.typed import TypedDB, codecs_of
+
+        return TypedDB(self, *codecs_of(key, value, prefix))
+
+
+class Lock:
+    """A lock; `with` takes it and gives it back. It cannot be taken twice."""
+
+    __slots__ = ("_waited",)
+
+    def __init__(self, waited: AsyncLock) -> None:
+        """Use lock() of a handle."""
+        self._waited = waited
+
+    @property
+    def key(self) -> bytes:
+        """Its place in the queue: there as long as it is held; b"" while it is not."""
+        return self._waited.key
+
+    @property
+    def name(self) -> str:
+        """What it is called."""
+        return self._waited.name
+
+    @property
+    def token(self) -> int:
+        """Greater than that of every holder before; 0 while it is not held."""
+        return self._waited.token
+
+    def acquire(self, timeout_s: float | None = None) -> bool:
+        """Take it; False if it was not free in time. timeout_s: None to wait for ever."""
+        return finished(self._waited.acquire(timeout_s))
+
+    def renew(self) -> None:
+        """Make sure that it is held yet, for a whole ttl from now on. Raises LockLost."""
+        finished(self._waited.renew())
+
+    def release(self) -> None:
+        """Give it back. Raises LockLost: it was not held to the end."""
+        finished(self._waited.release())
+
+    def __enter__(self) -> Self:
+        finished(self._waited.__aenter__())
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        finished(self._waited.__aexit__(kind, *_))
+
+
+class Queue(Generic[V]):
+    """Jobs with values of one type; `for job in queue` takes one after the other."""
+
+    __slots__ = ("_waited",)
+
+    def __init__(self, waited: AsyncQueue[V]) -> None:
+        """Use queue() of a handle."""
+        self._waited = waited
+
+    @property
+    def name(self) -> str:
+        """What it is called."""
+        return self._waited.name
+
+    def put(self, value: V, delay: float = 0, on: Any = None) -> str:
+        """Add a job; returns its id. delay: seconds until it may be taken.
+
+        on: a transaction or batch, with which it is there or not. Raises InvalidType.
+        """
+        return finished(self._waited.put(value, delay, on))
+
+    @overload
+    def take(self) -> Job[V]: ...
+
+    @overload
+    def take(self, timeout_s: float | None) -> Job[V] | None: ...
+
+    def take(self, timeout_s: float | None = None) -> Job[V] | None:
+        """The next job, as soon as there is one; None if none came in time.
+
+        Raises WrongType: it is not of this queue's type; then it is given back.
+        """
+        found = finished(self._waited.take(timeout_s))
+        return None if found is None else Job(found)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Job[V]:
+        return Job(finished(self._waited.__anext__()))
+
+    def counts(self) -> Counts:
+        """How many jobs there are, by their state."""
+        return finished(self._waited.counts())
+
+    def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
+        """Jobs to look at, the oldest first; state: only these. Raises WrongType."""
+        return finished(self._waited.entries(state, limit))
+
+    def revive(self, job_id: str) -> bool:
+        """Have a dead job be given once more; False if there is none with this id."""
+        return finished(self._waited.revive(job_id))
+
+    def drop(self, job_id: str) -> bool:
+        """Take a job away, whatever its state; False if there is none with this id.
+
+        Whoever is at it is told at its end: JobLost.
+        """
+        return finished(self._waited.drop(job_id))
+
+    def __repr__(self) -> str:
+        return repr(self._waited).replace("Async", "", 1)
+
+
+class Job(Generic[V]):
+    """`with job`: it is done at the end, or given again if there was an error."""
+
+    __slots__ = ("_waited",)
+
+    def __init__(self, waited: AsyncJob[V]) -> None:
+        """Use take() of a queue."""
+        self._waited = waited
+
+    @property
+    def value(self) -> V:
+        """What was put."""
+        return self._waited.value
+
+    @property
+    def attempt(self) -> int:
+        """1 for its first holder, and greater for each later one: a fencing token."""
+        return self._waited.attempt
+
+    @property
+    def id(self) -> str:
+        """What put() returned."""
+        return self._waited.id
+
+    def done(self, on: Any = None) -> None:
+        """It is over. on: a transaction, with which that commits. Raises JobLost."""
+        finished(self._waited.done(on))
+
+    def retry(self, delay: float | None = None, reason: str = "") -> None:
+        """Give it back: it will be given again, or is dead if it was taken too often.
+
+        delay: seconds until then; None for 1, 2, 4, ... after each holder, an hour at most.
+        reason: is shown in the queue's entries(). Raises JobLost.
+        """
+        finished(self._waited.retry(delay, reason))
+
+    def renew(self) -> None:
+        """Make sure that it is held yet, for a whole lease from now on. Raises JobLost."""
+        finished(self._waited.renew())
+
+    def __enter__(self) -> Self:
+        finished(self._waited.__aenter__())
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, *_: object
+    ) -> None:
+        finished(self._waited.__aexit__(kind, error, *_))
+
+    def __repr__(self) -> str:
+        return repr(self._waited).replace("Async", "", 1)

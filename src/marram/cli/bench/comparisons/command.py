@@ -1,0 +1,274 @@
+"""The comparisons of `marram bench`: marram beside what else there is.
+
+    marram bench server       beside redis-server and valkey-server
+    marram bench embedded     beside embedded stores, in one process
+    marram bench replication  a primary and its replicas
+    marram bench plot         results, drawn again
+
+Owns their options, and where results go; the measuring is marram.cli.bench.comparisons'.
+
+Exit codes: 0 measured; 1 something failed, or a write was lost that was to be kept; 2 bad usage.
+
+Threading: the main thread; servers are processes.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from tempfile import gettempdir
+from typing import Any, TypeVar
+
+import click
+
+from marram.cli.options import json_option, print_json
+from marram.errors import InvalidArgument
+from marram.foundation.options import DURABILITIES, ENGINES
+
+R = TypeVar("R")
+
+EXIT_ERRORS = 1
+_WORDS = "marram.cli.bench.words"
+
+
+def keep_words(ctx: click.Context, args: Sequence[str]) -> None:
+    """Have results repeat the command line."""
+    ctx.meta[_WORDS] = shlex.join([*ctx.command_path.split(), *args])
+
+
+def command_line() -> str:
+    """What keep_words() was given."""
+    found: str = click.get_current_context().meta[_WORDS]
+    return found
+
+
+def output_options(function: Callable[..., R]) -> Callable[..., R]:
+    """Give a command --json, --output and --plot, as `as_json`, `output` and `plot`."""
+    decorated = click.option("--plot", metavar="FILE.png", help="Draw the result.")(function)
+    decorated = click.option("--output", metavar="FILE.json", help="Keep the result.")(decorated)
+    return json_option(decorated)
+
+
+def _directory_option(function: Callable[..., R]) -> Callable[..., R]:
+    return click.option(
+        "--dir", "directory", metavar="DIR", type=click.Path(exists=True, file_okay=False),
+        help="Where the data is kept for a while: on the disk to be measured [the system's].",
+    )(function)  # fmt: skip
+
+
+def _note(text: str) -> None:
+    """What goes on, for the terminal."""
+    click.echo(text, err=True)
+
+
+def finish(result: dict[str, Any], as_json: bool, output: str | None, plot: str | None) -> None:
+    """Keep, draw and print a result."""
+    if output:
+        from marram.cli.bench.comparisons.results import write_result
+
+        write_result(result, output)
+    if plot:
+        from marram.cli.bench.comparisons.plot import save_plot
+
+        save_plot([result], plot)
+    if as_json:
+        print_json(result)
+    else:
+        from marram.cli.bench.comparisons.report import print_result
+
+        print_result(result)
+
+
+@click.command("server")
+@click.option("--only", multiple=True, metavar="NAME", help="Rows, such as 'set-*' [all].")
+@click.option(
+    "--against",
+    multiple=True,
+    metavar="NAME",
+    help="redis-server, valkey-server [all that are installed].",
+)
+@click.option("--pairs", type=click.IntRange(1, 1000), default=5, help="Runs of each server [5].")
+@click.option("--quick", is_flag=True, help="A tenth of everything: to see that it works.")
+@click.option("--engine", type=click.Choice(ENGINES), default="memory", help="marram's [memory].")
+@click.option("--list", "list_only", is_flag=True, help="Print the rows' names and stop.")
+@_directory_option
+@output_options  # fmt: skip
+def server(
+    only: tuple[str, ...], against: tuple[str, ...], pairs: int, quick: bool, engine: str,
+    list_only: bool, directory: str | None, as_json: bool, output: str | None, plot: str | None,
+) -> None:  # fmt: skip
+    """Compare with redis-server and valkey-server.
+
+    In alternating runs under equal durability; what counts is the ratio, pair by pair.
+    """
+    from marram.cli.bench.comparisons import compare_servers, peers
+
+    try:
+        work = compare_servers.chosen_work(only)
+        if list_only:
+            for one in work:
+                click.echo(f"{one.name:20} {one.title}")
+            return
+        found, notes = peers.peers()
+        chosen = compare_servers.peers_or_raise(found, against)
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from None
+    for text in notes if not against else ():
+        _note(text)
+    _warn_of_memory_disk(directory)
+    plan = compare_servers.Plan(work, pairs, quick, engine, directory)
+    result = compare_servers.compare(plan, chosen, command_line(), _note)
+    finish(result, as_json, output, plot)
+
+
+@click.command("embedded")
+@click.option("--keys", type=int, default=200_000, help="Rows of 16 + 100 bytes [200000].")
+@click.option("--rounds", type=int, default=3, help="Of all stores [3].")
+@click.option(
+    "--memory-mb",
+    type=click.IntRange(16, 1 << 20),
+    default=256,
+    help="That a store may use, where that can be set [256].",
+)
+@click.option(
+    "--engines",
+    default="",
+    metavar="NAME,NAME",
+    help="Such as marram-lsm,lmdb,dict [all that are installed].",
+)
+@click.option(
+    "--thread-time",
+    is_flag=True,
+    help="Count the asking thread's time: for a busy machine.",
+)
+@click.option("--quick", is_flag=True, help="A tenth of everything: to see that it works.")
+@_directory_option
+@output_options  # fmt: skip
+def embedded(
+    keys: int, rounds: int, memory_mb: int, engines: str, thread_time: bool, quick: bool,
+    directory: str | None, as_json: bool, output: str | None, plot: str | None,
+) -> None:  # fmt: skip
+    """Compare with embedded stores, in one process.
+
+    marram's engines beside lmdb, rocksdict, plyvel, sqlite3, diskcache and a dict, in alternating
+    rounds; what is not installed is left out. Every answer is checked.
+    """
+    from marram.cli.bench.comparisons import compare_embedded
+    from marram.cli.bench.comparisons.stores import MIB, make_stores
+
+    try:
+        stores, notes = make_stores(memory_mb * MIB, [name for name in engines.split(",") if name])
+        plan = compare_embedded.Plan(
+            keys, rounds, memory_mb * MIB, directory, thread_time=thread_time
+        )
+        plan = plan.quick() if quick else plan
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from None
+    for text in notes if not engines else ():
+        _note(text)
+    _warn_of_memory_disk(directory)
+    result = compare_embedded.compare(plan, stores, command_line(), _note)
+    finish(result, as_json, output, plot)
+
+
+@click.command("replication")
+@click.option("--replicas", type=int, default=2, help="At most, in one set-up [2].")
+@click.option("--rounds", type=int, default=3, help="Of each set-up and each failover [3].")
+@click.option("--seconds", type=float, default=2, help="Of one run of a set-up [2].")
+@click.option("--clients", type=int, default=50, help="Connections of a load [50].")
+@click.option(
+    "--size",
+    "size_bytes",
+    type=click.IntRange(0, 1 << 20),
+    default=100,
+    help="Bytes of a value [100].",
+)
+@click.option(
+    "--rate",
+    type=float,
+    default=5000,
+    metavar="PER_SECOND",
+    help="Of the open loop that lags are sampled under [5000].",
+)
+@click.option("--lag-seconds", type=float, default=8, help="How long that takes [8].")
+@click.option(
+    "--catch-up",
+    type=int,
+    default=300_000,
+    help="Writes that a replica misses and then catches up with [300000].",
+)
+@click.option(
+    "--only",
+    "parts",
+    multiple=True,
+    metavar="PART",
+    help="throughput, levels, lag, failover, catch-up [all].",
+)
+@click.option("--engine", type=click.Choice(ENGINES), default="memory", help="Of all [memory].")
+@click.option(
+    "--durability", type=click.Choice(DURABILITIES), default="sync", help="Of all [sync]."
+)
+@click.option("--quick", is_flag=True, help="A tenth of everything, once: to see that it works.")
+@_directory_option
+@output_options  # fmt: skip
+def replication(
+    parts: tuple[str, ...], quick: bool, directory: str | None, as_json: bool,
+    output: str | None, plot: str | None, **options: Any,
+) -> int:  # fmt: skip
+    """Measure a primary and its replicas, all on this machine.
+
+    What replicas cost the primary, what each ack level costs, how far replicas are behind, a
+    failover after kill -9, and how fast a replica that was away catches up. It starts all servers
+    itself. Exit code 1 where a write was lost that its ack level was to keep.
+    """
+    from marram.cli.bench.comparisons import measure_replication as measuring
+
+    try:
+        plan = measuring.Plan(directory=directory, parts=parts or measuring.PARTS, **options)
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from None
+    _warn_of_memory_disk(directory)
+    result = measuring.measure(plan.quick() if quick else plan, command_line(), _note)
+    finish(result, as_json, output, plot)
+    lost = measuring.lost_writes(result)
+    for line in lost:
+        click.echo(f"Error: {line}", err=True)
+    return EXIT_ERRORS if lost else 0
+
+
+def _warn_of_memory_disk(directory: str | None) -> None:
+    from marram.cli.bench.comparisons.watching import on_disk
+
+    place = directory or gettempdir()
+    if not on_disk(place):
+        _note(f"NOTE: {place} is kept in memory: syncs cost nothing there; name a disk by --dir")
+
+
+# -- pictures --------------------------------------------------------------------------------------
+
+
+@click.command("plot")
+@click.argument("results", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
+@click.option("--plot", metavar="FILE.png", help="One picture of all, which have to be loads.")
+def plot_results(results: tuple[str, ...], plot: str | None) -> None:
+    """Draw results that were kept with --output.
+
+    RESULT.json becomes RESULT.png.
+    """
+    from marram.cli.bench.comparisons.plot import save_plot
+    from marram.cli.bench.comparisons.results import read_result
+
+    found = [(path, read_result(path)) for path in results]
+    if plot:
+        save_plot([result for _, result in found], plot)
+        click.echo(plot)
+        return
+    for path, result in found:
+        target = str(Path(path).with_suffix(".png"))
+        save_plot([result], target)
+        click.echo(target)
+
+
+COMMANDS = (server, embedded, replication, plot_results)
+"""What `marram bench` has beside its load."""

@@ -1,0 +1,145 @@
+"""redis-server and valkey-server as processes, and redis-benchmark.
+
+Owns how they are started so that they promise what marram does (bench/programs.py).
+
+    durability   marram                  redis-server, valkey-server
+    sync         --durability sync       --appendonly yes --appendfsync always
+    interval     --durability interval   --appendonly yes --appendfsync everysec
+    none         --durability none       --appendonly yes --appendfsync no
+
+Everything else is left at its default, but for RDB snapshots: the append-only file is what keeps
+the data, so `--save ""`. valkey-server runs twice: with its default, which is one thread, and with
+a second one for input and output.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from marram.api.client.url import Target
+from marram.cli.bench.programs import HOST, Running, last_words, started
+from marram.cli.bench.target import Place
+from marram.errors import Error
+
+_START_S = 30.0
+FSYNC = {"sync": "always", "interval": "everysec", "none": "no"}
+"""What redis-server calls each durability."""
+
+
+class Redis:
+    """redis-server, or valkey-server, which takes the same arguments. options: more of them."""
+
+    def __init__(self, name: str, binary: str, *options: str) -> None:
+        self.name = name
+        self.binary = binary
+        self.options = options
+
+    def version(self) -> str:
+        """What it says of itself."""
+        said = subprocess.run(
+            [self.binary, "--version"], capture_output=True, text=True, check=False
+        ).stdout
+        found = re.search(r"v=([0-9.]+)", said)
+        return found[1] if found else said.strip()[:80]
+
+    @contextmanager
+    def running(self, directory: str, durability: str) -> Iterator[Running]:
+        """A context in which it runs."""
+        port = free_port()
+        command = [
+            self.binary, "--port", str(port), "--bind", HOST, "--dir", directory, "--save", "",
+            "--appendonly", "yes", "--appendfsync", FSYNC[durability], *self.options,
+        ]  # fmt: skip
+        with started(command, directory, self.name) as process:
+            wait_until_listening(port, process, directory, self.name)
+            yield Running(self.name, process.pid, Place("resp", Target(HOST, port)))
+
+
+def peers() -> tuple[list[Redis], list[str]]:
+    """Those that are installed, redis-server first; and a note for each that is not."""
+    found, notes = [], []
+    path = os.pathsep.join([os.environ.get("PATH", ""), os.path.dirname(sys.executable)])
+    for name, how in (("redis-server", "Debian's redis-server"), ("valkey-server", "make peers")):
+        binary = shutil.which(name, path=path)
+        if binary is None:
+            notes.append(f"{name} is left out: it is not installed ({how})")
+            continue
+        found.append(Redis(name, binary))
+        if name == "valkey-server":
+            found.append(Redis("valkey-2-threads", binary, "--io-threads", "2"))
+    return found, notes
+
+
+# -- redis-benchmark -------------------------------------------------------------------------------
+
+
+class Speed(NamedTuple):
+    """What redis-benchmark measured."""
+
+    per_s: float
+    p99_ms: float
+
+
+def has_redis_benchmark() -> bool:
+    """Whether it is installed."""
+    return shutil.which("redis-benchmark") is not None
+
+
+def redis_benchmark(
+    port: int, test: str, requests: int, clients: int, depth: int, records: int, size: int
+) -> Speed:
+    """One run of a test: set, setex, get, incr or mset. Raises Error."""
+    command = redis_benchmark_command(port, test, requests, clients, depth, records, size)
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    try:
+        fields = [field.strip('"') for field in done.stdout.strip().splitlines()[-1].split(",")]
+        return Speed(float(fields[1]), float(fields[6]))
+    except (IndexError, ValueError):
+        said = (done.stderr or done.stdout).strip().splitlines()
+        raise Error(f"redis-benchmark failed: {said[-1] if said else done.returncode}") from None
+
+
+def redis_benchmark_command(
+    port: int, test: str, requests: int, clients: int, depth: int, records: int, size: int
+) -> list[str]:
+    """Its command line, for a run and for a report."""
+    command = [
+        "redis-benchmark", "-h", HOST, "-p", str(port), "-n", str(requests),
+        "-c", str(clients), "-P", str(depth), "-d", str(size), "-r", str(records), "--csv",
+    ]  # fmt: skip
+    if test == "setex":  # it has no test of that name
+        return [*command, "SETEX", "key:__rand_int__", "86400", "x" * size]
+    return [*command, "-t", test]
+
+
+def free_port() -> int:
+    """A port nobody listens on."""
+    with socket.socket() as sock:
+        sock.bind((HOST, 0))
+        return int(sock.getsockname()[1])
+
+
+def wait_until_listening(
+    port: int, process: subprocess.Popen[bytes], directory: str, name: str
+) -> None:
+    """Return once something accepts on the port. Raises Error."""
+    deadline = time.monotonic() + _START_S
+    while time.monotonic() < deadline and process.poll() is None:
+        try:
+            socket.create_connection((HOST, port), timeout=1).close()
+        except OSError:
+            time.sleep(0.02)  # it says nothing when it is ready
+        else:
+            return
+    raise Error(f"{name} did not start: {last_words(directory)}")

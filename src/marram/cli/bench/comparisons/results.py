@@ -1,0 +1,61 @@
+"""Results as files: any kind is read again, or refused with a reason.
+
+Owns the check of a result (docs/benchmarks.md); the envelope is bench/results.py's.
+
+R2  read_result() takes what `--json` printed, and refuses everything else with a reason.
+
+Threading: pure functions, but for the two that use a file.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from marram.cli.bench.results import FORMAT
+from marram.errors import InvalidArgument
+
+MEMBERS = {  # of each kind, beside the envelope's
+    "beside": ("servers", "ratios"),
+    "load": ("target", "requests", "seconds", "requests_per_s", "latency_ms", "histogram"),
+    "embedded": ("stores", "units", "rounds", "ratios"),
+    "server": ("programs", "rows"),
+    "replication": ("set_ups", "lag", "failover", "catch_up"),
+}
+ABOUT = ("cpu", "cpus", "file_system", "kernel", "python", "command", "started", "versions",
+         "durability")  # fmt: skip
+
+
+def check(result: Any) -> dict[str, Any]:
+    """The result, if it is one. Raises InvalidArgument: what is wrong with it."""
+    if not isinstance(result, dict) or "marram_bench" not in result:
+        raise InvalidArgument("this is no result of marram bench")
+    if result["marram_bench"] != FORMAT:
+        raise InvalidArgument(f"a result of format {result['marram_bench']}; this reads {FORMAT}")
+    kind = result.get("kind")
+    if kind not in MEMBERS:
+        raise InvalidArgument(f"a result of an unknown kind, {kind!r}")
+    for name in ("about", "settings", *MEMBERS[kind]):
+        if name not in result:
+            raise InvalidArgument(f"a result of kind {kind!r} without {name!r}")
+    missing = [name for name in ABOUT if name not in result["about"]]
+    if missing:
+        raise InvalidArgument(f"a result that does not say its {', '.join(missing)}")
+    return result
+
+
+def write_result(result: Mapping[str, Any], path: str) -> None:
+    """Keep a result. Raises OSError."""
+    text = json.dumps(result, indent=1)
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(text + "\n")
+
+
+def read_result(path: str) -> dict[str, Any]:
+    """A result that was kept. Raises OSError, InvalidArgument."""
+    with open(path, encoding="utf-8") as file:
+        try:
+            return check(json.load(file))
+        except ValueError as error:  # JSON's and InvalidArgument
+            raise InvalidArgument(f"{path}: {error}") from None

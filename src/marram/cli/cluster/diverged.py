@@ -1,0 +1,146 @@
+"""diverged: what a server had that its group, or its primary, did not go on with.
+
+Owns the arguments and what is printed; the files are storage/store/diverged.py's.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+
+import click
+
+from marram.cli.options import Place, json_option, print_json, write_bytes
+from marram.cli.sink import Batches, ServerSink
+from marram.errors import Error, NotAStore
+from marram.foundation.coding.batch import DELETE, OWN_KEYSPACE, PUT, Change
+from marram.foundation.env import Env, posix_env
+
+_SHOWN_BYTES = 60
+
+
+@click.command()
+@click.argument("directory", metavar="DIR")
+@click.argument("name", required=False, metavar="[FILE]")
+@click.option("--replay", "address", metavar="HOST:PORT",
+              help="Write what FILE has to that server, over what is there now.")  # fmt: skip
+@click.option("--missing", is_flag=True, help="With --replay: only keys that are not there.")
+@json_option
+def diverged(
+    directory: str, name: str | None, address: str | None, missing: bool, as_json: bool
+) -> None:
+    """List, show or replay writes that were set aside.
+
+    A server that led and was cut off may have writes that nobody acknowledged and the new leader
+    does not have. When it follows again it takes them back, and keeps them in a file
+    diverged-EPOCH-FROM-TO.log in its directory DIR. Remove the file when it is of no use any more.
+    """
+    if name is None:
+        _list(directory, as_json)
+        return
+    batches = _batches(posix_env(), os.path.join(directory, os.path.basename(name)))
+    if address is not None:
+        written = _replay(batches, address, missing=missing)
+        if as_json:
+            print_json({"ok": True, "written": written})
+        else:
+            click.echo(f"OK ({written} keys were written)")
+        return
+    for sequence, changes in batches:
+        for change in changes:
+            if as_json:
+                print_json({"sequence": sequence, **_fields(change)})
+            else:
+                write_bytes(f"{sequence}  ".encode() + _line(change) + b"\n")
+
+
+def _list(directory: str, as_json: bool) -> None:
+    from marram.foundation.env.layout import is_diverged
+
+    try:
+        names = sorted(filter(is_diverged, os.listdir(directory)))
+    except FileNotFoundError:
+        raise NotAStore(f"{directory} does not exist") from None
+    found = []
+    for name in names:
+        epoch, first, last = (int(part) for part in name.removesuffix(".log").split("-")[1:])
+        found.append({"file": name, "epoch": epoch, "first": first, "last": last})
+    if as_json:
+        print_json(found)
+    elif not found:
+        click.echo("Nothing was set aside")
+    for each in [] if as_json else found:
+        click.echo(f"{each['file']}: batches {each['first']} to {each['last']}")
+
+
+def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
+    """(sequence, changes) of a file's batches. Raises Corruption, OSError."""
+    from marram.storage.log.reader import LogReader, read_header
+    from marram.storage.store.upgrade import EarlierFiles
+
+    with closing(EarlierFiles(env, os.path.dirname(path)).open(path)) as file:
+        header = read_header(file)
+        if header is None:
+            raise NotAStore(f"{path} holds nothing")
+        for logged in LogReader(file, header):
+            yield logged.sequence, logged.changes
+
+
+def _replay(batches: Iterator[tuple[int, list[Change]]], address: str, *, missing: bool) -> int:
+    """Write the last value of each key that the batches leave; returns how many keys there were.
+
+    What the server keeps for itself, as its users, is left out.
+    """
+    left: dict[tuple[int, bytes], Change] = {}
+    for _, changes in batches:
+        for change in changes:
+            if change[1] == OWN_KEYSPACE:
+                continue
+            if change[0] not in (PUT, DELETE):
+                raise Error("a change of part of a value, or of many keys, cannot be replayed")
+            left[change[1], change[2]] = change
+    count = 0
+    with Place(None, address, 0, os.environ.get("MARRAM_PASSWORD", "")).connect() as db:
+        sink = ServerSink(db)
+        now_ms = sink.now_ms()
+        for keyspace in sorted({change[1] for change in left.values()}):
+            keys = [key for space, key in left if space == keyspace]
+            wanted = set(sink.missing(keyspace, keys) if missing else keys)
+            count += len(wanted)
+            batches_of_rows = Batches(sink)
+            for key in wanted:
+                kind, _, _, value, deadline_ms, type_ = left[keyspace, key]
+                if kind == DELETE or 0 < deadline_ms <= now_ms:
+                    db.keyspace(keyspace).delete(key)
+                else:
+                    batches_of_rows.add((keyspace, key, value or b"", deadline_ms, type_))
+            batches_of_rows.write()
+    return count
+
+
+def _fields(change: Change) -> dict[str, object]:
+    kind, keyspace, key, value, number, _ = change
+    found: dict[str, object] = {"kind": _kind(kind), "key": key.decode("utf-8", "replace")}
+    if kind == PUT:
+        found["value"] = (value or b"").decode("utf-8", "replace")
+    if keyspace:
+        found["keyspace"] = keyspace
+    if number:
+        found["number"] = number
+    return found
+
+
+def _line(change: Change) -> bytes:
+    kind, _, key, value, _, _ = change
+    value = value or b""
+    shown = b" " + value[:_SHOWN_BYTES] if kind == PUT else b""
+    rest = b" ..." if len(value) > _SHOWN_BYTES else b""
+    text = f"{_kind(kind)} ".encode() + key + shown + rest
+    return text.decode("utf-8", "backslashreplace").encode("unicode_escape")
+
+
+def _kind(kind: int) -> str:
+    return {PUT: "put", DELETE: "delete"}.get(kind, f"change of kind {kind}")

@@ -1,0 +1,198 @@
+"""Several servers on this machine as one command: `cluster try`, and `serve --processes`.
+
+Owns their processes, directories and ports; what they are to each other, they settle themselves.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final
+
+from marram.api.client.tls import Tls
+from marram.api.client.url import Target
+from marram.cli.cluster.rebalance import ask_status, spread
+from marram.errors import Error
+from marram.foundation.env import posix_env
+from marram.foundation.env.layout import VERSION
+
+PORTS_APART: Final = 10  # servers' ports: 7379, 7389, ...
+_DOORS: Final = ("resp", "http", "frame", "grpc")
+# Packages of the extras that a door needs. `serve` does without it, unless its port was named.
+_NEEDS: Final = {"http": "httptools", "grpc": "grpc"}
+_READY_S: Final = 60.0
+_LOOK_S: Final = 0.05
+_PR_SET_PDEATHSIG: Final = 1
+
+
+class Crew:
+    """Groups of so many members each. port: the first one's for RESP.
+
+    options: flags of `serve` for all of them; host, password, tls: as these say.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        port: int,
+        groups: int,
+        nodes: int,
+        options: Sequence[str] = (),
+        host: str = "127.0.0.1",
+        password: str = "",
+        tls: Tls | None = None,
+        backups: str = "",
+        closed: Collection[str] = (),
+    ) -> None:
+        """backups: where each server has a folder for its own, named as its directory; closed: the
+        doors that none of them has.
+        """
+        ports = range(port, port + groups * nodes * PORTS_APART, PORTS_APART)
+        self.addresses: list[str] = [f"{host}:{each}" for each in ports]
+        self._host = host
+        self.first: Target = Target(host, port, password=password, tls=tls)
+        """The first server, as it is connected to."""
+        self._directory = directory
+        self._port = port
+        self._groups = groups
+        self._nodes = nodes
+        self._options = options
+        self._backups = backups
+        self._closed = closed
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    @contextmanager
+    def run(self) -> Iterator[None]:
+        """Have them run, and end them behind it. Each writes to a log file beside its directory."""
+        self._directory.mkdir(parents=True, exist_ok=True)
+        signal.signal(signal.SIGTERM, _interrupt)
+        try:
+            for number in range(len(self.addresses)):
+                self._start(number)
+            yield
+        finally:
+            signal.signal(signal.SIGINT, signal.SIG_IGN)  # they are told, too; wait for them
+            for process in self._processes:
+                process.send_signal(signal.SIGTERM)
+            for process in self._processes:
+                process.wait()
+
+    @property
+    def pids(self) -> list[int]:
+        """Of the servers."""
+        return [process.pid for process in self._processes]
+
+    def add_group(self) -> None:
+        """Have one more group, which has no slots yet."""
+        port = self._port + len(self.addresses) * PORTS_APART
+        for number in range(len(self.addresses), len(self.addresses) + self._nodes):
+            self._start(number)
+            self.addresses.append(f"{self._host}:{port}")
+            port += PORTS_APART
+        self._groups += 1
+
+    def wait(self) -> None:
+        """Until all of them have ended, or somebody interrupts."""
+        with suppress(KeyboardInterrupt):
+            for process in self._processes:
+                process.wait()
+
+    def wait_for_one(self) -> str:
+        """Until one of them ends, and which; "" if somebody interrupts."""
+        with suppress(KeyboardInterrupt):
+            while not self._ended():
+                found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+                if found is not None and found.si_pid not in self.pids:
+                    os.waitpid(found.si_pid, 0)  # somebody else's, who was left to this process
+        return self._ended()
+
+    def _ended(self) -> str:
+        """Which one has ended; "": none."""
+        for number, process in enumerate(self._processes, 1):
+            if process.poll() is not None:
+                return f"server {number} ended: see {self._directory}/node{number}.log"
+        return ""
+
+    def why_not(self) -> str:
+        """Why the directory cannot be theirs; "" if it can."""
+        if (self._directory / VERSION).exists():
+            return f"{self._directory} holds the store of one server"
+        if (self._directory / f"node{len(self.addresses) + 1}").exists():
+            return f"{self._directory} is of more servers than {len(self.addresses)}"
+        return ""
+
+    def await_ready(self) -> str:
+        """Wait until all belong together and each group has its share; "", or why not."""
+        env = posix_env()
+        until_ns = env.monotonic_ns() + int(_READY_S * 1e9)
+        is_spread = False
+        while env.monotonic_ns() < until_ns:
+            ended = self._ended()
+            if ended:
+                return ended
+            with suppress(Error):
+                found = ask_status(self.first)
+                if self._is_whole(found):
+                    if is_spread:
+                        return self._ended()  # else others answer there, from an earlier start
+                    spread(self.first, found, {})
+                    is_spread = True
+            env.wait(_LOOK_S)
+        return f"the servers did not find each other in time: see their logs in {self._directory}"
+
+    def _start(self, number: int) -> None:
+        """Start a server: the first of a group founds it, and the others join."""
+        group, member = divmod(number, self._nodes)
+        port = self._port + number * PORTS_APART
+        founder = group * self._nodes * PORTS_APART if member else 0
+        joins = f"{self._host}:{self._port + founder + _DOORS.index('frame')}"
+        command = [
+            sys.executable, "-m", "marram.cli.main", "serve", *self._options,
+            "--dir", str(self._directory / f"node{number + 1}"),
+            "--cluster", joins if number else "new",
+        ]  # fmt: skip
+        if group and not member:
+            command += ["--group", "new"]
+        if self._backups:
+            command += ["--backup-dir", f"{self._backups}/node{number + 1}"]
+        for door, name in enumerate(_DOORS):
+            is_there = name not in self._closed and (
+                name not in _NEEDS or find_spec(_NEEDS[name]) is not None
+            )
+            command += [f"--{name}-port", str(port + door) if is_there else "off"]
+        with (self._directory / f"node{number + 1}.log").open("ab") as log:
+            started = subprocess.Popen(
+                command, stdout=log, stderr=log,
+                preexec_fn=_end_with_parent,  # noqa: PLW1509 (no threads run here)
+            )  # fmt: skip
+            self._processes.append(started)
+
+    def _is_whole(self, found: dict[str, Any]) -> bool:
+        """Whether each group is there with all its members, and as many of them vote as can."""
+        voting = self._nodes - (self._nodes + 1) % 2
+        is_changing = any("being changed" in each for each in found["problems"])
+        return len(found["groups"]) == self._groups and not is_changing and all(
+            len(group["members"]) == self._nodes
+            and group["leader"]
+            and all(member["connected"] for member in group["members"])
+            and sum(member["role"] != "learner" for member in group["members"]) >= voting
+            for group in found["groups"]
+        )  # fmt: skip
+
+
+def _end_with_parent() -> None:
+    """In a server's process: have the system end it if this one is gone, however that ended."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+
+
+def _interrupt(*_: object) -> None:
+    raise KeyboardInterrupt

@@ -1,0 +1,1 @@
+"""`marram import` and `marram migrate`."""

@@ -1,0 +1,210 @@
+"""migrate: what diskcache, sqlitedict, shelve or dbm have kept, as a store.
+
+Owns what becomes of keys and values, and the report; how those packages keep them is
+old_stores.py's, how rows are written sink.py's.
+
+G1  every key is counted: copied, expired, or left, with the reason.
+G2  nothing is unpickled unless the user says so, and then it is plain data that is written anew, by
+    the codec that the user names.
+G3  what was written stays, whatever happens later; running it again is harmless.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from typing import Any
+
+import click
+
+from marram.api.recipes.codecs import CODECS, Codec, to_json
+from marram.cli import progress
+from marram.cli.imports.old_stores import Item, Pickled, kind_of, read
+from marram.cli.imports.skipped import Left, lefts_text, number_of
+from marram.cli.options import (
+    ENGINE_IS_THE_SERVERS,
+    Place,
+    engine_option,
+    json_option,
+    place_options,
+    print_json,
+)
+from marram.cli.progress import Callback
+from marram.cli.render import size_text
+from marram.cli.sink import Batches, ServerSink, Sink, StoreSink
+from marram.errors import Error
+from marram.foundation.coding.entry import TYPE_STRING
+
+_TOLD_KEYS = 1000  # between two looks at the progress bar
+
+
+class _LeftBehind(Exception):
+    """Why a key cannot be copied."""
+
+
+@dataclass(slots=True)
+class _Tally:
+    """What became of the keys (G1). left: by reason."""
+
+    copied: int = 0
+    copied_bytes: int = 0
+    expired: int = 0
+    left: dict[str, Left] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """What keys and values become. values: None for bytes as they are, text and numbers."""
+
+    keyspace: int
+    prefix: bytes
+    values: Codec[Any] | None
+    allow_pickle: bool
+
+
+@click.command()
+@click.argument("source", type=click.Path(exists=False))
+@place_options
+@click.option("--table", metavar="NAME", help="Which one, of an sqlitedict with several.")
+@click.option("--prefix", default="", help="What the keys are to begin with, as in 'users/'.")
+@click.option(
+    "--value", "codec", type=click.Choice(sorted(CODECS)), metavar="|".join(sorted(CODECS)),
+    help="How values are written, for db.typed(str, ...) [bytes as they are, text, numbers].",
+)  # fmt: skip
+@click.option(
+    "--allow-pickle", is_flag=True,
+    help="Read pickles, if they are plain data; needs --value. No code of theirs is run.",
+)  # fmt: skip
+@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@engine_option
+@json_option
+def migrate(
+    place: Place,
+    source: str,
+    table: str | None,
+    prefix: str,
+    codec: str | None,
+    allow_pickle: bool,
+    no_create: bool,
+    engine: str | None,
+    as_json: bool,
+) -> None:
+    """Copy what diskcache, sqlitedict, shelve or dbm have kept at SOURCE.
+
+    Keys, values and times to live. The packages need not be installed, and SOURCE is not changed.
+    Keys that are there already are replaced. Pickled values are counted, named and left, and the
+    command then fails, unless --allow-pickle reads them.
+    """
+    if allow_pickle and codec is None:
+        raise click.UsageError("--allow-pickle needs --value: how are the values to be written?")
+    if place.directory is None and engine is not None:
+        raise click.UsageError(ENGINE_IS_THE_SERVERS)
+    kind = kind_of(source)
+    if table is not None and kind != "sqlitedict":
+        raise click.UsageError(f"--table is for sqlitedict, and {source} is of {kind}")
+    values = None if codec is None else CODECS[codec]()
+    plan = _Plan(place.keyspace, os.fsencode(prefix), values, allow_pickle)
+    tally = _Tally()
+    with ExitStack() as stack:
+        if place.directory is None:
+            sink: Sink = ServerSink(stack.enter_context(place.connect()))
+        else:
+            db = place.open_directory(create=not no_create, engine=engine)
+            sink = StoreSink(stack.enter_context(db))
+        told = stack.enter_context(progress.show("migrate"))
+        try:
+            _copy(read(source, table), sink, plan, tally, told)
+        except (Error, OSError) as error:
+            done = number_of(tally.copied, "key")
+            raise click.ClickException(f"{error}; {done} copied before stay") from error  # G3
+    _report(kind, tally, as_json)
+
+
+def _copy(
+    items: Iterable[Item], sink: Sink, plan: _Plan, tally: _Tally, told: Callback | None
+) -> None:
+    batches = Batches(sink)
+    now_ms = sink.now_ms()
+    for number, item in enumerate(items, 1):
+        if told is not None and number % _TOLD_KEYS == 0:
+            told(number, 0)
+        deadline_ms = 0 if item.until_s is None else max(1, int(item.until_s * 1000))
+        if 0 < deadline_ms <= now_ms:
+            tally.expired += 1
+            continue
+        try:
+            key, value = _row(item, plan, sink)
+        except _LeftBehind as reason:
+            tally.left.setdefault(str(reason), Left()).add(plan.keyspace, _shown(item.key))
+            continue
+        tally.copied_bytes += len(key) + len(value)
+        batches.add((plan.keyspace, key, value, deadline_ms, TYPE_STRING))
+        tally.copied = batches.written
+    batches.write()
+    tally.copied = batches.written
+
+
+def _report(kind: str, tally: _Tally, as_json: bool) -> None:
+    """Print what happened. Raises click.ClickException: keys were left behind."""
+    left = tally.left
+    if as_json:
+        figures = {reason: each.figures() for reason, each in left.items()}
+        print_json(
+            {
+                "ok": not left,
+                "source": kind,
+                "copied": tally.copied,
+                "copied_bytes": tally.copied_bytes,
+                "expired": tally.expired,
+                "left": figures,
+            }
+        )
+    else:
+        gone = f", {tally.expired} expired" if tally.expired else ""
+        copied = f"{number_of(tally.copied, 'key')} of {kind} copied"
+        text = f"{copied}, {size_text(tally.copied_bytes)}{gone}"
+        click.echo(text if left else f"OK ({text})")
+    if left:
+        count = sum(each.count for each in left.values())
+        raise click.ClickException(f"{number_of(count, 'key')} left: {lefts_text(left.items())}")
+
+
+def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
+    """Key and value as they are to be kept. Raises _LeftBehind."""
+    if isinstance(item.key, Pickled):
+        raise _LeftBehind("with a pickled key")
+    try:
+        key, value = plan.prefix + _plain(item.key), item.value
+    except ValueError as error:  # JSON may have half of a surrogate pair
+        raise _LeftBehind("with a key that is no text") from error
+    if isinstance(value, Pickled):
+        if not plan.allow_pickle:
+            raise _LeftBehind("pickled, see --allow-pickle")  # G2
+        try:
+            value = value.value()
+        except ValueError as error:
+            raise _LeftBehind(f"no plain data, {error}") from error
+    try:
+        data = _plain(value) if plan.values is None else plan.values.encode(value)
+    except (Error, TypeError, ValueError, ArithmeticError) as error:
+        raise _LeftBehind(f"not for --value, {type(value).__name__}") from error
+    if not 0 < len(key) <= sink.max_key_bytes or len(data) > sink.max_value_bytes:
+        raise _LeftBehind("too long" if key else "with an empty key")
+    return key, data
+
+
+def _plain(value: Any) -> bytes:
+    """Bytes as they are, text in UTF-8, numbers as text, all else as JSON. Raises ValueError."""
+    if isinstance(value, bytes):
+        return value
+    return str(value).encode() if type(value) in (str, int, float) else to_json(value)
+
+
+def _shown(key: Any) -> bytes:
+    """A key for the report."""
+    key = key.data if isinstance(key, Pickled) else key
+    return key if isinstance(key, bytes) else str(key).encode(errors="backslashreplace")

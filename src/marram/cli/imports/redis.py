@@ -1,0 +1,362 @@
+"""import: a live Redis, copied; or an RDB file.
+
+Owns the command, and which keys of a live Redis are copied, in which pieces; not what is said to
+the Redis (redis_source.py), not files (rdb_import.py), not the report (arrivals.py).
+
+I1  a copied key has the value and the deadline it had at one moment. Different keys may be of
+    different moments: a Redis gives no snapshot. What SCAN promises holds: a key that is there
+    all the while is copied, one that comes or goes meanwhile may be or not.
+I2  a deadline may come out earlier by one round trip, never later.
+I3  every key that SCAN names is counted (arrivals.py A1); one that it gives twice, twice.
+I4  memory holds one piece of at most _PIECE_BYTES of values, or one larger value.
+I5  what was written stays, whatever happens later; running it again is harmless.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from typing import Any, BinaryIO, cast
+
+import click
+
+from marram.api.client.tls import Tls
+from marram.cli import progress
+from marram.cli.imports.arrivals import Arrivals, Tally, fail, report, so_far
+from marram.cli.imports.rdb import Chosen, copy_file
+from marram.cli.imports.redis_source import MAX_VALUE_BYTES, RedisSource, RedisUrl, parse_redis_url
+from marram.cli.imports.redis_values import READS
+from marram.cli.imports.skipped import Left
+from marram.cli.options import (
+    ENGINE_IS_THE_SERVERS,
+    KEYSPACES,
+    Place,
+    engine_option,
+    json_option,
+    whole_place_options,
+)
+from marram.cli.progress import Callback
+from marram.cli.sink import ServerSink, Sink, StoreSink
+from marram.errors import Error, InvalidArgument
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.storage.interchange.dump import Row
+
+_PIECE_BYTES = 16 << 20
+_SMALL_BYTES = 1 << 10  # a value this small comes with the first reading, however large the batch
+_COLLECTIONS = 50  # keys with elements that are read at once
+_ALL = "all"
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """What to copy. databases: (number in the Redis, keyspace here)."""
+
+    databases: list[tuple[int, int]]
+    pattern: bytes | None
+    batch: int
+    replaces: bool
+    total: int  # keys, as far as known
+
+
+def _tls_options(function: Any) -> Any:
+    file = click.Path(exists=True, dir_okay=False)
+    for name, variable, text in (
+        ("--key", "key", "rediss://: the client certificate's private key (PEM)."),
+        ("--cert", "cert", "rediss://: a client certificate (PEM)."),
+        ("--cacert", "ca", "rediss://: whom to trust (PEM) [the system's authorities]."),
+    ):
+        function = click.option(name, variable, type=file, metavar="FILE", help=text)(function)
+    return click.option(
+        "--insecure", is_flag=True, help="rediss://: trust whoever answers, whatever its name."
+    )(function)
+
+
+@click.command("import")
+@click.argument("url")
+@whole_place_options
+@click.option("--db", "database", metavar="N|all", help="Which database [the URL's, or all].")
+@click.option(
+    "-n", "--keyspace", "chosen", type=click.IntRange(0, KEYSPACES - 1),
+    help="Where one database goes [the keyspace of its number].",
+)  # fmt: skip
+@click.option("--match", "pattern", metavar="PATTERN", help="Only keys like this, as in 'user:*'.")
+@click.option(
+    "--replace/--keep-existing", "replaces", default=True,
+    help="What to do with keys that are there already [replace].",
+)  # fmt: skip
+@click.option("--skip-other-types", is_flag=True, help="Succeed though types of modules stay.")
+@click.option(
+    "--batch", type=click.IntRange(1, 10_000), default=1000, metavar="N",
+    help="Keys a round trip; more where the Redis is far away [1000].",
+)  # fmt: skip
+@click.option(
+    "--ask-redis-password", is_flag=True,
+    help="Ask for the Redis's password; the URL's or REDISCLI_AUTH is used otherwise.",
+)  # fmt: skip
+@_tls_options
+@click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
+@engine_option
+@json_option
+def import_(
+    place: Place,
+    url: str,
+    database: str | None,
+    chosen: int | None,
+    pattern: str | None,
+    replaces: bool,
+    skip_other_types: bool,
+    batch: int,
+    ask_redis_password: bool,
+    no_create: bool,
+    engine: str | None,
+    as_json: bool,
+    **tls: Any,
+) -> None:
+    """Copy a running Redis, or an RDB file: all keys, with their times to live.
+
+    URL is redis://[[user]:password@]host[:port][/database], rediss://... (TLS), or
+    unix:///path/of/the/socket?db=N; or the path of a file that a Redis saved, - for standard input.
+    Values of modules' types are counted, named and left, and the command then fails, unless
+    --skip-other-types.
+
+    Keys keep changing while they are copied; run it again when nobody writes to the Redis any
+    more. It may be run as often as one likes; with --keep-existing it goes on where it broke off.
+    """
+    is_file = "://" not in url and (url == "-" or os.path.isfile(url))
+    where = RedisUrl() if is_file else _source_url(url, ask_redis_password)
+    number = _database(where, database, chosen)
+    if place.directory is None and engine is not None:
+        raise click.UsageError(ENGINE_IS_THE_SERVERS)
+    if any(tls.values()) and not where.tls:
+        raise click.UsageError("--cacert, --cert, --key and --insecure go with rediss://")
+    tally = Tally()
+    outcome: dict[str, Any] = {"cluster": False}
+    try:
+        with ExitStack() as stack:
+            if is_file:
+                stream = stack.enter_context(click.open_file(url, "rb"))
+                sink = _sink(stack, place, create=not no_create, engine=engine)
+                told = stack.enter_context(progress.show("import"))
+                chooses = Chosen(number, chosen, None if pattern is None else os.fsencode(pattern))
+                arrivals = Arrivals(sink, tally, replaces=replaces)
+                outcome["libraries"] = copy_file(cast(BinaryIO, stream), arrivals, chooses, told)
+                report(tally, outcome, skip_other_types, as_json)
+                return
+            source = stack.enter_context(RedisSource(where, Tls(**tls)))
+            info = source.info()
+            outcome["cluster"] = (info or {}).get("redis_mode") == "cluster"
+            databases = _databases(source, info, number, chosen)
+            total = 0 if pattern is not None else sum(size for _, _, size in databases)
+            plan = _Plan(
+                [(from_, to) for from_, to, _ in databases],
+                None if pattern is None else os.fsencode(pattern),
+                batch, replaces, total,
+            )  # fmt: skip
+            sink = _sink(stack, place, create=not no_create, engine=engine)
+            told = stack.enter_context(progress.show("import"))
+            _Copy(source, Arrivals(sink, tally, replaces=replaces), plan, told).run()
+    except (Error, OSError) as error:
+        fail(error, tally, outcome, as_json)
+    except KeyboardInterrupt:
+        click.echo(f"interrupted; {so_far(tally)}", err=True)
+        raise
+    report(tally, outcome, skip_other_types, as_json)
+
+
+# -- what the options mean -------------------------------------------------------------------------
+
+
+def _source_url(text: str, ask: bool) -> RedisUrl:
+    try:
+        url = parse_redis_url(text)
+    except InvalidArgument as error:
+        raise click.UsageError(str(error)) from None
+    if ask:
+        password = click.prompt("Redis password", hide_input=True, err=True)
+    else:
+        password = url.password or os.environ.get("REDISCLI_AUTH", "")
+    if url.user and not password:
+        raise click.UsageError("the URL has a user, but there is no password")
+    return replace(url, password=password)
+
+
+def _database(url: RedisUrl, given: str | None, keyspace: int | None) -> int | None:
+    """The one database to copy, or None for all."""
+    if given is None:
+        number = url.database
+    elif given != _ALL and not (given.isascii() and given.isdigit() and len(given) < 10):
+        raise click.BadParameter("a number, or all", param_hint="'--db'")
+    else:
+        number = None if given == _ALL else int(given)
+        if url.database not in (None, number):
+            raise click.UsageError("the URL and --db name different databases")
+    if number is None and keyspace is not None:
+        raise click.UsageError("--keyspace is for one database; choose it with --db")
+    if number is not None and number >= KEYSPACES and keyspace is None:
+        raise click.UsageError(f"{_homeless(number)}; choose one with --keyspace")
+    return number
+
+
+def _homeless(number: int) -> str:
+    return f"database {number} has no keyspace of its number: there are 0 .. {KEYSPACES - 1}"
+
+
+def _databases(
+    source: RedisSource, info: dict[str, str] | None, number: int | None, keyspace: int | None
+) -> list[tuple[int, int, int]]:
+    """(database, keyspace, keys) of each that is to be copied."""
+    if number is not None:
+        size = source.select(number)
+        return [(number, number if keyspace is None else keyspace, size or 0)]
+    if info is None:
+        raise InvalidArgument(
+            f"{source.address} does not let this user list its databases (INFO): "
+            "choose one with --db"
+        )
+    found = sorted(
+        (int(name[2:]), _keys(value))
+        for name, value in info.items()
+        if name[:2] == "db" and name[2:].isdigit() and value.startswith("keys=")
+    )
+    for each, _ in found:
+        if each >= KEYSPACES:
+            raise InvalidArgument(f"{_homeless(each)}; copy it alone with --db {each} --keyspace N")
+    return [(each, each, size) for each, size in found]
+
+
+def _keys(value: str) -> int:
+    digits = value.removeprefix("keys=").partition(",")[0]
+    return int(digits) if digits.isdigit() else 0
+
+
+def _sink(stack: ExitStack, place: Place, *, create: bool, engine: str | None) -> Sink:
+    if place.directory is None:
+        return ServerSink(stack.enter_context(place.connect()))
+    return StoreSink(stack.enter_context(place.open_directory(create=create, engine=engine)))
+
+
+# -- copying ---------------------------------------------------------------------------------------
+
+
+class _Copy:
+    """One run through the databases."""
+
+    def __init__(
+        self, source: RedisSource, arrivals: Arrivals, plan: _Plan, told: Callback | None
+    ) -> None:
+        self._source = source
+        self._arrivals = arrivals
+        self._sink = arrivals.sink
+        self._plan = plan
+        self._tally = arrivals.tally
+        self._told = told
+        self._seen = 0
+
+    def run(self) -> None:
+        """Copy them. Raises Error: what was written before stays (I5)."""
+        plan = self._plan
+        for database, keyspace in plan.databases:
+            self._source.select(database)
+            cursor = b"0"
+            while True:
+                cursor, keys = self._source.scan(cursor, plan.pattern, plan.batch)
+                self._page(database, keyspace, list(dict.fromkeys(keys)))
+                self._seen += len(keys)
+                if self._told is not None:
+                    # Without a total where a pattern hides how many there are.
+                    total = max(self._seen, plan.total) if plan.total else 0
+                    self._told(self._seen, total)
+                if cursor == b"0":
+                    break
+
+    def _page(self, database: int, keyspace: int, keys: list[bytes]) -> None:
+        fitting = [key for key in keys if self._arrivals.takes_key(database, key)]
+        types = self._source.types(fitting)
+        names = self._strings(database, fitting, types)
+        others = [(key, name) for key, name in zip(fitting, types, strict=True) if name in READS]
+        for at in range(0, len(others), _COLLECTIONS):
+            self._collections(database, keyspace, others[at : at + _COLLECTIONS])
+        if names and not self._plan.replaces:
+            missing = self._sink.missing(keyspace, names)  # what is there need not even be read
+            self._tally.kept += len(names) - len(missing)
+            names = missing
+        if not names:
+            return
+        limit = max(_SMALL_BYTES, _PIECE_BYTES // len(names))
+        large = self._piece(database, keyspace, names, limit)
+        for group in _groups(large):
+            self._piece(database, keyspace, group, None)
+
+    def _collections(self, database: int, keyspace: int, keys: list[tuple[bytes, str]]) -> None:
+        """Copy some keys that hold elements."""
+        if not self._plan.replaces:
+            missing = set(self._sink.missing(keyspace, [key for key, _ in keys]))
+            self._tally.kept += len(keys) - len(missing)
+            keys = [pair for pair in keys if pair[0] in missing]
+        arrivals, longest = self._arrivals, self._sink.max_collection_bytes
+        rows: list[Row] = []
+        now_ms = self._sink.now_ms()
+        for (key, _), found in zip(keys, self._source.read_collections(keys), strict=True):
+            if found is None:
+                self._tally.others.setdefault("changed meanwhile", Left()).add(database, key)
+            elif found[0] in (-2, 0):
+                self._tally.gone += 1
+            elif arrivals.takes_value(database, key, len(found[2]), longest):
+                left_ms, type_, value = found
+                rows.append((keyspace, key, value, now_ms + left_ms if left_ms > 0 else 0, type_))
+        if rows:
+            arrivals.write(rows)
+
+    def _strings(self, database: int, keys: list[bytes], types: list[str]) -> list[bytes]:
+        strings = []
+        for key, type_ in zip(keys, types, strict=True):
+            if type_ == "string":
+                strings.append(key)
+            elif type_ == "none":
+                self._tally.gone += 1
+            elif type_ not in READS:
+                self._tally.others.setdefault(type_, Left()).add(database, key)
+        return strings
+
+    def _piece(
+        self, database: int, keyspace: int, keys: Sequence[bytes], limit: int | None
+    ) -> list[tuple[bytes, int]]:
+        """Copy the values that have at most `limit` bytes; the larger ones and their sizes."""
+        arrivals, tally = self._arrivals, self._tally
+        longest = min(self._sink.max_value_bytes, MAX_VALUE_BYTES)
+        rows: list[Row] = []
+        larger: list[tuple[bytes, int]] = []
+        now_ms = self._sink.now_ms()  # before the reading, so that no deadline gets later (I2)
+        for key, found in zip(keys, self._source.read(keys, limit), strict=True):
+            if found is None:
+                tally.others.setdefault("changed meanwhile", Left()).add(database, key)
+            elif found.left_ms in (-2, 0):
+                tally.gone += 1
+            elif not arrivals.takes_value(database, key, found.size_bytes, longest):
+                continue
+            elif len(found.value) < found.size_bytes:
+                larger.append((key, found.size_bytes))
+            else:
+                deadline_ms = 0 if found.left_ms < 0 else now_ms + found.left_ms
+                rows.append((keyspace, key, found.value, deadline_ms, TYPE_STRING))
+        if rows:
+            arrivals.write(rows)
+        return larger
+
+
+def _groups(large: list[tuple[bytes, int]]) -> Iterator[list[bytes]]:
+    """Keys whose values together have at most _PIECE_BYTES, or one that has more (I4)."""
+    group: list[bytes] = []
+    size_bytes = 0
+    for key, value_bytes in large:
+        if group and size_bytes + value_bytes > _PIECE_BYTES:
+            yield group
+            group, size_bytes = [], 0
+        group.append(key)
+        size_bytes += value_bytes
+    if group:
+        yield group

@@ -1,0 +1,106 @@
+"""Collections as Redis's commands give them.
+
+Owns what is asked for each type, and the way from the reply to a row's value; what a collection's
+steps are, is coding/collections.py's.
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from marram.errors import ProtocolError
+from marram.foundation.coding.collections import (
+    ADD,
+    HASH,
+    LIST,
+    PUSH_TAIL,
+    SET,
+    SORTED_SET,
+    number,
+)
+from marram.foundation.coding.live import made_by
+from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, SET_LAST, STREAM
+from marram.foundation.native.elements import score_bytes, step
+from marram.storage.interchange.rdb import value_of as payload_value
+
+READS: Final[dict[str, tuple[int, str]]] = {
+    "hash": (HASH, "DUMP %"),  # nothing else has fields and their deadlines of one moment
+    "list": (LIST, "LRANGE % 0 -1"),
+    "set": (SET, "SMEMBERS %"),
+    "zset": (SORTED_SET, "ZRANGE % 0 -1 WITHSCORES"),
+    "stream": (STREAM, "XINFO STREAM % FULL COUNT 0"),
+}
+"""By what TYPE says: our type, and the command that gives all there is; % is the key."""
+
+OLD_READS: Final = {"hash": "HGETALL %", "stream": "XRANGE % - +"}
+"""For a Redis that cannot give more: fields without deadlines, streams without groups."""
+
+_ID: Final = re.compile(rb"([0-9]{1,20})-([0-9]{1,20})")
+
+
+def command_of(words: str, key: bytes) -> list[bytes]:
+    """One of those commands for a key."""
+    return [key if word == "%" else word.encode() for word in words.split()]
+
+
+def value_of(type_: int, reply: Any) -> bytes | None:
+    """A row's value, from the reply; b"" if the key is gone, None if it has another type now.
+
+    Raises ProtocolError: it is no reply to such a command.
+    """
+    try:
+        if reply is None:
+            return b""
+        if isinstance(reply, bytes):  # of DUMP
+            found, value = payload_value(reply, is_copy=True)
+            return value if found == type_ else None
+        if type_ == STREAM:
+            return made_by(STREAM, b"".join(_stream(reply)))
+        if type_ == SORTED_SET:
+            pairs = zip(reply[::2], reply[1::2], strict=True)
+            return step(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
+        return step(PUSH_TAIL if type_ == LIST else ADD, reply)
+    except (TypeError, ValueError, LookupError, OverflowError) as error:
+        raise ProtocolError(f"a Redis does not answer {reply!r:.60}") from error
+
+
+def _stream(reply: Any) -> Iterator[bytes]:
+    """The steps that make a stream, from XINFO's reply or from XRANGE's."""
+    is_whole = bool(reply) and isinstance(reply[0], bytes)
+    about = _by_name(reply) if is_whole else {b"entries": reply}
+    entries = about[b"entries"]
+    for id_, fields in entries:
+        yield step(ADD, [_id(id_), *fields])
+    if not is_whole:
+        return
+    added = about.get(b"entries-added", len(entries))  # as Redis 7 has it
+    deleted = _id(about.get(b"max-deleted-entry-id", b"0-0"))
+    yield step(SET_LAST, [_id(about[b"last-generated-id"]), number(added), deleted])
+    for group in map(_by_name, about[b"groups"]):
+        name, read = group[b"name"], group.get(b"entries-read")
+        yield step(
+            GROUP, [name, _id(group[b"last-delivered-id"]), number(0 if read is None else read + 1)]
+        )
+        seen_ms = {each[b"name"]: each[b"seen-time"] for each in map(_by_name, group[b"consumers"])}
+        pending = group[b"pending"]
+        if any(consumer == b"" for _, consumer, _, _ in pending):
+            seen_ms.setdefault(b"", 0)  # XNACK released them, and they are no consumer's
+        for consumer, time_ms in seen_ms.items():
+            yield step(CONSUMER, [name, consumer, number(time_ms)])
+        for id_, consumer, time_ms, count in pending:
+            yield step(PENDING, [name, consumer, _id(id_), number(time_ms), number(count)])
+
+
+def _by_name(flat: Sequence[Any]) -> dict[bytes, Any]:
+    return dict(zip(flat[::2], flat[1::2], strict=True))
+
+
+def _id(text: bytes) -> bytes:
+    match = _ID.fullmatch(text)
+    if match is None:
+        raise ValueError("no id")
+    return b"".join(int(part).to_bytes(8, "big") for part in match.groups())

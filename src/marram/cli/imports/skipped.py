@@ -1,0 +1,67 @@
+"""Keys that a copy left behind: how many, why, and the first few of them.
+
+Owns how they are told, as text and as JSON; not what can be copied.
+
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+from marram.cli.render import value_text
+from marram.cli.shell.parse import quote
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.storage.interchange.dump import dump_line
+
+_EXAMPLES = 3
+_SHOWN_BYTES = 60  # of a key in a message
+
+
+@dataclass(slots=True)
+class Left:
+    """Keys that were left behind for one reason; examples: (database, key) of the first few."""
+
+    count: int = 0
+    examples: list[tuple[int, bytes]] = field(default_factory=list)
+
+    def add(self, database: int, key: bytes) -> None:
+        """Count one."""
+        self.count += 1
+        if len(self.examples) < _EXAMPLES:
+            self.examples.append((database, key))
+
+    def figures(self) -> dict[str, Any]:
+        """As JSON."""
+        examples = []
+        for database, key in self.examples:
+            # An empty key has no dumped form, and one that is too long would be too much to print.
+            record = json.loads(dump_line((0, key[:_SHOWN_BYTES], b"", 0, TYPE_STRING)))
+            cut = {"key_bytes": len(key)} if len(key) > _SHOWN_BYTES else {}
+            del record["value"]
+            examples.append({"database": database, **record, **cut})
+        return {"keys": self.count, "examples": examples}
+
+
+def lefts_text(left: Iterable[tuple[str, Left]]) -> str:
+    """ "2 hash (a, b), 5 list (c, d, e, ...)"."""
+    texts = []
+    for name, each in left:
+        keys = [_shown(key) for _, key in each.examples]
+        keys += ["..."] * (each.count > len(each.examples))
+        texts.append(f"{each.count} {name} ({', '.join(keys)})")
+    return ", ".join(texts)
+
+
+def number_of(count: int, noun: str) -> str:
+    """ "1 key", "2 keys"."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def _shown(key: bytes) -> str:
+    if len(key) <= _SHOWN_BYTES:
+        return quote(key)
+    return value_text(key, _SHOWN_BYTES, inline=True)

@@ -1,0 +1,1 @@
+"""`marram shell`."""

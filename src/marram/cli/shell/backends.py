@@ -1,0 +1,339 @@
+"""Where the shell's commands run: a store in a directory, or a server.
+
+Owns both ways to the same table of commands, so that both answer the same; not what is typed or
+shown (session.py).
+
+B1  an answer is returned only once every position it depends on is committed, as a server does it.
+B2  a command is sent to a server once; a connection that broke is made anew for the next command.
+B3  where several groups share the keys, a command goes to the one that has its key, as a server
+    says. In a transaction it stays where MULTI was. What is about all keys goes to all groups.
+
+Threading: the shell's thread. Background work of the embedded node comes back to it.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from heapq import heappop, heappush
+from queue import Empty, SimpleQueue
+from typing import Any, Protocol
+
+from marram.api.client.connection import Connection, connect_to_leader
+from marram.api.client.refusals import refusal
+from marram.api.client.route import Elsewhere, Route
+from marram.api.client.url import Target
+from marram.cli.shell.all_shards import COMMANDS, Everywhere
+from marram.errors import OutcomeUnknown
+from marram.foundation.coding.slots import ALL_SLOTS
+from marram.foundation.env import posix_env
+from marram.foundation.env.api import Env
+from marram.foundation.options import Options
+from marram.foundation.protocol.replies import ErrorReply, Push, Reply
+from marram.foundation.protocol.resp import encode
+from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from marram.server.node.deferred import Deferred
+from marram.server.node.node import Node
+from marram.server.node.settings import Settings
+from marram.storage.store.store import Store
+
+CONNECT_TIMEOUT_S = 10.0
+_TICK_S = 0.1
+
+
+class Backend(Protocol):
+    """Runs commands."""
+
+    label: str
+    goodbye: str
+    on_push: Callable[[Push], None]
+
+    def run(self, args: Sequence[bytes]) -> Reply:
+        """Run one command. Raises ConnectionLost, ProtocolError, Closed."""
+        ...
+
+    def listen(self, args: Sequence[bytes]) -> Iterator[Reply]:
+        """Run a command whose answers keep coming; until it is interrupted."""
+        ...
+
+    def selected(self, keyspace: int) -> None:
+        """SELECT was answered OK."""
+        ...
+
+    def close(self) -> None:
+        """Let go of everything; idempotent."""
+        ...
+
+
+# -- a directory -----------------------------------------------------------------------------------
+
+
+class _Timer:
+    """A callback that is due at a time, unless it is cancelled."""
+
+    __slots__ = ("callback", "due_ns", "number")
+
+    def __init__(self, due_ns: int, number: int, callback: Callable[[], None]) -> None:
+        self.due_ns = due_ns
+        self.number = number
+        self.callback: Callable[[], None] | None = callback
+
+    def __lt__(self, other: _Timer) -> bool:
+        return (self.due_ns, self.number) < (other.due_ns, other.number)
+
+    def cancel(self) -> None:
+        """Let it not happen."""
+        self.callback = None
+
+
+class _Turns:
+    """The node's event loop, which turns only while an answer is waited for."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self._soon: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._timers: list[_Timer] = []
+        self._count = 0
+
+    def call_soon_threadsafe(self, callback: Callable[[], None]) -> None:
+        """node.Loop's."""
+        self._soon.put(callback)
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> _Timer:
+        """node.Loop's."""
+        self._count += 1
+        due_ns = self._env.monotonic_ns() + int(delay_s * 1e9)
+        timer = _Timer(due_ns, self._count, callback)
+        heappush(self._timers, timer)
+        return timer
+
+    def turn(self, wait_s: float) -> None:
+        """Run what is due; wait a while for something where nothing is."""
+        now_ns = self._env.monotonic_ns()
+        if self._timers:
+            wait_s = min(wait_s, max(0.0, (self._timers[0].due_ns - now_ns) / 1e9))
+        try:
+            callback = self._soon.get(block=wait_s > 0, timeout=wait_s or None)
+        except Empty:
+            pass
+        else:
+            callback()
+        now_ns = self._env.monotonic_ns()
+        while self._timers and self._timers[0].due_ns <= now_ns:
+            due = heappop(self._timers).callback
+            if due is not None:
+                due()
+
+
+class _Signals:
+    """Has a busy script notice Ctrl-C: Python looks for signals where its own code runs."""
+
+    def serve(self) -> None:
+        """Nobody else is here; that this is called is enough."""
+
+    def end(self) -> None:
+        """The script is over."""
+
+
+class Embedded:
+    """A node of the shell's own over a store in a directory."""
+
+    def __init__(
+        self, directory: str, keyspace: int, *, create: bool, engine: str | None = None
+    ) -> None:
+        """engine: of a store that is made, and what one that is there must have.
+
+        Raises Locked, NotAStore, Corruption, ..., as marram.open() does.
+        """
+        env = posix_env()
+        path = os.path.abspath(directory)
+        self.label: str = os.path.basename(path) or path
+        self.goodbye = "Shutting down..."
+        self.on_push: Callable[[Push], None] = lambda push: None
+        self._store = Store.open(path, env, Options(create=create, engine=engine))
+        self._turns = _Turns(env)
+        self._node = Node(self._store, Settings(busy_script_ms=100), env, self._turns)
+        self._node.scripts.shell = _Signals()
+        self._session = self._node.open_session("shell:0", "shell:0", self._push, lambda: None)
+        self._pushed: list[tuple[Push, int]] = []
+        self._node.select(self._session, keyspace)
+        self._session.protocol = 3
+        self._session.update()
+
+    def run(self, args: Sequence[bytes]) -> Reply:
+        """Run one command, and see to it that it is committed (B1)."""
+        self._finish_earlier()
+        self._turns.turn(0)
+        self._node.tick()
+        reply = self._execute(list(args))
+        position = self._node.waits_for
+        if isinstance(reply, Deferred):
+            deferred = reply
+            self._wait_for(deferred)
+            reply, position = deferred.reply, deferred.waits_for
+        pushed, self._pushed = self._pushed, []
+        try:
+            self._store.wait(max([position, *(at for _, at in pushed)]))
+        except OutcomeUnknown as error:
+            return ErrorReply(f"OUTCOMEUNKNOWN {error}")
+        for push, _ in pushed:
+            self.on_push(push)
+        return _as_read(reply)
+
+    def listen(self, args: Sequence[bytes]) -> Iterator[Reply]:
+        """Nobody else is here to send anything: what the command itself brings is all."""
+        yield self.run(args)
+
+    def selected(self, keyspace: int) -> None:
+        """The session knows."""
+
+    def close(self) -> None:
+        """Close session, node and store."""
+        self._node.close_session(self._session)
+        self._node.close()
+        self._store.close()
+
+    def _push(self, message: Any, position: int) -> None:
+        self._pushed.append((message, position))
+
+    def _execute(self, args: list[bytes]) -> Reply | Deferred:
+        """Run a command. Ctrl-C ends a script as well: Lua would swallow a KeyboardInterrupt."""
+        scripts = self._node.scripts
+        interrupted = False
+
+        def interrupt(*_: object) -> None:
+            nonlocal interrupted
+            interrupted = True
+            if scripts.running is None:
+                raise KeyboardInterrupt
+            scripts.stop()
+
+        before = signal.signal(signal.SIGINT, interrupt)
+        try:
+            reply = self._node.execute(self._session, args)
+        finally:
+            signal.signal(signal.SIGINT, before)
+        if interrupted:
+            raise KeyboardInterrupt
+        return reply
+
+    def _finish_earlier(self) -> None:
+        """A command that was interrupted, such as CHECKPOINT, still has to end."""
+        blocked = self._session.blocked
+        if blocked is not None:
+            self._wait_for(blocked)
+
+    def _wait_for(self, deferred: Deferred) -> None:
+        self._store.wait(self._store.last)  # what WAIT waits for is nobody else's to commit
+        try:
+            while not deferred.done:
+                self._turns.turn(_TICK_S)
+                self._node.tick()
+        except KeyboardInterrupt:
+            if deferred.on_cancel is not None:
+                deferred.on_cancel(False)
+            raise
+
+
+def _as_read(reply: Reply) -> Reply:
+    """A reply as a client reads it: commands answer in forms of their own, which encode() knows."""
+    found = ReplyParser().feed(encode(reply, 3))
+    return found[0] if found else reply
+
+
+# -- a server --------------------------------------------------------------------------------------
+
+
+class Remote:
+    """A connection to a server."""
+
+    def __init__(self, target: Target) -> None:
+        """Raises ConnectionLost, ServerError."""
+        self.label: str = target.address
+        self.goodbye = "Disconnected."
+        self.on_push: Callable[[Push], None] = lambda push: None
+        self._route = Route(target)
+        self._keyspace = target.keyspace
+        self._connection: Connection | None = None
+        self._is_queueing = False  # after MULTI
+        self._everywhere: Everywhere | None = None
+        self._connect()
+
+    def run(self, args: Sequence[bytes]) -> Reply:
+        """Send one command and return its answer (B2, B3)."""
+        if args[0].upper() in COMMANDS and not self._is_queueing and self._has_part():
+            if self._everywhere is None:
+                self._everywhere = Everywhere(
+                    replace(self._route.target, keyspace=self._keyspace), CONNECT_TIMEOUT_S
+                )
+            return self._everywhere.run(args)
+        return self._run(args)
+
+    def _has_part(self) -> bool:
+        """Whether other groups have some of the keys."""
+        if self._connect().told is None:
+            return False
+        return self._run([b"CLUSTER", b"SHARE"]) != str(ALL_SLOTS).encode()
+
+    def _run(self, args: Sequence[bytes]) -> Reply:
+        search = self._route.search(CONNECT_TIMEOUT_S)
+        while True:
+            reply = self._ask(args)
+            name = args[0].upper()
+            if name in (b"MULTI", b"EXEC", b"DISCARD", b"RESET"):
+                self._is_queueing = name == b"MULTI"
+            if self._is_queueing or not isinstance(reply, ErrorReply):
+                return reply
+            error = refusal(reply)
+            pause_s = search.pause_s(error) if isinstance(error, Elsewhere) else None
+            if pause_s is None:
+                return reply
+            self._drop()
+            posix_env().wait(pause_s)
+
+    def _ask(self, args: Sequence[bytes]) -> Reply:
+        connection = self._connect()
+        try:
+            (reply,) = connection.exchange(encode_command(args), 1, patient=True)
+        except BaseException:
+            self._drop()
+            raise
+        return reply
+
+    def listen(self, args: Sequence[bytes]) -> Iterator[Reply]:
+        """Send a command and yield what comes, until the caller is interrupted."""
+        connection = self._connect()
+        try:
+            yield from connection.listen(encode_command(args))
+        finally:
+            self._drop()  # it is a subscriber's now
+
+    def selected(self, keyspace: int) -> None:
+        """A new connection goes on in the same keyspace."""
+        self._keyspace = keyspace
+        self._close_others()
+
+    def close(self) -> None:
+        """Close the connections."""
+        self._drop()
+        self._close_others()
+
+    def _close_others(self) -> None:
+        if self._everywhere is not None:
+            self._everywhere.close()
+            self._everywhere = None
+
+    def _connect(self) -> Connection:
+        connection = self._connection
+        if connection is None or not connection.quiet:
+            self._drop()
+            connection = connect_to_leader(self._route, self._keyspace, CONNECT_TIMEOUT_S)
+            self._connection = connection
+        return connection
+
+    def _drop(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None

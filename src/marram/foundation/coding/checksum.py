@@ -1,0 +1,208 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True
+"""Checksums of everything on disk, tagged with their kind so that the kind can change.
+
+Owns the choice of algorithm; a file or frame stores the kind byte beside the checksum.
+CRC-32 (IEEE) through zlib; isal computes the same values faster where it is installed.
+
+Compiled, short runs of bytes are done here, for a call of zlib costs more than they take; and all,
+where the processor has an instruction for it (folding.pxd): that is as fast as isal, which is not
+loaded then. Each way gives the same values (tests/foundation/coding/test_checksum.py).
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Callable
+from typing import Final
+
+from marram import compiled
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are inlined
+    from marram.foundation.coding.folding import can_fold, folded
+    from marram.foundation.coding.raw import first_of
+
+__all__ = [
+    "KIND_CRC32",
+    "crc32",
+    "crc32_short",
+    "crc64",
+    "number_seed",
+    "place_seed",
+    "place_start",
+]
+
+KIND_CRC32 = 1
+"""The only kind there is so far. Never reuse a number."""
+
+# Names, since as literals compiled code would take them for Python integers.
+_POLYNOMIAL = 0xEDB88320
+_ONES = 0xFFFFFFFF
+
+# Bytes up to which the loop here is quicker than zlib with its call: 52 bytes take 25 ns instead of
+# 140, 132 bytes 55 instead of 170. Interpreted there is no such length; where the processor helps,
+# no end of it.
+_FOLDS = can_fold()
+_SHORT = 0 if compiled.state() != "compiled" else 2**62 if _FOLDS else 256
+
+# What is folded, bytes: at least so many, and a multiple of a part.
+_FOLDED_MIN = 64
+_PART = 16
+
+
+def _tables() -> memoryview:
+    """Eight tables of 256: [n][b] is what byte b does to a checksum n bytes further on.
+
+    One number where nothing is done here.
+    """
+    if not _SHORT:
+        return memoryview(array("I", [0]))
+    tables = array("I", bytes(8 * 256 * 4))
+    for byte in range(256):
+        value = byte
+        for _ in range(8):
+            value = value >> 1 ^ (_POLYNOMIAL if value & 1 else 0)
+        tables[byte] = value
+    for at in range(256, 8 * 256):
+        before = tables[at - 256]
+        tables[at] = before >> 8 ^ tables[before & 0xFF]
+    return memoryview(tables)
+
+
+_TABLES = _tables()
+
+_LONG = 1024 * 1024  # bytes that other threads need not wait for
+
+
+def _crc32_here(data: bytes | bytearray | memoryview, seed: int = 0) -> int:
+    """crc32() by crc32_run(). Only ever compiled: see _SHORT."""
+    seen = data if type(data) is bytes else memoryview(data).cast("B")
+    size, first = len(seen), first_of(seen)
+    if size < _LONG:
+        return crc32_run(first, 0, size, seed)
+    with cython.nogil:
+        return crc32_run(first, 0, size, seed)
+
+
+def _quickest() -> Callable[..., int]:
+    if _FOLDS:
+        return _crc32_here
+    try:
+        from isal.isal_zlib import crc32  # type: ignore[import-not-found,unused-ignore]
+    except ImportError:
+        from zlib import crc32
+    return crc32  # type: ignore[no-any-return,unused-ignore]
+
+
+crc32: Final = _quickest()
+"""crc32(data, seed=0): the checksum of data; seed: that of what was before it."""
+
+_POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # Jones's, reflected
+
+
+def _table_64() -> memoryview:
+    table = array("Q", bytes(256 * 8))
+    for byte in range(256):
+        value = byte
+        for _ in range(8):
+            value = value >> 1 ^ (_POLYNOMIAL_64 if value & 1 else 0)
+        table[byte] = value
+    return memoryview(table)
+
+
+_TABLE_64 = _table_64()
+
+
+def crc64(data: bytes, seed: int = 0) -> int:
+    """CRC-64 as Redis has it in what DUMP gives; interpreted it takes 0.1 s a MiB.
+
+    seed: the checksum of what was before `data`.
+    """
+    value = seed
+    for at in range(len(data)):
+        value = value >> 8 ^ _TABLE_64[(value ^ data[at]) & 0xFF]
+    return value
+
+
+def crc32_short(data: bytes | bytearray, start: int, stop: int, seed: int) -> int:
+    """crc32(data[start:stop], seed), quick where that is short; 0 <= start <= stop <= len(data)."""
+    if stop - start > _SHORT:
+        whole = start == 0 and stop == len(data)
+        long: int = crc32(data if whole else memoryview(data)[start:stop], seed)
+        return long
+    assert 0 <= start <= stop <= len(data)
+    return crc32_run(data, start, stop, seed)
+
+
+def crc32_run(data: bytes | bytearray | memoryview, at: int, stop: int, seed: int) -> int:
+    """crc32_short() without a look at sizes. Only ever compiled: see _SHORT."""
+    value = seed ^ _ONES
+    if _FOLDS and stop - at >= _FOLDED_MIN:
+        size = (stop - at) // _PART * _PART
+        value = folded(data, at, size, value)
+        at += size
+    # Eight bytes a step ("slicing by 8").
+    while stop - at >= 8:
+        value ^= data[at] | data[at + 1] << 8 | data[at + 2] << 16 | data[at + 3] << 24
+        value = (
+            _TABLES[1792 + (value & 0xFF)]
+            ^ _TABLES[1536 + (value >> 8 & 0xFF)]
+            ^ _TABLES[1280 + (value >> 16 & 0xFF)]
+            ^ _TABLES[1024 + (value >> 24)]
+            ^ _TABLES[768 + data[at + 4]]
+            ^ _TABLES[512 + data[at + 5]]
+            ^ _TABLES[256 + data[at + 6]]
+            ^ _TABLES[data[at + 7]]
+        )
+        at += 8
+    while at < stop:
+        value = value >> 8 ^ _TABLES[(value ^ data[at]) & 0xFF]
+        at += 1
+    return value ^ _ONES
+
+
+def place_seed(file_number: int, offset: int, store_id: bytes) -> int:
+    """A CRC seed that binds a checksum to its place.
+
+    file_number: the file's own number; offset: where the checked bytes start in it, bytes;
+    store_id: 16 bytes. A block that is read back from any other place, file or store then fails,
+    even though its bytes are intact.
+    """
+    return number_seed(offset, place_start(file_number, store_id))
+
+
+def place_start(file_number: int, store_id: bytes) -> int:
+    """What all place seeds of one file have in common, for number_seed()."""
+    start: int = crc32(b"%d:" % file_number, crc32(store_id))
+    return start
+
+
+def number_seed(offset: int, start: int) -> int:
+    """place_seed() at `offset` of the file that place_start() gave `start` for."""
+    if not _SHORT:
+        seed: int = crc32(offset.to_bytes(8, "little"), start)
+        return seed
+    return number_run(offset, start)
+
+
+def number_run(number: int, start: int) -> int:
+    """number_seed(). Only ever compiled: see _SHORT."""
+    # One step of crc32_run(), over the number's eight bytes.
+    low = start ^ _ONES ^ (number & _ONES)
+    high = number >> 32
+    return _ONES ^ (
+        _TABLES[1792 + (low & 0xFF)]
+        ^ _TABLES[1536 + (low >> 8 & 0xFF)]
+        ^ _TABLES[1280 + (low >> 16 & 0xFF)]
+        ^ _TABLES[1024 + (low >> 24)]
+        ^ _TABLES[768 + (high & 0xFF)]
+        ^ _TABLES[512 + (high >> 8 & 0xFF)]
+        ^ _TABLES[256 + (high >> 16 & 0xFF)]
+        ^ _TABLES[high >> 24]
+    )

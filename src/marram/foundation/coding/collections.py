@@ -1,0 +1,425 @@
+"""Values that have elements: hashes, lists, sets, sorted sets; how they change, and their bytes.
+
+Owns what each step means to them; native/elements.py has how steps and elements lie in memory,
+streams.py one more kind, live.py how a map holds them. What the log has of an HSET is a step with
+one field, whatever the hash has (batch.py EDIT).
+
+    steps    (kind u8, count u32, then each item: size u32, its bytes) once or more
+
+V1  the bytes of a collection are the steps that make it from nothing: bytes(thawed(t, b)) == b.
+V2  len() of one is the length of its bytes, and takes no time.
+V3  apply() never fails for steps that check() let pass, and gives the same everywhere.
+
+A field of a hash may have a deadline. One kind of step sets it (UNTIL), and once it has come, a
+REMOVE in the log takes the field away. So replays, replicas, checkpoints, copies and watchers have
+deadlines of fields without knowing of them.
+
+F1  a hash holds deadlines beside its fields, as a sorted set holds scores: None if it has none.
+F2  ADD takes a field's deadline away, as HSET does; HINCRBY sets it again in the same change.
+F3  the bytes of a hash with deadlines begin with the first of these (DUE), which a map asks for.
+F4  commands are shown remaining(), which hides the fields that are due until they are removed.
+
+Threading: under the store's lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import isnan
+from typing import Any, Final, Self
+
+from marram.errors import LaterFormat
+from marram.foundation.coding.entry import by_other_clock
+from marram.foundation.coding.fields import u64
+from marram.foundation.native.bulks import Bulks
+from marram.foundation.native.elements import (
+    NAMES,
+    VALUES,
+    Names,
+    Ranking,
+    Table,
+    read_steps,
+    score_bytes,
+    score_of,
+    step,
+)
+from marram.foundation.native.queue import Queue
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+LIST, SET, SORTED_SET, HASH = 1, 2, 3, 4
+"""Types of values, beside TYPE_STRING; never reused."""
+
+ADD, REMOVE = 1, 2
+"""Steps of sets (members), hashes (fields with values; fields), sorted sets (scores with members;
+members)."""
+PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL, REPLACE, INSERT, DROP = range(3, 10)
+"""Steps of lists: elements; how many, one if nothing is said; an index and an element; indexes, the
+last one first."""
+UNTIL, DUE = 18, 19
+"""Steps of hashes: deadlines with fields, 0 for none; the first deadline, which changes nothing.
+
+The numbers between are those of streams.
+"""
+
+FEW: Final = 128
+"""So many members of a sorted set may lie in the order of their scores, and not as they came."""
+
+# The same numbers again, which compiled code has without a look-up by name.
+_ADD, _PUSH_HEAD, _PUSH_TAIL, _POP_HEAD, _POP_TAIL = ADD, PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL
+_REMOVE, _UNTIL, _HASH = REMOVE, UNTIL, HASH
+
+NUMBER_BYTES: Final = 8
+_SCORE_BYTES: Final = 8
+_HEAD_BYTES: Final = 5  # of a step
+_SIZE_BYTES: Final = 4  # before each item
+_DUE_BYTES: Final = _HEAD_BYTES + _SIZE_BYTES + NUMBER_BYTES  # of DUE
+_STARTS_DUE: Final = bytes((DUE,))
+_LATEST_MS: Final = 2**53  # up to there a score is exact
+
+
+def number(value: int) -> bytes:
+    """A count or an index, as an item."""
+    return value.to_bytes(NUMBER_BYTES, "little")
+
+
+def read_number(item: bytes) -> int:
+    """What number() made."""
+    return u64(item, 0)
+
+
+def _ms(score: float) -> bytes:
+    return number(int(score))
+
+
+def cost(*items: bytes) -> int:
+    """How long a step with these items is, bytes."""
+    return _HEAD_BYTES + _weight(*items)
+
+
+def _weight(*items: bytes) -> int:
+    return sum(map(len, items)) + _SIZE_BYTES * len(items)
+
+
+def _check_elements(kind: int) -> None:
+    if kind not in (ADD, REMOVE):
+        raise LaterFormat(f"step {kind} of a collection")
+
+
+@cython.no_gc  # deadlines lead to nothing: so a hash is no larger for having a place for them
+@cython.cclass
+class Hash(Table):
+    """Fields with their values. deadlines: of the fields that have one, ms; None: none has (F1)."""
+
+    __slots__ = ("deadlines",)
+
+    type = HASH
+
+    def __init__(self, since: int) -> None:
+        Table.__init__(self, since)  # HOT: super() takes longer
+        self.deadlines: Ranking | None = None
+
+    def __len__(self) -> int:
+        return self._size()
+
+    def __bytes__(self) -> bytes:
+        fields = step(ADD, self.halves())
+        timed = self.deadlines
+        if timed is None:
+            return fields
+        items = [
+            item for at_ms, field in timed.pairs(0, timed.count()) for item in (_ms(at_ms), field)
+        ]
+        return step(DUE, items[:1]) + fields + step(UNTIL, items)
+
+    @staticmethod
+    def check(kind: int, items: list[bytes]) -> None:
+        """Raises ValueError: these are no items of a step of that kind, or there is no such
+        kind.
+        """
+        if kind in (UNTIL, DUE):
+            times = items[::2]
+            if len(items) != (1 if kind == DUE else 2 * len(times)):
+                raise ValueError("each deadline comes with a field")
+            if any(len(at) != NUMBER_BYTES or read_number(at) > _LATEST_MS for at in times):
+                raise ValueError("no deadline")
+            return
+        _check_elements(kind)
+        if kind == ADD and len(items) % 2:
+            raise ValueError("a field lacks its value")
+
+    def take(self, kind: int, items: list[bytes]) -> None:
+        """See Collection."""
+        if kind == _ADD:
+            for at in range(0, len(items), 2):
+                self.put(items[at], items[at + 1])
+                if self.deadlines is not None:
+                    self._limit(items[at], 0)
+        elif kind == _REMOVE:
+            for field in items:
+                self.remove(field)
+                if self.deadlines is not None:
+                    self._limit(field, 0)
+        elif kind == _UNTIL:
+            for at in range(0, len(items), 2):
+                if self.has(items[at + 1]):
+                    self._limit(items[at + 1], read_number(items[at]))
+
+    def copy(self, since: int) -> Self:
+        """See Collection."""
+        made = Table.copy(self, since)
+        if self.deadlines is not None:
+            made.deadlines = self.deadlines.copy(0)
+        return made
+
+    def deadline(self, field: bytes) -> int:
+        """Until when a field is there, ms; 0: for ever, or it is not there."""
+        at_ms = None if self.deadlines is None else self.deadlines.score(field)
+        return 0 if at_ms is None else int(at_ms)
+
+    def first_due(self, after_ms: int = 0) -> int:
+        """The first deadline that is later, ms; 0: there is none."""
+        timed = self.deadlines
+        if timed is None:
+            return 0
+        at = timed.below(after_ms, True) if after_ms else 0
+        found = timed.pairs(at, at + 1)
+        return int(found[0][0]) if found else 0
+
+    def due(self, now_ms: int, limit: int) -> list[bytes]:
+        """Up to `limit` fields whose deadlines have come."""
+        timed = self.deadlines
+        return [] if timed is None else timed.members(0, min(limit, timed.below(now_ms, True)))
+
+    def stored(self) -> Hash:
+        """The hash with what is due, whose fields keep their places: for a cursor."""
+        return self
+
+    def _size(self) -> int:
+        count = self.count()
+        size = count and _HEAD_BYTES + 2 * _SIZE_BYTES * count + self.weight()
+        timed = self.deadlines
+        if timed is None:  # HOT
+            return size
+        return size + _DUE_BYTES + _HEAD_BYTES + 2 * _SIZE_BYTES * timed.count() + timed.weight()
+
+    def _limit(self, field: bytes, at_ms: int) -> None:
+        """Give a field a deadline, or none (0)."""
+        timed = self.deadlines
+        if timed is None:
+            if not at_ms:
+                return
+            timed = self.deadlines = Ranking(0)
+        if at_ms:
+            timed.rate(field, at_ms)
+        elif timed.remove(field) and not timed.count():
+            self.deadlines = None
+
+
+@cython.no_gc
+@cython.cclass
+class Remaining(Hash):
+    """A hash without the fields that are due, only to be read.
+
+    It is made for one command. To look one field up takes no longer than in the hash itself.
+    """
+
+    __slots__ = ("_fields", "_now_ms", "_whole")
+
+    def __init__(self, whole: Hash, now_ms: int) -> None:
+        super().__init__(whole.since)
+        self._whole: Hash = whole
+        self._now_ms: int = now_ms
+        self._fields: list[bytes] | None = None  # those that names() found
+
+    def __bytes__(self) -> bytes:
+        left = self._whole.copy(0)
+        left.take(REMOVE, left.due(self._now_ms, left.count()))
+        return bytes(left)
+
+    def stored(self) -> Hash:
+        """See Hash."""
+        return self._whole
+
+    def count(self) -> int:
+        """Fields."""
+        timed = self._whole.deadlines
+        return self._whole.count() - (0 if timed is None else timed.below(self._now_ms, True))
+
+    def weight(self) -> int:
+        """See Table."""
+        return sum(map(len, self.halves()))
+
+    def has(self, name: bytes) -> bool:
+        """See Table."""
+        return self._whole.has(name) and not 0 < self._whole.deadline(name) <= self._now_ms
+
+    def get(self, name: bytes) -> bytes | None:
+        """See Table."""
+        return self._whole.get(name) if self.has(name) else None
+
+    def get_many(self, names: Sequence[bytes]) -> list[bytes | None]:
+        """See Table."""
+        return [self.get(name) for name in names]
+
+    def names(self, start: int = 0, stop: int = 2**62) -> list[bytes]:
+        """See Table."""
+        if self._fields is None:
+            self._fields = [name for name in self._whole.names() if self.has(name)]
+        return self._fields[start:stop]
+
+    def values(self) -> list[bytes]:
+        """See Table."""
+        return self.halves()[1::2]
+
+    def halves(self) -> list[bytes]:
+        """See Table."""
+        both = self._whole.halves()
+        return [both[at + half] for at in range(0, len(both), 2) if self.has(both[at])
+                for half in (0, 1)]  # fmt: skip
+
+    def bulks(self, halves: int, kind: int) -> Bulks:
+        """See Table."""
+        if halves == NAMES | VALUES:
+            return Bulks(kind, self.halves())
+        return Bulks(kind, self.names() if halves == NAMES else self.values())
+
+    def deadline(self, field: bytes) -> int:
+        """See Hash."""
+        return self._whole.deadline(field) if self.has(field) else 0
+
+
+def remaining(held: Hash, now_ms: int) -> Hash:
+    """What is there of a hash at a time: itself, if nothing is due."""
+    if held.deadlines is None or held.first_due() > now_ms:  # HOT
+        return held
+    return Remaining(held, now_ms)
+
+
+def by_clock(type_: int, steps: bytes, ahead_ms: int) -> bytes:
+    """Steps, or a value, for a clock that is so far ahead of the one that its deadlines are by."""
+    if not ahead_ms or type_ != HASH:
+        return steps
+    parts = []
+    for kind, items in read_steps(steps):
+        if kind in (UNTIL, DUE):
+            times = [read_number(item) for item in items[::2]]
+            items[::2] = [number(by_other_clock(at_ms, ahead_ms)) for at_ms in times]
+        parts.append(step(kind, items))
+    return b"".join(parts)
+
+
+def first_due_of(held: Any, type_: int) -> int:
+    """When the first field of what a key holds is due, ms; 0: never. held: live, or bytes."""
+    if type_ != _HASH:
+        return 0
+    if type(held) is not bytes:
+        found: Hash = held
+        return found.first_due()
+    return u64(held, _HEAD_BYTES + _SIZE_BYTES) if held[:1] == _STARTS_DUE else 0
+
+
+class Set(Names):
+    """Members."""
+
+    __slots__ = ()
+
+    type = SET
+
+    def __bytes__(self) -> bytes:
+        return step(ADD, self.names())
+
+    @staticmethod
+    def check(kind: int, items: list[bytes]) -> None:
+        """See Hash."""
+        _check_elements(kind)
+
+    def take(self, kind: int, items: list[bytes]) -> None:
+        """See Collection."""
+        for member in items:
+            if kind == _ADD:
+                self.put(member, b"")
+            else:
+                self.remove(member)
+
+
+class SortedSet(Ranking):
+    """Members with their scores."""
+
+    __slots__ = ()
+
+    type = SORTED_SET
+
+    def __bytes__(self) -> bytes:
+        """As they came: a cursor goes by that. But the first ones by score, as few are held."""
+        names, scores = self.names(), self.values()
+        first = sorted(zip(map(score_of, scores[:FEW]), names[:FEW], strict=True))
+        items = [item for score, member in first for item in (score_bytes(score), member)]
+        for at in range(FEW, len(names)):
+            items += (scores[at], names[at])
+        return step(ADD, items)
+
+    @staticmethod
+    def check(kind: int, items: list[bytes]) -> None:
+        """See Hash."""
+        _check_elements(kind)
+        scores = items[::2] if kind == ADD else []
+        if 2 * len(scores) > len(items) or any(len(score) != _SCORE_BYTES for score in scores):
+            raise ValueError("a member comes with a score of eight bytes")
+        if any(isnan(score_of(score)) for score in scores):
+            raise ValueError("no score")
+
+    def take(self, kind: int, items: list[bytes]) -> None:
+        """See Collection."""
+        if kind == _ADD:
+            for at in range(0, len(items), 2):
+                self.rate(items[at + 1], score_of(items[at]))
+        else:
+            for member in items:
+                self.remove(member)
+
+
+class List(Queue):
+    """Elements in order."""
+
+    __slots__ = ()
+
+    type = LIST
+
+    def __bytes__(self) -> bytes:
+        return step(PUSH_TAIL, self.slice(0, self.count()))
+
+    @staticmethod
+    def check(kind: int, items: list[bytes]) -> None:
+        """See Hash."""
+        if not PUSH_HEAD <= kind <= DROP:
+            raise LaterFormat(f"step {kind} of a list")
+        if kind >= POP_HEAD:
+            numbers = items if kind == DROP else items[:1]
+            if (not numbers and kind >= REPLACE) or any(len(n) != NUMBER_BYTES for n in numbers):
+                raise ValueError("a number has eight bytes")
+            if kind in (REPLACE, INSERT) and len(items) != 2:
+                raise ValueError("an index comes with one element")
+
+    def take(self, kind: int, items: list[bytes]) -> None:
+        """See Collection."""
+        count = self.count()
+        if kind in (_PUSH_HEAD, _PUSH_TAIL):
+            for item in items:
+                self.push(item, kind == _PUSH_HEAD)
+        elif kind in (_POP_HEAD, _POP_TAIL):
+            self.pop(min(count, read_number(items[0])) if items else 1, kind == _POP_HEAD)
+        elif kind == DROP:
+            for item in items:
+                index = read_number(item)
+                if index < self.count():
+                    self.drop(index)
+        else:
+            index = read_number(items[0])
+            if kind == REPLACE and index < count:
+                self.drop(index)
+            if kind == INSERT or index < count:
+                self.insert(min(index, count), items[1])

@@ -1,0 +1,112 @@
+"""Slots: which of 16384 parts of the keys a key belongs to, as in Redis Cluster.
+
+Owns the function, and sets of slots; not who serves one (marram.cluster.sharding).
+
+Threading: pure functions, frozen values.
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import crc_hqx
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import reduce
+from operator import or_
+from typing import Final
+
+SLOTS: Final = 16384
+
+
+def slot_of(key: bytes) -> int:
+    """A key's slot: CRC-16 of the key, or of what is between the first { and the next }.
+
+    >>> slot_of(b"foo"), slot_of(b"{foo}bar") == slot_of(b"foo")
+    (12182, True)
+    """
+    start = key.find(b"{") + 1
+    if start:
+        stop = key.find(b"}", start)
+        if stop > start:
+            key = key[start:stop]
+    return crc_hqx(key, 0) % SLOTS
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Slots:
+    """A set of slots: bit n of a number says whether slot n is in it. So to see whether two of them
+    overlap, or what is left, costs less than a microsecond.
+
+    >>> some = Slots.read("1-3,7")
+    >>> len(some), 7 in some, str(some - Slots.of(range(2, 5)))
+    (4, True, '1,7')
+    """
+
+    bits: int = 0
+
+    @classmethod
+    def of(cls, *runs: range) -> Slots:
+        """All slots of some ranges."""
+        return cls(reduce(or_, ((1 << run.stop) - (1 << run.start) for run in runs), 0))
+
+    @classmethod
+    def read(cls, text: str) -> Slots:
+        """The slots of "0-5460,7000"; "" has none. Raises ValueError."""
+        runs = []
+        for part in text.split(",") if text else ():
+            first, dash, last = part.partition("-")
+            start, stop = int(first), int(last if dash else first)
+            if not 0 <= start <= stop < SLOTS:
+                raise ValueError(f"{part!r} is no range of slots")
+            runs.append(range(start, stop + 1))
+        return cls.of(*runs)
+
+    def __len__(self) -> int:
+        return self.bits.bit_count()
+
+    def __contains__(self, slot: int) -> bool:
+        return self.bits >> slot & 1 == 1
+
+    def __or__(self, other: Slots) -> Slots:
+        return Slots(self.bits | other.bits)
+
+    def __and__(self, other: Slots) -> Slots:
+        return Slots(self.bits & other.bits)
+
+    def __sub__(self, other: Slots) -> Slots:
+        return Slots(self.bits & ~other.bits)
+
+    def __le__(self, other: Slots) -> bool:
+        return not self.bits & ~other.bits
+
+    @property
+    def runs(self) -> list[tuple[int, int]]:
+        """First and last slot of each run, in order."""
+        return [(run.start(), run.end() - 1) for run in re.finditer("1+", self._digits)]
+
+    def __repr__(self) -> str:
+        return f"Slots.read({str(self)!r})"
+
+    def __str__(self) -> str:
+        """As people write them; read() reads it."""
+        return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in self.runs)
+
+    @property
+    def flags(self) -> bytes:
+        """A byte for each slot, 1 where it is in the set."""
+        return self._digits.encode().ljust(SLOTS, b"0").translate(_FLAGS)
+
+    @property
+    def _digits(self) -> str:
+        """A digit for each slot up to the last one."""
+        return f"{self.bits:b}"[::-1]
+
+
+NO_SLOTS: Final = Slots()
+ALL_SLOTS: Final = Slots.of(range(SLOTS))
+_FLAGS: Final = bytes.maketrans(b"01", b"\0\1")
+
+
+def union(parts: Iterable[Slots]) -> Slots:
+    """The slots of all of these."""
+    return reduce(or_, parts, NO_SLOTS)

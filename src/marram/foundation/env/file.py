@@ -1,0 +1,185 @@
+"""An open file of the machine: env/api.py's File.
+
+Owns the system calls on one descriptor. Compiled, a call here is C from beginning to end: no signal
+handler runs in the middle of a write (apart.py).
+
+Threading: as api.File says; close() must not race with any other call, since the kernel may give
+the descriptor to the next file opened; allocate() must not race with a write beyond the end of the
+file, which its failure would cut off.
+"""
+
+from __future__ import annotations
+
+import errno
+import functools
+import mmap
+import os
+import time
+from typing import Final
+
+from marram.foundation.env.api import Window
+from marram.foundation.native.pages import cached, expect, write_back
+
+NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF
+_ZEROS = bytes(1 << 20)  # takes no memory: nobody writes to it
+_QUICK_BYTES = 1 << 16  # what is copied while other threads wait, at most: some microseconds
+
+# Many disks read nothing while they empty their cache, for 1 ms a megabyte. So that is done often,
+# but takes a quarter of the time at most.
+_SYNC_BYTES = 1 << 20
+_SYNC_PAUSE = 3  # times as long as the last one took
+
+# File systems that write allocated blocks in place, so that storing into them through memory finds
+# them there. On copy-on-write ones it may need new blocks, and a full disk is SIGBUS.
+_IN_PLACE = frozenset(("ext3", "ext4", "tmpfs", "xfs"))
+
+
+class PosixFile:
+    """An open descriptor. Closed at the latest when the object goes."""
+
+    # Hot: write and sync_data run once a commit group, read once a block.
+    __slots__ = ("_has_windows", "_place", "_sync_from", "_unsynced", "fd", "path")
+
+    def __init__(self, path: str, fd: int) -> None:
+        self.path: str = path
+        self.fd: int = fd
+        # Both asked here, and never with stat() in a write: that multiplies large integers, where
+        # signal handlers run.
+        self._has_windows = writes_in_place(os.fstat(fd).st_dev)
+        self._place = place_of(fd)
+        self._unsynced = 0  # bytes that write_back() sent since it last had them synced
+        self._sync_from = 0.0  # it waits until then, monotonic seconds
+
+    def size(self) -> int:
+        return os.lseek(self.fd, 0, os.SEEK_END)
+
+    def is_in_place(self) -> bool:
+        return not self._place or place_of(self.fd) in (self._place, "")
+
+    def identity(self) -> int:
+        return os.fstat(self.fd).st_ino
+
+    def read(self, size: int, offset: int) -> bytes:
+        if 0 < size <= _QUICK_BYTES:
+            found = cached(self.fd, size, offset)
+            if found:
+                return found
+        parts: list[bytes] = []
+        while True:
+            try:
+                part = os.pread(self.fd, size, offset)
+            except InterruptedError:
+                continue
+            if len(part) == size and not parts:
+                return part  # nearly always
+            parts.append(part)
+            size -= len(part)
+            offset += len(part)
+            if not part or not size:
+                return b"".join(parts)
+
+    def expect(self, size: int, offset: int) -> bytes:
+        found = cached(self.fd, size, offset) if 0 < size <= _QUICK_BYTES else b""
+        if not found:
+            expect(self.fd, size, offset)
+        return found
+
+    def write(self, data: bytes | bytearray | memoryview, offset: int) -> None:
+        while True:
+            try:
+                done = os.pwrite(self.fd, data, offset)
+            except InterruptedError:
+                continue
+            if done == len(data):
+                return  # nearly always
+            if done == 0:
+                raise OSError(errno.EIO, "the device took no bytes", self.path)
+            data = memoryview(data).cast("B")[done:]
+            offset += done
+
+    def allocate(self, offset: int, size: int) -> None:
+        if offset < 0 or size <= 0:
+            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), self.path)
+        before = self.size()
+        try:
+            try:
+                os.posix_fallocate(self.fd, offset, size)
+            except OSError as error:
+                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
+                    raise
+                self._fill(before, offset + size)
+        except OSError:
+            # ext4 grows the file piece by piece: a disk that fills up half-way leaves some of it.
+            if self.size() > before:
+                os.ftruncate(self.fd, before)
+            raise
+
+    def window(self, offset: int, size: int) -> Window | None:
+        if not self._has_windows:
+            return None
+        # Written once in the ordinary way: so what may fail fails here, where it can be told, and
+        # with the interpreter free. And the pages are there then: a store of 192 bytes takes 0.2 us
+        # on average instead of 0.6.
+        self._fill(offset, offset + size)
+        skip = offset % mmap.ALLOCATIONGRANULARITY
+        try:
+            mapped = mmap.mmap(self.fd, skip + size, offset=offset - skip)
+        except (OSError, ValueError):  # no memory for it, or a limit on mappings
+            return None
+        return memoryview(mapped)[skip:]
+
+    def write_back(self, size: int, offset: int) -> None:
+        write_back(self.fd, size, offset)
+        self._unsynced += size
+        started = time.monotonic()
+        if self._unsynced >= _SYNC_BYTES and started >= self._sync_from:
+            self.sync_data()
+            ended = time.monotonic()
+            self._sync_from = ended + _SYNC_PAUSE * (ended - started)
+            self._unsynced = 0
+
+    def truncate(self, size: int) -> None:
+        os.ftruncate(self.fd, size)
+
+    def sync_data(self) -> None:
+        os.fdatasync(self.fd)
+
+    def sync(self) -> None:
+        os.fsync(self.fd)
+
+    def close(self) -> None:
+        fd, self.fd = self.fd, NO_FD
+        if fd != NO_FD:
+            os.close(fd)
+
+    def __del__(self) -> None:
+        self.close()
+
+    def _fill(self, start: int, stop: int) -> None:
+        """Write zeros over [start, stop), the file's new end; holes before `start` stay holes."""
+        for offset in range(start, stop, len(_ZEROS)):
+            self.write(memoryview(_ZEROS)[: stop - offset], offset)
+
+
+def place_of(fd: int) -> str:
+    """Where an open file is by now; another name if it was removed; "" where that is not told."""
+    try:
+        return os.readlink(f"/proc/self/fd/{fd}")
+    except OSError:
+        return ""
+
+
+@functools.lru_cache(maxsize=64)
+def writes_in_place(device: int) -> bool:
+    """Whether a mounted device has one of those file systems; no where that cannot be told."""
+    name = f"{os.major(device)}:{os.minor(device)}"
+    try:
+        with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
+            # 36 35 98:0 /root /mount/point options shared:1 - ext4 /dev/sda1 options
+            for line in mounts:
+                fields = line.split()
+                if fields[2] == name:
+                    return fields[fields.index("-") + 1] in _IN_PLACE
+    except (OSError, ValueError, IndexError):
+        pass
+    return False

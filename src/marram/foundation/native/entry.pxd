@@ -1,0 +1,253 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True
+# How an entry lies in memory, and what it looks like elsewhere: as a step, and in a reply.
+#
+# A piece begins with the names of its first entry's fields: [count], then [size][name] of each. An
+# entry is [0][ms][number], then [size][value] of each of these names; or [1 + count of its fields
+# and values][ms][number], then [size][its bytes] of each. All numbers are varints; ms is what the
+# entry has beyond the piece's first id.
+#
+# Threading: none of its own.
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memcmp, memcpy
+
+from marram.foundation.native.bulks cimport put_bulk
+from marram.foundation.native.digits cimport digits_before
+from marram.foundation.native.pieces cimport byte, sized, write_u32
+
+cdef enum:
+    STEP_BYTES = 25  # of an entry's step, beside the items: with its id
+
+
+cdef struct Id:
+    uint64_t ms
+    uint64_t number
+
+
+cdef struct Piece:  # names of fields, then entries in [start, stop) of its memory
+    byte* memory
+    size_t room
+    size_t start
+    size_t stop
+    size_t count
+    Id first  # no entry there has a lesser one
+
+
+cdef struct Entry:  # one, read
+    Id id
+    size_t count  # fields and values that lie here
+    const byte* names  # of the piece, if it has only values; else NULL
+    const byte* items
+    const byte* end
+
+
+cdef struct Text:  # a reply as it grows
+    char* memory
+    size_t size
+    size_t room
+
+
+# -- bytes -----------------------------------------------------------------------------------------
+
+
+cdef inline byte* put_number(byte* to, uint64_t number) noexcept nogil:
+    while number > 127:
+        to[0] = 128 | number & 127
+        to += 1
+        number >>= 7
+    to[0] = number
+    return to + 1
+
+
+cdef inline const byte* get_number(const byte* at, uint64_t* number) noexcept nogil:
+    cdef int shift = 7
+    number[0] = at[0] & 127
+    while at[0] > 127:
+        at += 1
+        number[0] |= <uint64_t>(at[0] & 127) << shift
+        shift += 7
+    return at + 1
+
+
+cdef inline byte* put_item(byte* to, bytes item) noexcept:
+    to = put_number(to, PyBytes_GET_SIZE(item))
+    memcpy(to, PyBytes_AS_STRING(item), PyBytes_GET_SIZE(item))
+    return to + PyBytes_GET_SIZE(item)
+
+
+cdef inline size_t most_bytes(list items, Py_ssize_t at, Py_ssize_t pace) except? 0:
+    """The room that some items need, at the most."""
+    cdef size_t size = 0
+    cdef bytes item
+    while at < len(items):
+        item = items[at]
+        size += 10 + len(item)
+        at += pace
+    return size
+
+
+cdef inline const byte* read_entry(Piece* piece, const byte* at, Entry* it) noexcept nogil:
+    """Read an entry; returns where it ends."""
+    cdef uint64_t size, ms
+    cdef size_t left
+    at = get_number(get_number(get_number(at, &size), &ms), &it.id.number)
+    it.id.ms = piece.first.ms + ms
+    it.names = NULL
+    if size == 0:
+        it.names = get_number(piece.memory, &size)
+        size += 1
+    it.count = left = size - 1
+    it.items = at
+    while left:
+        at = get_number(at, &size) + size
+        left -= 1
+    it.end = at
+    return at
+
+
+cdef inline const byte* entries_of(Piece* piece) noexcept nogil:
+    return piece.memory + piece.start
+
+
+cdef inline int64_t weight_of(Entry* it) noexcept nogil:
+    """How long the step is that adds an entry."""
+    cdef int64_t weight = STEP_BYTES
+    cdef const byte* at = it.items
+    cdef const byte* name = it.names
+    cdef uint64_t size
+    for _ in range(it.count):
+        at = get_number(at, &size) + size
+        weight += 4 + size
+        if name is not NULL:
+            name = get_number(name, &size) + size
+            weight += 4 + size
+    return weight
+
+
+cdef inline bint has_names(Piece* piece, list items) except -1:
+    """Whether an entry's fields are called as the piece's first entry's were."""
+    cdef uint64_t size
+    cdef const byte* at = get_number(piece.memory, &size)
+    cdef bytes name
+    cdef size_t place
+    if 2 * size + 1 != <size_t>len(items):
+        return False
+    for place in range(1, len(items), 2):
+        name = items[place]
+        at = get_number(at, &size)
+        if size != <size_t>len(name) or memcmp(at, PyBytes_AS_STRING(name), size):
+            return False
+        at += size
+    return True
+
+
+# -- ids -------------------------------------------------------------------------------------------
+
+
+cdef inline uint64_t _word(const byte* at) noexcept nogil:
+    cdef uint64_t found = 0
+    cdef int place
+    for place in range(8):
+        found = found << 8 | at[place]
+    return found
+
+
+cdef inline int read_id(bytes id_, Id* to) except -1:
+    if PyBytes_GET_SIZE(id_) != 16:
+        raise ValueError("an id has 16 bytes")
+    to.ms = _word(<byte*>PyBytes_AS_STRING(id_))
+    to.number = _word(<byte*>PyBytes_AS_STRING(id_) + 8)
+    return 0
+
+
+cdef inline void _write_id(byte* to, const Id* id_) noexcept nogil:
+    cdef int place
+    for place in range(8):
+        to[place] = id_.ms >> (56 - 8 * place) & 255
+        to[8 + place] = id_.number >> (56 - 8 * place) & 255
+
+
+cdef inline bytes id_bytes(const Id* id_):
+    cdef byte made[16]
+    _write_id(made, id_)
+    return PyBytes_FromStringAndSize(<char*>made, 16)
+
+
+cdef inline bint is_less(const Id* left, const Id* right) noexcept nogil:
+    return left.ms < right.ms or (left.ms == right.ms and left.number < right.number)
+
+
+# -- steps and replies -----------------------------------------------------------------------------
+
+
+cdef inline byte* _sized_item(byte* to, const byte* item, uint64_t size) noexcept nogil:
+    write_u32(to, size)
+    memcpy(to + 4, item, size)
+    return to + 4 + size
+
+
+cdef inline byte* write_step(byte* to, int kind, const Entry* it) noexcept nogil:
+    """The step that adds an entry."""
+    cdef const byte* at = it.items
+    cdef const byte* name = it.names
+    cdef uint64_t size
+    to[0] = kind
+    write_u32(to + 1, 1 + (it.count if name is NULL else 2 * it.count))
+    write_u32(to + 5, 16)
+    _write_id(to + 9, &it.id)
+    to += STEP_BYTES
+    for _ in range(it.count):
+        if name is not NULL:
+            name = get_number(name, &size)
+            to = _sized_item(to, name, size)
+            name += size
+        at = get_number(at, &size)
+        to = _sized_item(to, at, size)
+        at += size
+    return to
+
+
+cdef inline char* _line(char* to, char kind, uint64_t number) noexcept nogil:
+    cdef char text[20]
+    cdef char* at = digits_before(text + 20, number)
+    to[0] = kind
+    memcpy(to + 1, at, text + 20 - at)
+    to += 1 + (text + 20 - at)
+    to[0] = 13
+    to[1] = 10
+    return to + 2
+
+
+cdef inline int show_entry(Entry* it, Text* text) except -1:
+    """Write an entry: an array of its id, and of its fields and values."""
+    cdef char id_[41]
+    cdef char* digits = digits_before(id_ + 41, it.id.number) - 1
+    cdef const byte* at = it.items
+    cdef const byte* name = it.names
+    cdef uint64_t size
+    cdef size_t most = 100 + (it.end - at) + 30 * it.count
+    cdef char* to
+    if name is not NULL:
+        for _ in range(it.count):
+            name = get_number(name, &size) + size
+        most += (name - it.names) + 30 * it.count
+        name = it.names
+    if most > text.room - text.size:
+        text.room = 2 * (text.room + most)
+        text.memory = <char*>sized(text.memory, text.room)
+    digits[0] = 45  # -
+    digits = digits_before(digits, it.id.ms)
+    to = _line(text.memory + text.size, 42, 2)  # *
+    to = put_bulk(to, digits, id_ + 41 - digits)
+    to = _line(to, 42, it.count if name is NULL else 2 * it.count)
+    for _ in range(it.count):
+        if name is not NULL:
+            name = get_number(name, &size)
+            to = put_bulk(to, name, size)
+            name += size
+        at = get_number(at, &size)
+        to = put_bulk(to, at, size)
+        at += size
+    text.size = to - text.memory
+    return 0

@@ -1,0 +1,118 @@
+# The deadlines of a packed map's items: a heap of four branches, with the next one at its top.
+#
+# T7  each item with a deadline has one place here, and knows which (items.pxd).
+#
+# So what is due is found in the time that it takes to name it, and one by chance at once; and a key
+# whose deadline is the last of all stays where it is put.
+#
+# Threading: under the lock of the map.
+
+from libc.stdint cimport int64_t
+from libc.string cimport memcpy
+
+from marram.foundation.native.items cimport HAS_DEADLINE, Item, deadline_of, must
+
+cdef enum:
+    _DEEPEST = 64  # places that next_due() has to remember, at most
+
+
+cdef struct Due:
+    int64_t deadline_ms
+    Item* item
+
+
+cdef struct Heap:
+    Due* entries
+    Py_ssize_t count
+    Py_ssize_t room
+
+
+cdef struct DueWalk:  # places still to be looked at; at first there is one, the top
+    unsigned int places[_DEEPEST]
+    int count
+
+
+cdef inline Py_ssize_t _place_of(const Item* item) noexcept nogil:
+    cdef unsigned int found
+    memcpy(&found, <const char*>(item + 1) + sizeof(int64_t), sizeof(found))
+    return found
+
+
+cdef inline void _set(Heap* heap, unsigned int place, Due one) noexcept nogil:
+    heap.entries[place] = one
+    memcpy(<char*>(one.item + 1) + sizeof(int64_t), &place, sizeof(place))
+
+
+cdef inline void _put_near(Heap* heap, Py_ssize_t place, Due one) noexcept nogil:
+    """Put an entry at a free place, or above or below it."""
+    cdef Py_ssize_t other, least, stop
+    while place and heap.entries[(place - 1) >> 2].deadline_ms > one.deadline_ms:
+        _set(heap, place, heap.entries[(place - 1) >> 2])
+        place = (place - 1) >> 2
+    while 4 * place + 1 < heap.count:
+        least = 4 * place + 1
+        stop = min(least + 4, heap.count)
+        for other in range(least + 1, stop):
+            if heap.entries[other].deadline_ms < heap.entries[least].deadline_ms:
+                least = other
+        if heap.entries[least].deadline_ms >= one.deadline_ms:
+            break
+        _set(heap, place, heap.entries[least])
+        place = least
+    _set(heap, place, one)
+
+
+cdef inline void add_due(Heap* heap, Item* item) noexcept:
+    """An item with a deadline has come."""
+    cdef Due one
+    if heap.count == heap.room:
+        heap.room += heap.room // 8 + 8
+        heap.entries = <Due*>must(heap.room * sizeof(Due), heap.entries)
+    one.deadline_ms, one.item = deadline_of(item), item
+    heap.count += 1
+    _put_near(heap, heap.count - 1, one)
+
+
+cdef inline void take_over(Heap* heap, const Item* old, Item* item) noexcept:
+    """An item takes another one's place; either may have a deadline."""
+    if not old.flags & HAS_DEADLINE:
+        if item.flags & HAS_DEADLINE:
+            add_due(heap, item)
+    elif not item.flags & HAS_DEADLINE:
+        cut_due(heap, old)
+    else:
+        memcpy(<char*>(item + 1) + sizeof(int64_t), <char*>(old + 1) + sizeof(int64_t), 4)
+        change_due(heap, item)
+
+
+cdef inline void cut_due(Heap* heap, const Item* item) noexcept:
+    """An item with a deadline goes."""
+    cdef Py_ssize_t place = _place_of(item)
+    heap.count -= 1
+    if place != heap.count:
+        _put_near(heap, place, heap.entries[heap.count])
+    if heap.count < heap.room // 4:
+        heap.room = heap.count + heap.count // 8 + 8
+        heap.entries = <Due*>must(heap.room * sizeof(Due), heap.entries)
+
+
+cdef inline void change_due(Heap* heap, Item* item) noexcept:
+    """An item has a new deadline, or lies elsewhere; it kept the bytes that tell its place."""
+    cdef Due one
+    one.deadline_ms, one.item = deadline_of(item), item
+    _put_near(heap, _place_of(item), one)
+
+
+cdef inline Item* next_due(Heap* heap, DueWalk* walk, int64_t now_ms) noexcept nogil:
+    """Another item whose deadline has come, in no order; NULL: there is none left."""
+    cdef Py_ssize_t place, below
+    while walk.count:
+        walk.count -= 1
+        place = walk.places[walk.count]
+        if place >= heap.count or heap.entries[place].deadline_ms > now_ms:
+            continue
+        for below in range(4 * place + 1, min(4 * place + 5, heap.count)):
+            walk.places[walk.count] = below
+            walk.count += 1
+        return heap.entries[place].item
+    return NULL

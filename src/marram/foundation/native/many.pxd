@@ -1,0 +1,213 @@
+# Many elements: each is a piece of its own, and a hash table finds it by 8 bytes.
+#
+# elements.py X1 has the order in which they stay. Threading: under the store's lock.
+
+from cpython.bytes cimport PyBytes_GET_SIZE
+from libc.stdint cimport uint32_t
+from libc.stdlib cimport calloc, free
+from libc.string cimport memcmp, memcpy, memmove
+
+from marram.foundation.native.items cimport fetch_line
+from marram.foundation.native.pieces cimport Seen, byte, needs, see, sized, write
+from marram.foundation.native.table cimport hash_of_text
+
+cdef extern from "Python.h":
+    Py_hash_t hash_of "PyObject_Hash"(object) noexcept  # of bytes: it cannot fail
+
+cdef enum:
+    ORDER_KEPT = 512  # elements.ORDERED
+    _SLOTS_MIN = 256
+
+
+cdef struct Slot:  # of the hash table
+    uint32_t hash
+    uint32_t place  # + 1; 0: free
+
+
+cdef struct Large:
+    byte** elements
+    Slot* slots
+    uint32_t room  # for elements
+    uint32_t mask  # slots - 1
+
+
+cdef inline uint32_t _hash_of(Seen* it) noexcept:
+    return <uint32_t>hash_of_text(<const char*>it.name, it.name_size)
+
+
+cdef inline Slot* slot_of(
+    Large* large, uint32_t key, const char* name, size_t size, Seen* it
+) noexcept nogil:
+    """The slot of a name, or NULL; `it` is the element then."""
+    cdef uint32_t at = key & large.mask
+    while large.slots[at].place:
+        if large.slots[at].hash == key:
+            see(large.elements[large.slots[at].place - 1], it)
+            if it.name_size == size and memcmp(it.name, name, size) == 0:
+                return &large.slots[at]
+        at = (at + 1) & large.mask
+    return NULL
+
+
+cdef inline void _occupy(Slot* slots, uint32_t mask, uint32_t key, uint32_t place) noexcept nogil:
+    cdef uint32_t at = key & mask
+    while slots[at].place:
+        at = (at + 1) & mask
+    slots[at].hash = key
+    slots[at].place = place
+
+
+cdef inline void _vacate(Large* large, uint32_t at) noexcept nogil:
+    """Free a slot; those that were displaced by it move up, so that no search ends too early."""
+    cdef uint32_t onward = at, mask = large.mask
+    while True:
+        onward = (onward + 1) & mask
+        if not large.slots[onward].place:
+            break
+        if ((onward - large.slots[onward].hash) & mask) >= ((onward - at) & mask):
+            large.slots[at] = large.slots[onward]
+            at = onward
+    large.slots[at].place = 0
+
+
+cdef inline int _resize(Large* large, uint32_t count) except -1:
+    """Have as many slots as are good for `count` elements."""
+    cdef uint32_t wanted = _SLOTS_MIN, at
+    cdef Slot* slots
+    while wanted // 3 * 2 < count:
+        wanted *= 2
+    slots = <Slot*>calloc(wanted, sizeof(Slot))
+    if slots is NULL:
+        raise MemoryError()
+    if large.slots is not NULL:
+        for at in range(large.mask + 1):
+            if large.slots[at].place:
+                _occupy(slots, wanted - 1, large.slots[at].hash, large.slots[at].place)
+        free(large.slots)
+    large.slots = slots
+    large.mask = wanted - 1
+    return 0
+
+
+cdef inline Large* new_large(const byte* piece, uint32_t count) except NULL:
+    """Have each element of a piece in one of its own."""
+    cdef Large* large = <Large*>calloc(1, sizeof(Large))
+    cdef Seen it
+    cdef uint32_t place = 0
+    if large is NULL:
+        raise MemoryError()
+    try:
+        large.elements = <byte**>sized(NULL, (count + 16) * sizeof(byte*))
+        large.room = count + 16
+        _resize(large, 2 * count)
+        while place < count:
+            see(piece, &it)
+            large.elements[place] = _copied(piece, it.end)
+            place += 1
+            _occupy(large.slots, large.mask, _hash_of(&it), place)
+            piece = it.end
+    except:
+        free_large(large, place)
+        raise
+    return large
+
+
+cdef inline Large* copied_large(Large* ours, uint32_t count) except NULL:
+    """Another one that is equal."""
+    cdef Large* large = <Large*>calloc(1, sizeof(Large))
+    cdef size_t slots = (<size_t>ours.mask + 1) * sizeof(Slot)
+    cdef uint32_t place = 0
+    cdef Seen it
+    if large is NULL:
+        raise MemoryError()
+    try:
+        large.elements = <byte**>sized(NULL, ours.room * sizeof(byte*))
+        large.room = ours.room
+        large.slots = <Slot*>sized(NULL, slots)
+        large.mask = ours.mask
+        memcpy(large.slots, ours.slots, slots)
+        while place < count:
+            see(ours.elements[place], &it)
+            large.elements[place] = _copied(ours.elements[place], it.end)
+            place += 1
+    except:
+        free_large(large, place)
+        raise
+    return large
+
+
+cdef inline byte* _copied(const byte* start, const byte* end) except NULL:
+    cdef byte* made = <byte*>sized(NULL, end - start)
+    memcpy(made, start, end - start)
+    return made
+
+
+cdef inline void free_large(Large* large, uint32_t count) noexcept:
+    """Free it with its `count` elements."""
+    cdef uint32_t at
+    for at in range(count):
+        free(large.elements[at])
+    free(large.elements)
+    free(large.slots)
+    free(large)
+
+
+cdef inline int add(
+    Large* large, bytes name, const void* value, size_t size, uint32_t count
+) except -1:
+    """Add an element that is not there; `count` are."""
+    cdef byte* made
+    if count == large.room:
+        large.elements = <byte**>sized(
+            large.elements, (count + count // 8 + 16) * sizeof(byte*)
+        )
+        large.room = count + count // 8 + 16
+    if count >= (large.mask + 1) // 3 * 2:
+        _resize(large, 2 * count)
+    made = <byte*>sized(NULL, needs(PyBytes_GET_SIZE(name), size))
+    write(made, name, value, size)
+    large.elements[count] = made
+    _occupy(large.slots, large.mask, <uint32_t>hash_of(name), count + 1)
+    return 0
+
+
+cdef inline void fetch_slot(Large* large, uint32_t key) noexcept nogil:
+    """Have the slot of a hash on its way from memory: waiting for it is most of a removal."""
+    fetch_line(&large.slots[key & large.mask])
+
+
+cdef inline uint32_t fetch_last(Large* large, uint32_t count) noexcept:
+    """The hash of the last of `count` elements, whose slot drop() will need; 0 of none."""
+    cdef Seen it
+    cdef uint32_t key
+    if not count:
+        return 0
+    see(large.elements[count - 1], &it)
+    key = _hash_of(&it)
+    fetch_slot(large, key)
+    return key
+
+
+cdef inline int drop(Large* large, uint32_t at, uint32_t count, uint32_t other) except -1:
+    """Remove the element of a slot; `count` were there (X1). other: fetch_last()."""
+    cdef uint32_t place = large.slots[at].place - 1, last = count - 1
+    cdef byte* gone = large.elements[place]
+    _vacate(large, at)
+    if last >= ORDER_KEPT:
+        fetch_line(large.elements[last - 1])  # for the next removal
+        if place != last:
+            other &= large.mask
+            while large.slots[other].place != last + 1:
+                other = (other + 1) & large.mask
+            large.slots[other].place = place + 1
+            large.elements[place] = large.elements[last]
+    else:
+        memmove(&large.elements[place], &large.elements[place + 1], (last - place) * sizeof(byte*))
+        for other in range(large.mask + 1):
+            large.slots[other].place -= large.slots[other].place > place + 1
+    free(gone)
+    if last < large.mask // 8 and large.mask >= _SLOTS_MIN:
+        _resize(large, 2 * last)
+        large.room = last + 16
+        large.elements = <byte**>sized(large.elements, large.room * sizeof(byte*))
+    return 0

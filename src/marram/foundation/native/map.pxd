@@ -1,0 +1,136 @@
+# The parts of a packed map together: where its items lie, the table, the tree and the heap that
+# lead to them, and which of them are hidden.
+#
+# T5  a hidden item came after a snapshot that may still be read: a reader of a state before `since`
+#     does not see it. Once there is no such reader, `since` is 0 and a mark means nothing; show()
+#     takes them off, some at a time.
+#
+# Threading: find_item() runs beside other threads that only read; all else under the map's lock.
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Calloc, PyMem_Free
+from cpython.object cimport PyObject
+from cpython.ref cimport Py_DECREF
+from libc.stdint cimport int64_t, uint64_t
+
+from marram.foundation.native.heap cimport Heap, change_due
+from marram.foundation.native.items cimport (
+    AHEAD, HAS_DEADLINE, IS_APART, IS_HIDDEN, Item, fetch, fetch_line, held_of, key_of, key_size_of,
+)
+from marram.foundation.native.slabs cimport (
+    Slab, Slabs, close_slab, free_item, free_slabs, give_back, moved,
+)
+from marram.foundation.native.table cimport (
+    Table, begin_table, free_table, hash_of, hash_of_key, item_of, slot_of, with_item,
+)
+from marram.foundation.native.tree cimport Node, Tree, begin_tree, descend, find, free_nodes, outermost
+
+
+cdef struct Map:
+    Slabs slabs
+    Table table
+    Tree tree
+    Heap heap
+    int64_t since  # T5
+    Py_ssize_t hidden  # items with a mark
+
+
+cdef inline Map* new_map() except NULL:
+    cdef Map* map = <Map*>PyMem_Calloc(1, sizeof(Map))
+    if map == NULL:
+        raise MemoryError()
+    begin_table(&map.table)
+    begin_tree(&map.tree)
+    return map
+
+
+cdef inline void free_map(Map* map) noexcept:
+    """Free it with its items, and let go of the objects that these lead to."""
+    cdef Py_ssize_t at
+    cdef Node* leaf
+    cdef Item* item
+    cdef PyObject* held
+    if map.slabs.apart:  # else nothing is to be done for any item
+        leaf = outermost(&map.tree, False)
+        while leaf != NULL:
+            for at in range(leaf.count):
+                if at + AHEAD < leaf.count:
+                    fetch(leaf.items[at + AHEAD])
+                item = <Item*>leaf.items[at]
+                held = held_of(item).value if item.flags & IS_APART else NULL
+                free_item(&map.slabs, item)  # none moves any more
+                if held != NULL:
+                    Py_DECREF(<object>held)
+            leaf = leaf.after
+    free_nodes(map.tree.root)
+    PyMem_Free(map.tree.late)
+    free_table(&map.table)
+    PyMem_Free(map.heap.entries)
+    free_slabs(&map.slabs)
+    PyMem_Free(map)
+
+
+cdef inline Item* find_item(Map* map, bytes key) noexcept:
+    """The item of a key, or NULL."""
+    cdef uint64_t* slot = slot_of(
+        &map.table, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), hash_of_key(key)
+    )
+    return NULL if slot == NULL else item_of(slot[0])
+
+
+cdef inline void give(Map* map, Item* item) noexcept:
+    """Free an item that nothing leads to any more. Others may move (slabs.pxd T4)."""
+    cdef PyObject* held = held_of(item).value if item.flags & IS_APART else NULL
+    cdef Slab* sparse = free_item(&map.slabs, item)
+    if sparse != NULL:
+        _empty(map, sparse)
+    if held != NULL:
+        Py_DECREF(<object>held)
+
+
+cdef inline void _empty(Map* map, Slab* slab) noexcept:
+    """Move what is in a slab to others that have room, and give its memory back."""
+    cdef Py_ssize_t at, size
+    cdef Item* item
+    cdef Node* leaf
+    cdef const char* key
+    cdef bint is_there
+    cdef uint64_t* slot
+    close_slab(&map.slabs, slab)
+    for at in range(1, <Py_ssize_t>slab.fresh + 1):
+        item = moved(&map.slabs, slab, at)
+        if item == NULL:
+            continue
+        key, size = key_of(item), key_size_of(item)
+        leaf = descend(&map.tree, key, size)
+        leaf.items[find(leaf, key, size, &is_there)] = item
+        slot = slot_of(&map.table, key, size, hash_of(&map.table, key, size))
+        slot[0] = with_item(slot[0], item)
+        if item.flags & HAS_DEADLINE:
+            change_due(&map.heap, item)
+    give_back(&map.slabs, slab)
+
+
+cdef inline Item* show(Map* map, const char* key, Py_ssize_t size, Py_ssize_t limit) noexcept:
+    """Take the marks off `limit` items from a key on; the next one, or NULL: there is no mark."""
+    cdef bint is_there
+    cdef Node* leaf = descend(&map.tree, key, size)
+    cdef Py_ssize_t at = find(leaf, key, size, &is_there)
+    cdef Item* item
+    map.since = 0
+    while map.hidden:
+        if at == leaf.count:
+            leaf, at = leaf.after, 0
+            if leaf == NULL:
+                break
+            continue
+        item = <Item*>leaf.items[at]
+        if not limit:
+            return item
+        if at + 2 * AHEAD < leaf.count:
+            fetch_line(leaf.items[at + 2 * AHEAD])
+        map.hidden -= (item.flags & IS_HIDDEN) != 0
+        item.flags &= ~IS_HIDDEN
+        limit -= 1
+        at += 1
+    return NULL

@@ -1,0 +1,675 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True
+# packed.py as C: see there.
+#
+# map.pxd has the parts: where items lie, the hash table for points, the B+ tree for order, the heap
+# for deadlines.
+#
+# T3  nothing that may run Python code, or let another thread run, stands between finding an Item
+#     and the last look at it: making an object that the garbage collector tracks is such a thing.
+
+from cpython.bytearray cimport (
+    PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize,
+)
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GET_SIZE
+from cpython.object cimport PyObject
+from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memcpy
+
+from marram.foundation.coding.raw cimport copy_out, room_of, triple, u32, u64
+from marram.foundation.native.heap cimport DueWalk, add_due, change_due, cut_due, next_due, take_over
+from marram.foundation.native.items cimport (
+    AHEAD, HAS_DEADLINE, IS_APART, IS_GONE, IS_HIDDEN, IS_KEPT, NOTES, TYPES, Held, Item, compare,
+    deadline_of, fetch, fetch_line, held_of, key_bytes, key_of, key_size_of, size_of, value_of,
+    words, words_of,
+)
+from marram.foundation.native.map cimport Map, find_item, free_map, give, new_map, show
+from marram.foundation.native.slabs cimport made
+from marram.foundation.native.table cimport (
+    SLOTS, Table, begin_loading, end_loading, enter, enter_soon, hash_of, hash_of_key, home_of,
+    item_of, leave, likely, room_in, slot_of, slots_in, with_item,
+)
+from marram.foundation.native.tree cimport (
+    Node, add_late, count_less, descend, find, insert, outermost, settle, take_out,
+)
+
+cdef extern from *:
+    """
+    #pragma GCC diagnostic push
+    #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
+    /* As the interpreter does with bytes that nobody has seen: a hash of them is not kept. */
+    static void marram_write_into(PyObject* held, size_t at, const char* data, size_t size) {
+        memcpy(PyBytes_AS_STRING(held) + at, data, size);
+        ((PyBytesObject*)held)->ob_shash = -1;
+    }
+    #pragma GCC diagnostic pop
+    """
+    void write_into "marram_write_into"(
+        PyObject* held, size_t at, const char* data, size_t size
+    ) noexcept
+    Py_ssize_t Py_REFCNT(PyObject* held) noexcept
+
+cdef extern from "Python.h":
+    int PyGC_Disable()
+    int PyGC_Enable()
+    void PyObject_GC_UnTrack(object made)
+
+cdef enum:
+    _TURN = 64  # rows whose places in the table are asked for before they come there
+    _FEW = 4096  # keys that are in the processor's cache anyway
+    _DRAWS = 64  # places looked at before any key near a place will do
+    _COPY_ROOM = 1 << 17  # bytes at first
+    _COPY_MOST = 1 << 22
+    _INLINE = 1024  # values from so many bytes on are not copied: reading one would copy it again
+
+KEY_BYTES = 40
+
+cdef uint64_t _OFFSET = 0x7FFFFFFFFFFFFFFF  # of a place in a log's frames
+
+cdef int64_t _LAST = 0x7FFFFFFFFFFFFFFF  # as a position: nothing is hidden then
+
+
+cdef inline Item* _find(void* map, bytes key) noexcept:
+    return find_item(<Map*>map, key)
+
+
+cdef class Packed:
+    def __cinit__(self, kind):
+        self._kind = kind
+        self._map = new_map()
+
+    def __dealloc__(self):
+        if self._map != NULL:
+            free_map(<Map*>self._map)
+
+    def __len__(self):
+        return self.count
+
+    def __contains__(self, bytes key not None):
+        return self.deadline(key) >= 0
+
+    # -- points ----------------------------------------------------------------------------------
+
+    cpdef get(self, bytes key):
+        cdef Item* item = _find(self._map, key)
+        return None if item == NULL else self._held(item)
+
+    cpdef live(self, bytes key, int type_, int64_t now_ms):
+        cdef Item* item = _find(self._map, key)
+        cdef object value
+        if item == NULL or item.type != type_ or not item.flags & IS_APART:
+            return None
+        if item.flags & HAS_DEADLINE and deadline_of(item) <= now_ms:
+            return None
+        value = <object>held_of(item).value
+        return None if type(value) is bytes else value
+
+    cpdef text(self, bytes key, int64_t now_ms):
+        cdef Item* item = _find(self._map, key)
+        if item == NULL or item.flags & IS_GONE:
+            return None
+        if item.type or (item.flags & HAS_DEADLINE and deadline_of(item) <= now_ms):
+            return ...
+        if item.flags & IS_APART:
+            return <object>held_of(item).value
+        return PyBytes_FromStringAndSize(value_of(item), item.value_size)
+
+    cpdef Py_ssize_t expect(self, list requests, Py_ssize_t at) noexcept:
+        cdef Table* table = &(<Map*>self._map).table
+        cdef uint64_t numbers[_TURN]
+        cdef Py_ssize_t stop = min(at + _TURN, PyList_GET_SIZE(requests)), count = 0, each
+        cdef list words
+        if self.count < _FEW:
+            return PyList_GET_SIZE(requests)
+        for each in range(at, stop):
+            words = <list>requests[each]
+            if PyList_GET_SIZE(words) > 1 and type(words[1]) is bytes:
+                numbers[count] = hash_of_key(<bytes>words[1])
+                fetch_line(home_of(table, numbers[count]))
+                count += 1
+        for each in range(count):
+            fetch(likely(table, numbers[each]))
+        return stop
+
+    cpdef int64_t deadline(self, bytes key) noexcept:
+        cdef Item* item = _find(self._map, key)
+        return -1 if item == NULL or item.flags & IS_GONE else deadline_of(item)
+
+    cpdef tuple weigh(self, bytes key):
+        cdef Item* item = _find(self._map, key)
+        cdef int64_t size, deadline_ms
+        if item == NULL or item.flags & IS_GONE:
+            return None
+        size, deadline_ms = size_of(item), deadline_of(item)
+        return size, deadline_ms
+
+    cpdef put(self, bytes key, held, int64_t deadline_ms=0):
+        self._put(key, held, deadline_ms, 0)
+
+    cpdef bint put_hidden(self, bytes key, held, int64_t pinned) except -1:
+        return pinned < (<Map*>self._map).since and self._put(key, held, 0, IS_HIDDEN)
+
+    cdef bint _put(self, bytes key, held, int64_t deadline_ms, int mark) except -1:
+        """mark: of a new key. False: the key is there without that mark, and nothing changed."""
+        cdef Map* map = <Map*>self._map
+        cdef const char* where = PyBytes_AS_STRING(key)
+        cdef Py_ssize_t key_size = PyBytes_GET_SIZE(key), at
+        cdef uint64_t number = hash_of_key(key)
+        cdef uint64_t* slot
+        cdef int flags = 0, type_ = 0
+        cdef object value = held
+        cdef const char* data
+        cdef Py_ssize_t size
+        cdef Held apart
+        cdef Item* item
+        cdef Item* old
+        cdef Node* leaf
+        cdef bint is_there
+        if type(held) is self._kind:
+            value, deadline_ms, type_ = <tuple>held
+            if not 0 <= type_ < TYPES:
+                raise ValueError(f"unknown value type {type_}")
+        if type(value) is bytes and PyBytes_GET_SIZE(value) < _INLINE:
+            data, size = PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value)
+        elif value is None:
+            data, size, flags = NULL, 0, IS_GONE
+        else:
+            apart.value, apart.size = <PyObject*>value, len(value)
+            data, size, flags = <const char*>&apart, sizeof(Held), IS_APART
+        slot = slot_of(&map.table, where, key_size, number)
+        if slot == NULL:
+            flags |= mark
+            item = made(&map.slabs, where, key_size, data, size, deadline_ms, flags, type_)
+            leaf = descend(&map.tree, where, key_size)
+            at = find(leaf, where, key_size, &is_there)
+            insert(&map.tree, map.tree.depth, at, item)
+            enter(&map.table, number, item)
+            if deadline_ms:
+                add_due(&map.heap, item)
+            self._count(item, 1)
+            return True
+        old = item_of(slot[0])
+        if mark & ~old.flags:
+            return False
+        if (flags | old.flags) & (IS_APART | IS_GONE) == 0 and (
+            (deadline_ms != 0) == (old.flags & HAS_DEADLINE)
+            and words_of(old) == words(key_size, size, deadline_ms != 0)
+        ):
+            self._write_over(old, data, size, deadline_ms, type_)
+            return True
+        flags |= old.flags & NOTES
+        item = made(&map.slabs, where, key_size, data, size, deadline_ms, flags, type_)
+        leaf = descend(&map.tree, where, key_size)
+        leaf.items[find(leaf, where, key_size, &is_there)] = item
+        slot[0] = with_item(slot[0], item)
+        take_over(&map.heap, old, item)
+        self._count(old, -1)
+        self._count(item, 1)
+        give(map, old)
+        return True
+
+    cpdef Py_ssize_t put_many(self, list keys, list values, Py_ssize_t at) except -1:
+        cdef Map* map = <Map*>self._map
+        cdef uint64_t numbers[_TURN]
+        cdef Py_ssize_t row, start, end, stop = len(keys)
+        cdef bytes key, value
+        try:
+            while at < stop:
+                start, end = at, min(stop, at + _TURN)
+                for row in range(start, end):
+                    key = keys[row]
+                    numbers[row - start] = hash_of_key(key)
+                    fetch(home_of(&map.table, numbers[row - start]))
+                while at < end:
+                    if type(values[at]) is not bytes:
+                        return at
+                    key, value = keys[at], values[at]
+                    if not self._add(
+                        numbers[at - start], PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
+                        PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0,
+                    ):
+                        self.put(key, value)
+                    at += 1
+        finally:
+            settle(&map.tree)
+        return at
+
+    cdef int put_rows(
+        self, const unsigned char* data, const unsigned long long* places, Py_ssize_t at,
+        Py_ssize_t stop,
+    ) except -1:
+        cdef Map* map = <Map*>self._map
+        cdef uint64_t numbers[_TURN]
+        cdef Py_ssize_t row, start, end
+        cdef const u32* sizes
+        cdef const char* place
+        cdef int64_t deadline_ms
+        while at < stop:
+            start, end = at, min(stop, at + _TURN)
+            for row in range(start, end):
+                sizes = <const u32*>(data + (places[row] & _OFFSET))
+                place = <const char*>(sizes + 2) + 8 * (places[row] >> 63)
+                numbers[row - start] = hash_of(&map.table, place, sizes[0])
+                fetch(home_of(&map.table, numbers[row - start]))
+            while at < end:
+                sizes = <const u32*>(data + (places[at] & _OFFSET))
+                place = <const char*>(sizes + 2)
+                deadline_ms = 0
+                if places[at] >> 63:
+                    memcpy(&deadline_ms, place, 8)
+                    place += 8
+                if not self._add(
+                    numbers[at - start], place, sizes[0], place + sizes[0], sizes[1], deadline_ms
+                ):
+                    self.put(place[:sizes[0]], place[sizes[0]:sizes[0] + sizes[1]], deadline_ms)
+                at += 1
+        return 0
+
+    cpdef end_loading(self):
+        settle(&(<Map*>self._map).tree)
+        end_loading(&(<Map*>self._map).table)
+
+    cpdef remove(self, bytes key):
+        cdef Map* map = <Map*>self._map
+        cdef const char* where = PyBytes_AS_STRING(key)
+        cdef Py_ssize_t size = PyBytes_GET_SIZE(key)
+        cdef uint64_t number = hash_of_key(key)
+        cdef uint64_t* slot = slot_of(&map.table, where, size, number)
+        cdef Item* item
+        cdef Node* leaf
+        cdef bint is_there
+        if slot == NULL:
+            return
+        item = item_of(slot[0])
+        leaf = descend(&map.tree, where, size)
+        take_out(&map.tree, map.tree.depth, find(leaf, where, size, &is_there))
+        leave(&map.table, number, slot)
+        if item.flags & HAS_DEADLINE:
+            cut_due(&map.heap, item)
+        self._count(item, -1)
+        give(map, item)
+
+    cpdef grow(self, bytes key, int64_t size):
+        cdef Item* item = _find(self._map, key)
+        cdef Held held = held_of(item)
+        held.size += size
+        memcpy(value_of(item), &held, sizeof(Held))
+        self.data_bytes += size
+
+    cpdef bint overwrites(self, bytes key, Py_ssize_t stop) noexcept:
+        cdef Item* item = _find(self._map, key)
+        if item == NULL or item.type or not item.flags & IS_APART:
+            return False
+        return Py_REFCNT(held_of(item).value) == 1 and stop <= held_of(item).size
+
+    cpdef bint overwrite(self, bytes key, Py_ssize_t offset, bytes data) except -1:
+        if not self.overwrites(key, offset + PyBytes_GET_SIZE(data)):
+            return False
+        write_into(
+            held_of(_find(self._map, key)).value, offset, PyBytes_AS_STRING(data),
+            PyBytes_GET_SIZE(data),
+        )
+        return True
+
+    cpdef append_many(self, list keys, values):
+        cdef Py_ssize_t at, count = len(keys)
+        cdef list held = values if type(values) is list else list(values)
+        cdef bytes key, before
+        if len(held) != count:
+            raise ValueError(f"{len(held)} values of {count} keys")
+        before = None
+        if outermost(&(<Map*>self._map).tree, True).count:
+            before = self.keys(b"", None, 1, True, True)[0]
+        for at in range(count):
+            key = keys[at]
+            if before is not None and compare(
+                PyBytes_AS_STRING(before), PyBytes_GET_SIZE(before),
+                PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key),
+            ) >= 0:
+                raise ValueError("keys do not ascend")
+            before = key
+        at = self.put_many(keys, held, 0)
+        while at < count:
+            self.put(keys[at], held[at])
+            at = self.put_many(keys, held, at + 1)
+
+    cpdef begin_loading(self, Py_ssize_t count):
+        begin_loading(&(<Map*>self._map).table, count)
+
+    cdef int append_rows(
+        self, const unsigned char* keys, const u32* key_ends, const unsigned char* values,
+        const u32* value_ends, const u64* deadlines, bint have_deadlines, Py_ssize_t start,
+        Py_ssize_t stop,
+    ) except -1:
+        cdef Map* map = <Map*>self._map
+        cdef Py_ssize_t row, size, value_size, count
+        cdef int64_t deadline_ms = 0
+        cdef const char* key = <const char*>keys + (key_ends[start - 1] if start else 0)
+        cdef const char* value = <const char*>values + (value_ends[start - 1] if start else 0)
+        cdef Node* leaf = outermost(&map.tree, True)
+        cdef Item* last = <Item*>leaf.items[leaf.count - 1] if leaf.count else NULL
+        for row in range(start, stop):
+            size = <const char*>keys + key_ends[row] - key
+            value_size = <const char*>values + value_ends[row] - value
+            if last != NULL and compare(key_of(last), key_size_of(last), key, size) >= 0:
+                raise ValueError("keys do not ascend")
+            if have_deadlines:
+                deadline_ms = deadlines[row]
+                if deadline_ms < 0:
+                    raise ValueError("a deadline is out of range")
+            if value_size < _INLINE:
+                last = made(&map.slabs, key, size, value, value_size, deadline_ms, 0, 0)
+                count = leaf.count
+                insert(&map.tree, map.tree.depth, count, last)
+                enter_soon(&map.table, hash_of(&map.table, key, size), last)
+                if deadline_ms:
+                    add_due(&map.heap, last)
+                self._count(last, 1)
+            else:
+                count = -1
+                self.put(key[:size], value[:value_size], deadline_ms)
+            if leaf.count != count + 1:  # it was split, or may be
+                leaf = outermost(&map.tree, True)
+                last = <Item*>leaf.items[leaf.count - 1]
+            key += size
+            value += value_size
+        return 0
+
+    # -- ranges ----------------------------------------------------------------------------------
+
+    cpdef list keys(
+        self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone=False
+    ):
+        cdef list found = []
+        self._walk(start, stop, limit, reverse, gone, _LAST, found, None)
+        return found
+
+    cpdef list rows(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse):
+        cdef list found = []
+        self._walk(start, stop, limit, reverse, False, _LAST, None, found)
+        return found
+
+    cpdef tuple columns(self, bytes start, Py_ssize_t limit, int64_t position, bint gone=False):
+        cdef list keys = [], held = []
+        cdef bytes onward = self._walk(start, None, limit, False, gone, position, keys, held)
+        return keys, held, onward
+
+    cpdef tuple copies(self, bytes start, Py_ssize_t limit, int64_t position, dict changed):
+        cdef Map* map = <Map*>self._map
+        cdef Py_ssize_t room, used = 0, size, rows = 0, at
+        cdef bytearray made = self._copies
+        cdef list places = [], keys = []
+        cdef bint is_there, hides = position < map.since
+        cdef Node* leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
+        cdef Item* item
+        cdef bytes key, onward = None
+        if made is None:  # once: new memory costs more than copying
+            made = self._copies = PyByteArray_FromStringAndSize(NULL, _COPY_ROOM)
+        room = len(made)
+        at = find(leaf, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), &is_there)
+        while leaf != NULL and onward is None:
+            while at < leaf.count:
+                if at + AHEAD < leaf.count:
+                    fetch(leaf.items[at + AHEAD])
+                    fetch_line(<char*>leaf.items[at + AHEAD] + 128)
+                item = <Item*>leaf.items[at]
+                if limit <= 0 or used >= _COPY_MOST or item.flags & IS_APART or item.type:
+                    onward = key_bytes(item)
+                    break
+                at += 1
+                limit -= 1
+                if hides and item.flags & IS_HIDDEN:
+                    continue
+                if item.flags & (IS_KEPT | IS_GONE):
+                    item.flags &= ~IS_KEPT
+                    key = key_bytes(item)
+                    if key in changed:
+                        places.append(rows)
+                        keys.append(key)
+                    elif item.flags & IS_GONE:
+                        continue
+                size = room_of(key_size_of(item)) + room_of(item.value_size)
+                if used + size > room:
+                    room = 2 * room + size
+                    PyByteArray_Resize(made, room)
+                copy_out(PyByteArray_AS_STRING(made) + used, key_of(item), key_size_of(item), 0)
+                copy_out(
+                    PyByteArray_AS_STRING(made) + used + room_of(key_size_of(item)), value_of(item),
+                    item.value_size, deadline_of(item),
+                )
+                used += size
+                rows += 1
+            else:
+                leaf, at = leaf.after, 0
+        if onward is None:
+            self._copies = None
+        return made, rows, places, keys, onward
+
+    cdef _walk(
+        self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone, int64_t position,
+        list keys, list held,
+    ):
+        """Append up to `limit` keys of [start, stop) to `keys` and what they hold to `held`.
+
+        Without `keys` whole rows go to `held`; None for `held`: only keys are wanted. With both:
+        returns where to go on, or None. Those hidden at `position` count, and are left out.
+        """
+        cdef Map* map = <Map*>self._map
+        cdef Py_ssize_t at, end, step = -1 if reverse else 1
+        cdef Node* leaf
+        cdef Item* item = NULL
+        cdef bint is_there, hides = position < map.since
+        cdef bytes bound = start if reverse else stop, key
+        cdef tuple row
+        cdef int collects = PyGC_Disable()  # T3
+        try:
+            if not reverse:
+                leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
+                at = find(leaf, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), &is_there)
+            elif stop is None:
+                leaf = outermost(&map.tree, True)
+                at = leaf.count - 1
+            else:
+                leaf = descend(&map.tree, PyBytes_AS_STRING(stop), PyBytes_GET_SIZE(stop))
+                at = find(leaf, PyBytes_AS_STRING(stop), PyBytes_GET_SIZE(stop), &is_there) - 1
+            while leaf != NULL and limit > 0:
+                end = count_less(leaf, bound) - reverse
+                while (at > end if reverse else at < end) and limit > 0:
+                    if 0 <= at + AHEAD * step < leaf.count:
+                        fetch(leaf.items[at + AHEAD * step])
+                        fetch_line(<char*>leaf.items[at + AHEAD * step] + 128)
+                    item = <Item*>leaf.items[at]
+                    at += step
+                    if item.flags & IS_GONE and not gone:
+                        continue
+                    limit -= 1
+                    if hides and item.flags & IS_HIDDEN:
+                        continue
+                    key = key_bytes(item)
+                    if held is None:
+                        keys.append(key)
+                    elif keys is None:
+                        value = self._held(item)
+                        row = (key, value)
+                        if type(value) is bytes:
+                            PyObject_GC_UnTrack(row)  # as the collector does that comes by it
+                        held.append(row)
+                    else:
+                        keys.append(key)
+                        held.append(self._held(item))
+                if end != (-1 if reverse else leaf.count):
+                    break
+                leaf = leaf.before if reverse else leaf.after
+                if leaf != NULL:
+                    at = leaf.count - 1 if reverse else 0
+            if keys is None or held is None or limit or item == NULL:
+                return None
+            return key_bytes(item) + b"\0"
+        finally:
+            if collects:
+                PyGC_Enable()
+
+    cpdef bytes near(self, double part):
+        """It takes all nodes to be as full."""
+        cdef Node* node
+        cdef Node* leaf
+        cdef Py_ssize_t at
+        cdef Item* item
+        if not self.count:
+            raise IndexError("no key is there")
+        settle(&(<Map*>self._map).tree)
+        node = (<Map*>self._map).tree.root
+        while not node.is_leaf:
+            part *= node.count
+            at = min(<Py_ssize_t>part, node.count - 1)
+            part -= at
+            node = <Node*>node.items[at]
+        leaf, at = node, <Py_ssize_t>(part * node.count)
+        while leaf != NULL:  # the next one that holds something
+            if at >= leaf.count:
+                leaf, at = leaf.after, 0
+                continue
+            item = <Item*>leaf.items[at]
+            if not item.flags & IS_GONE:
+                return key_bytes(item)
+            at += 1
+        return self.keys(b"", None, 1, True)[0]
+
+    cpdef bytes drawn(self, draw):
+        cdef Map* map = <Map*>self._map
+        cdef uint64_t segment
+        cdef Item* item
+        cdef Py_ssize_t at, place
+        for _ in range(_DRAWS):
+            at, place = draw(1 << 30), draw(SLOTS)
+            segment = map.table.segments[at & ((<Py_ssize_t>1 << map.table.bits) - 1)]
+            if not map.table.bits:
+                place %= room_in(segment)  # else one with fewer keys is drawn less often
+            if place < room_in(segment) and slots_in(segment)[place]:
+                item = item_of(slots_in(segment)[place])
+                if not item.flags & IS_GONE:
+                    return key_bytes(item)
+        return self.near(draw(1 << 30) / <double>(1 << 30))
+
+    # -- deadlines -------------------------------------------------------------------------------
+
+    cpdef list due(self, int64_t now_ms, Py_ssize_t limit):
+        cdef Item* item
+        cdef DueWalk walk
+        cdef list found = []
+        walk.places[0], walk.count = 0, 1
+        while len(found) < limit:
+            item = next_due(&(<Map*>self._map).heap, &walk, now_ms)
+            if item == NULL:
+                break
+            found.append(key_bytes(item))
+        return found
+
+    cpdef Py_ssize_t due_count(self, int64_t now_ms) noexcept:
+        cdef Py_ssize_t found = 0
+        cdef DueWalk walk
+        walk.places[0], walk.count = 0, 1
+        while next_due(&(<Map*>self._map).heap, &walk, now_ms) != NULL:
+            found += 1
+        return found
+
+    cpdef tuple volatile_at(self, Py_ssize_t at):
+        cdef Item* item = (<Map*>self._map).heap.entries[at].item
+        cdef int64_t deadline_ms = deadline_of(item)
+        return key_bytes(item), deadline_ms
+
+    # -- hidden keys -----------------------------------------------------------------------------
+
+    cpdef hide_from(self, int64_t since):
+        cdef Map* map = <Map*>self._map
+        if not map.hidden:
+            map.since = since
+
+    cpdef void keep(self, bytes key) noexcept:
+        _find(self._map, key).flags |= IS_KEPT
+
+    cpdef int64_t hidden_since(self, bytes key) noexcept:
+        cdef Item* item = _find(self._map, key)
+        return (<Map*>self._map).since if item != NULL and item.flags & IS_HIDDEN else 0
+
+    cpdef bint hides(self, int64_t position) noexcept:
+        cdef Map* map = <Map*>self._map
+        return map.hidden and position < map.since
+
+    cpdef bytes show(self, bytes start, Py_ssize_t limit, int64_t oldest):
+        cdef Map* map = <Map*>self._map
+        cdef Item* item
+        if 0 <= oldest < map.since:
+            return None
+        item = show(map, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), limit)
+        return None if item == NULL else key_bytes(item)
+
+    # -- private ---------------------------------------------------------------------------------
+
+    cdef _held(self, Item* item):
+        """What is held, as a new object where it lies here."""
+        cdef object value
+        cdef int64_t deadline_ms = deadline_of(item)
+        cdef int type_ = item.type
+        if not item.flags & ~NOTES and not item.type:  # nearly always
+            return PyBytes_FromStringAndSize(value_of(item), item.value_size)
+        if item.flags & IS_APART:
+            value = <object>held_of(item).value
+        elif item.flags & IS_GONE:
+            return None
+        else:
+            value = PyBytes_FromStringAndSize(value_of(item), item.value_size)
+        if not deadline_ms and not type_:
+            return value
+        return triple(self._kind, value, deadline_ms, type_)  # which runs no Python code (T3)
+
+    cdef bint _add(
+        self, uint64_t number, const char* key, Py_ssize_t key_size, const char* value,
+        Py_ssize_t value_size, int64_t deadline_ms,
+    ) except -1:
+        """Put a short string, if its key is new or holds one that needs as much room; else False.
+
+        A new one is not in the order before somebody asks for that (tree.pxd T6).
+        """
+        cdef Map* map = <Map*>self._map
+        cdef uint64_t* slot
+        cdef Item* item
+        if value_size >= _INLINE:
+            return False
+        slot = slot_of(&map.table, key, key_size, number)
+        if slot == NULL:
+            item = made(&map.slabs, key, key_size, value, value_size, deadline_ms, 0, 0)
+            enter(&map.table, number, item)
+            if deadline_ms:
+                add_due(&map.heap, item)
+            self._count(item, 1)
+            add_late(&map.tree, item)
+            return True
+        item = item_of(slot[0])
+        if item.flags & ~NOTES != (deadline_ms != 0) * HAS_DEADLINE or (
+            words_of(item) != words(key_size, value_size, deadline_ms != 0)
+        ):
+            return False
+        self._write_over(item, value, value_size, deadline_ms, 0)
+        return True
+
+    cdef void _write_over(
+        self, Item* item, const char* value, Py_ssize_t size, int64_t deadline_ms, int type_
+    ) noexcept:
+        """Have another value in the room of one that was as large, and had a deadline or not."""
+        self.data_bytes += size - <int64_t>item.value_size
+        item.value_size = size
+        item.type = type_
+        memcpy(value_of(item), value, size)
+        if deadline_ms != deadline_of(item):
+            memcpy(item + 1, &deadline_ms, 8)
+            change_due(&(<Map*>self._map).heap, item)
+
+    cdef void _count(self, Item* item, int sign) noexcept:
+        """Count an item that comes, or goes: -1."""
+        (<Map*>self._map).hidden += sign * ((item.flags & IS_HIDDEN) != 0)
+        if item.flags & IS_GONE:
+            return
+        self.count += sign
+        self.data_bytes += sign * (key_size_of(item) + size_of(item))
+        self.volatile = (<Map*>self._map).heap.count

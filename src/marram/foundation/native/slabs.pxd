@@ -1,0 +1,278 @@
+# Where items lie: among others of their size in a slab, and the largest ones by themselves.
+#
+# T4  a slab that is nearly empty gives its items to others of their size, and its memory back. So
+#     an Item may move whenever one is freed, and that is the last thing that a change does.
+#
+# The items of a map that is not small lie in huge pages, if the kernel has them: it clears these in
+# half the time or less, and a look-up does not miss the processor's table of pages. Redis does
+# without, since it forks, and then copies 2 MiB for each byte written. Nothing forks here.
+#
+# Owns memory; not what leads to an item, nor the object that an item leads to once it is freed:
+# both are packed.pyx's. Threading: under the lock of the map.
+
+from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc, PyMem_Realloc
+from cpython.ref cimport Py_INCREF
+from libc.stdint cimport int64_t, uint64_t
+from libc.string cimport memcpy, memset
+
+from marram.foundation.native.items cimport (
+    HAS_DEADLINE, IS_APART, IS_FREE, Item, held_of, must, set_key, value_of, words, words_of,
+)
+
+cdef extern from *:
+    """
+    #include <stdint.h>
+    #include <sys/mman.h>
+    #define MARRAM_HUGE ((size_t)2 << 20)
+    // Address space at a multiple of `unit`, or NULL; memory comes with the first write to a page.
+    static void *marram_map(size_t size, size_t unit) {
+        char *found = mmap(NULL, size + unit, PROT_READ | PROT_WRITE,
+                           MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+        if (found == MAP_FAILED)
+            return NULL;
+        size_t before = (unit - (uintptr_t)found % unit) % unit;
+        if (before)
+            munmap(found, before);
+        if (before < unit)
+            munmap(found + before + size, unit - before);
+        return found + before;
+    }
+    #ifdef __linux__
+    // After a while the kernel puts huge pages together again. It must not do so where memory was
+    // given back; once some of that is in use again, it may.
+    #define marram_advise(place, advice) \
+        ((void)madvise((char*)place - (size_t)place % MARRAM_HUGE, MARRAM_HUGE, advice))
+    #define marram_give_back(place, size) \
+        (marram_advise(place, MADV_NOHUGEPAGE), (void)madvise(place, size, MADV_DONTNEED))
+    #define marram_take_back(place) marram_advise(place, MADV_HUGEPAGE)
+    #define marram_have(place, size) \
+        ((void)madvise(place, size, MADV_HUGEPAGE), \
+         (void)madvise(place, size, 23))  /* POPULATE_WRITE, 5.14 */
+    #else
+    #define marram_give_back(place, size) ((void)0)
+    #define marram_take_back(place) ((void)0)
+    #define marram_have(place, size) ((void)0)
+    #endif
+    #ifdef __GLIBC__
+    #include <malloc.h>
+    #define marram_trim() ((void)malloc_trim(0))
+    #else
+    #define marram_trim() ((void)0)
+    #endif
+    """
+    void* _map "marram_map"(size_t size, size_t unit) noexcept nogil
+    int _unmap "munmap"(void* place, size_t size) noexcept nogil
+    void _give_back "marram_give_back"(void* place, size_t size) noexcept nogil
+    void _take_back "marram_take_back"(void* place) noexcept nogil
+    void _have "marram_have"(void* place, size_t size) noexcept nogil
+    void _trim "marram_trim"() noexcept nogil
+
+cdef enum:
+    _SLAB = 1 << 15  # bytes; where it lies is a multiple of that
+    _HUGE = 1 << 21  # a huge page
+    _FIRST = 4 * _HUGE  # the first region, which has small pages: most maps need no other
+    _REGION = 16 * _HUGE  # address space that is reserved at once beyond that
+    _LARGEST = 256  # units of 8 bytes of an item in a slab
+
+
+cdef struct Slab:  # and items of one size behind this
+    Slab* before  # those of its size that have room
+    Slab* after
+    unsigned int words  # units of 8 bytes in an item
+    unsigned int room  # places
+    unsigned int count  # items
+    unsigned int fresh  # places that were ever taken
+    uint64_t free  # a place that is free again, or 0
+
+
+cdef struct Size:  # what there is for items of a size
+    Slab* open  # a slab that has room
+    Py_ssize_t free  # places in all of them
+
+
+cdef struct Slabs:  # zeros: there is nothing yet
+    Size* sizes
+    void** spare  # where slabs were whose memory was given back
+    Py_ssize_t spare_count, spare_room
+    Py_ssize_t apart  # items that lie in no slab, or lead to an object
+    void** regions  # where slabs lie
+    Py_ssize_t region_count
+    size_t fresh, fresh_stop  # of the last one no slab was made of yet
+
+
+cdef inline Item* made(
+    Slabs* slabs, const char* key, Py_ssize_t key_size, const char* value, Py_ssize_t value_size,
+    int64_t deadline_ms, int flags, int type_,
+) except NULL:
+    """A new item; an object that it leads to is held from now on."""
+    cdef Py_ssize_t size = words(key_size, value_size, deadline_ms != 0)
+    cdef Item* item
+    if size > _LARGEST:
+        item = <Item*>PyMem_Malloc(8 * size)
+        if item == NULL:
+            raise MemoryError()
+    else:
+        item = take(slabs, size)
+    item.value_size = value_size
+    item.flags = flags | (HAS_DEADLINE if deadline_ms else 0)
+    item.type = type_
+    if deadline_ms:
+        memcpy(item + 1, &deadline_ms, 8)
+    set_key(item, key, key_size)
+    if value_size:
+        memcpy(value_of(item), value, value_size)
+    if flags & IS_APART:
+        Py_INCREF(<object>held_of(item).value)
+    slabs.apart += (flags & IS_APART) != 0 or size > _LARGEST
+    return item
+
+
+cdef inline Slab* free_item(Slabs* slabs, Item* item) noexcept:
+    """Free an item's room. Returns a slab that had better be emptied by moved(), or NULL."""
+    cdef Slab* slab
+    cdef Py_ssize_t size = words_of(item), elsewhere
+    slabs.apart -= (item.flags & IS_APART) != 0 or size > _LARGEST
+    if size > _LARGEST:
+        PyMem_Free(item)
+        return NULL
+    slab = <Slab*>(<size_t>item & ~<size_t>(_SLAB - 1))
+    item.flags = IS_FREE
+    item.short_size = slab.free
+    slab.free = (<char*>item - <char*>(slab + 1)) // (8 * size) + 1
+    if slab.count == slab.room:
+        _open(slabs, slab)
+    slab.count -= 1
+    slabs.sizes[size].free += 1
+    if 4 * slab.count < slab.room:
+        elsewhere = slabs.sizes[size].free - (slab.room - slab.count)
+        if elsewhere > slab.room // 2:  # so that it is not needed again at once
+            return slab
+    return NULL
+
+
+cdef inline void close_slab(Slabs* slabs, Slab* slab) noexcept:
+    """Begin to empty a slab: nothing comes into it any more."""
+    _close(slabs, slab)
+    slabs.sizes[slab.words].free -= slab.room - slab.count
+
+
+cdef inline Item* moved(Slabs* slabs, Slab* slab, Py_ssize_t at) noexcept:
+    """A copy, in another slab, of the item at a place of a closed one; NULL: none is there."""
+    cdef Item* item = place_of(slab, at)
+    cdef Item* copy
+    if item.flags & IS_FREE:
+        return NULL
+    copy = take(slabs, slab.words)  # there is room: it does not fail
+    memcpy(copy, item, 8 * slab.words)
+    return copy
+
+
+cdef inline void give_back(Slabs* slabs, Slab* slab) noexcept:
+    """Give a closed slab's memory back, once nothing leads there."""
+    if slabs.spare_count == slabs.spare_room:
+        slabs.spare_room = 2 * slabs.spare_count + 8
+        slabs.spare = <void**>must(slabs.spare_room * sizeof(void*), slabs.spare)
+    slabs.spare[slabs.spare_count] = slab
+    slabs.spare_count += 1
+    _give_back(slab, _SLAB)
+
+
+cdef inline void free_slabs(Slabs* slabs) noexcept:
+    """Free them all, whatever is in them."""
+    cdef Py_ssize_t at
+    for at in range(slabs.region_count):
+        _unmap(slabs.regions[at], _REGION if at else _FIRST)
+    PyMem_Free(slabs.regions)
+    PyMem_Free(slabs.spare)
+    PyMem_Free(slabs.sizes)
+    if slabs.region_count > 1:
+        _trim()
+
+
+cdef inline Item* place_of(Slab* slab, Py_ssize_t at) noexcept:
+    """The places of a slab are counted from 1."""
+    return <Item*>(<char*>(slab + 1) + (at - 1) * 8 * slab.words)
+
+
+cdef inline Item* take(Slabs* slabs, Py_ssize_t words) except NULL:
+    """Room for an item in a slab."""
+    cdef Slab* slab
+    cdef Item* item
+    if slabs.sizes == NULL:
+        slabs.sizes = <Size*>PyMem_Calloc(_LARGEST + 1, sizeof(Size))
+        if slabs.sizes == NULL:
+            raise MemoryError()
+    slab = slabs.sizes[words].open
+    if slab == NULL:
+        slab = _new_slab(slabs, words)
+    if slab.free:
+        item = place_of(slab, slab.free)
+        slab.free = item.short_size
+    else:
+        slab.fresh += 1
+        item = place_of(slab, slab.fresh)
+    slab.count += 1
+    slabs.sizes[words].free -= 1
+    if slab.count == slab.room:
+        _close(slabs, slab)
+    return item
+
+
+cdef inline Slab* _new_slab(Slabs* slabs, Py_ssize_t words) except NULL:
+    """An empty slab for items of a size."""
+    cdef Slab* slab
+    if slabs.spare_count:
+        slabs.spare_count -= 1
+        slab = <Slab*>slabs.spare[slabs.spare_count]
+        if slabs.region_count > 1:
+            _take_back(slab)
+    else:
+        if slabs.fresh == slabs.fresh_stop:
+            _grow_regions(slabs)
+        if slabs.region_count > 1 and slabs.fresh % _HUGE == 0:
+            _have(<void*>slabs.fresh, _HUGE)
+        slab = <Slab*>slabs.fresh
+        slabs.fresh += _SLAB
+    memset(slab, 0, sizeof(Slab))
+    slab.words = words
+    slab.room = (_SLAB - sizeof(Slab)) // (8 * words)
+    slabs.sizes[words].free += slab.room
+    _open(slabs, slab)
+    return slab
+
+
+cdef inline int _grow_regions(Slabs* slabs) except -1:
+    cdef void** regions
+    cdef void* region
+    cdef size_t size = _REGION if slabs.region_count else _FIRST
+    regions = <void**>PyMem_Realloc(slabs.regions, (slabs.region_count + 1) * sizeof(void*))
+    if regions == NULL:
+        raise MemoryError()
+    slabs.regions = regions
+    region = _map(size, _HUGE)
+    if region == NULL:
+        raise MemoryError()
+    regions[slabs.region_count] = region
+    slabs.region_count += 1
+    slabs.fresh = <size_t>region
+    slabs.fresh_stop = slabs.fresh + size
+    return 0
+
+
+cdef inline void _open(Slabs* slabs, Slab* slab) noexcept:
+    """Have a slab among those of its size that have room."""
+    cdef Size* size = slabs.sizes + slab.words
+    slab.before, slab.after = NULL, size.open
+    if size.open != NULL:
+        size.open.before = slab
+    size.open = slab
+
+
+cdef inline void _close(Slabs* slabs, Slab* slab) noexcept:
+    """Put nothing into a slab: it is full, or about to go."""
+    if slab.before != NULL:
+        slab.before.after = slab.after
+    else:
+        slabs.sizes[slab.words].open = slab.after
+    if slab.after != NULL:
+        slab.after.before = slab.before

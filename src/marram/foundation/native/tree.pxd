@@ -1,0 +1,405 @@
+# The B+ tree of a packed map, for order: a node has four bytes of each key behind what all its keys
+# begin with, so a search reads one run of numbers, and nearly always one key.
+#
+# T1  keys of a node are in [low, low of the next node), and begin with the same `skip` bytes. Keys
+#     that come to a node that is open need not: then the heads are made anew.
+# T2  among the nodes below a node, the first one's `low` is never looked at.
+# T6  an item that the table has is here, too, or it is `late`: those come in together, before anybody
+#     looks for a place here.
+#
+# Threading: under the lock of the map, searches included: they leave their path behind.
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Free
+from libc.stdint cimport uint64_t
+from libc.string cimport memcpy, memmove, memset
+
+from marram.foundation.native.items cimport (
+    AHEAD, Item, compare, fetch_line, key_of, key_size_of, must, set_key, words,
+)
+from marram.foundation.native.placed cimport Placed, sort
+
+cdef extern from *:
+    """
+    #define marram_swapped32 __builtin_bswap32
+    """
+    unsigned int _swapped "marram_swapped32"(unsigned int number) noexcept nogil
+
+cdef enum:
+    _ORDER = 120  # swept 60..250: flat
+    _FEW = _ORDER // 4
+    _LATE = 1 << 20  # items that are late, at most: a sort takes 32 bytes for each
+
+
+cdef struct Node:  # up to _ORDER items or nodes, in order
+    unsigned int skip  # bytes that all keys here begin with
+    unsigned short count
+    unsigned short room
+    bint is_leaf
+    bint is_open  # a key may come here that does not begin like the others
+    Item* low  # no key here is less; NULL: of the first node of its level
+    Node* before  # the neighbours on its level
+    Node* after
+    void** items  # Item*, or Node*
+    unsigned int* heads  # of their keys: the four bytes after `skip`; in the room behind the items
+
+
+cdef struct Tree:
+    Node* root
+    Node* path[16]  # to the leaf that was found last
+    Py_ssize_t places[16]  # in each node of the path: where the next one is
+    int depth  # of that leaf
+    Placed* late  # T6
+    Py_ssize_t late_count, late_room
+
+
+cdef inline void begin_tree(Tree* tree) noexcept:
+    """Have an empty one."""
+    tree.root = _new_node(True, 4)
+
+
+cdef inline Item* _item(Node* node, Py_ssize_t at) noexcept:
+    """Whose key a node goes by at a place."""
+    return <Item*>node.items[at] if node.is_leaf else (<Node*>node.items[at]).low
+
+
+cdef inline unsigned int _head(const char* key, Py_ssize_t size, Py_ssize_t skip) noexcept:
+    cdef unsigned int found = 0
+    if size >= skip + 4:
+        memcpy(&found, key + skip, 4)
+    elif size > skip:
+        memcpy(&found, key + skip, size - skip)
+    return _swapped(found)
+
+
+cdef inline Py_ssize_t _shared(Item* left, Item* right) noexcept:
+    cdef const char* one = key_of(left)
+    cdef const char* other = key_of(right)
+    cdef Py_ssize_t at = 0, size = min(key_size_of(left), key_size_of(right))
+    while at < size and one[at] == other[at]:
+        at += 1
+    return at
+
+
+cdef inline Node* _new_node(bint is_leaf, Py_ssize_t room) noexcept:
+    cdef Node* node = <Node*>must(sizeof(Node))
+    memset(node, 0, sizeof(Node))
+    node.is_leaf = is_leaf
+    node.is_open = True
+    _make_room(node, room)
+    return node
+
+
+cdef inline void _make_room(Node* node, Py_ssize_t room) noexcept:
+    """Have room for so many items, and not for many more: most nodes are never full."""
+    cdef void** items = <void**>must(room * (sizeof(void*) + sizeof(int)))
+    cdef unsigned int* heads = <unsigned int*>(items + room)
+    if node.items != NULL:
+        memcpy(items, node.items, node.count * sizeof(void*))
+        memcpy(heads, node.heads, node.count * sizeof(int))
+        PyMem_Free(node.items)
+    node.items, node.heads, node.room = items, heads, room
+
+
+cdef inline void _index(Node* node, bint has_heads=False) noexcept:
+    """Set up skip and heads (T1). has_heads: they are good if `skip` stays."""
+    cdef Py_ssize_t at, first = not node.is_leaf, count = node.count, skip = 0
+    cdef Item* item
+    node.is_open = node.low == NULL or node.after == NULL
+    if not node.is_open:
+        skip = _shared(node.low, node.after.low)
+    elif count > first:
+        skip = _shared(_item(node, first), _item(node, count - 1))
+    if has_heads and node.skip == skip:
+        return
+    node.skip = skip
+    for at in range(first, count):
+        item = _item(node, at)
+        node.heads[at] = _head(key_of(item), key_size_of(item), skip)
+
+
+cdef inline Py_ssize_t find(Node* node, const char* key, Py_ssize_t size, bint* is_there) noexcept:
+    """How many keys of a node are less than `key`; is_there: whether the next one is that."""
+    cdef Py_ssize_t low = not node.is_leaf, high = node.count, middle
+    cdef unsigned int* heads = node.heads
+    cdef unsigned int mine
+    cdef Item* item
+    cdef int found
+    is_there[0] = False
+    if node.is_open and node.skip and low < high:
+        item = _item(node, low)
+        found = compare(key, min(size, <Py_ssize_t>node.skip), key_of(item), node.skip)
+        if found:
+            return low if found < 0 else high
+    mine = _head(key, size, node.skip)
+    while low < high:
+        middle = (low + high) >> 1
+        if heads[middle] < mine:
+            low = middle + 1
+        else:
+            high = middle
+    high = node.count
+    while low < high and heads[low] == mine:  # nearly always once
+        middle = (low + high) >> 1
+        if heads[middle] > mine:
+            high = middle
+            continue
+        item = _item(node, middle)
+        found = compare(key_of(item), key_size_of(item), key, size)
+        if found == 0:
+            is_there[0] = True
+            return middle
+        if found < 0:
+            low = middle + 1
+        else:
+            high = middle
+    return low
+
+
+cdef inline Py_ssize_t count_less(Node* leaf, bytes bound) noexcept:
+    """How many keys of a leaf are less than a bound, wherever that is; None: all."""
+    cdef const char* key
+    cdef Py_ssize_t size
+    cdef bint is_there
+    cdef Item* item
+    if bound is None or not leaf.count:
+        return leaf.count
+    key, size = PyBytes_AS_STRING(bound), PyBytes_GET_SIZE(bound)
+    item = <Item*>leaf.items[leaf.count - 1]
+    if compare(key_of(item), key_size_of(item), key, size) < 0:
+        return leaf.count
+    item = <Item*>leaf.items[0]
+    if compare(key_of(item), key_size_of(item), key, size) >= 0:
+        return 0
+    return find(leaf, key, size, &is_there)
+
+
+cdef inline Py_ssize_t _below(Node* node, const char* key, Py_ssize_t size) noexcept:
+    """Which of the nodes below it has the keys around `key`."""
+    cdef bint is_there
+    cdef Py_ssize_t at = find(node, key, size, &is_there)
+    return at if is_there else at - 1
+
+
+cdef inline void _free_node(Node* node) noexcept:
+    if node.low != NULL:
+        PyMem_Free(node.low)
+    PyMem_Free(node.items)
+    PyMem_Free(node)
+
+
+cdef inline void free_nodes(Node* node) noexcept:
+    """A node and those below it."""
+    cdef Py_ssize_t at
+    if not node.is_leaf:
+        for at in range(node.count):
+            free_nodes(<Node*>node.items[at])
+    _free_node(node)
+
+
+cdef inline Item* _bound(const char* key, Py_ssize_t size) noexcept:
+    """What a node's keys are not less than: a key alone."""
+    cdef Item* item = <Item*>must(8 * words(size, 0, False))
+    memset(item, 0, sizeof(Item))
+    set_key(item, key, size)
+    return item
+
+
+cdef inline Node* descend(Tree* tree, const char* key, Py_ssize_t size) noexcept:
+    """The leaf where a key is, or belongs; path and places lead there."""
+    cdef Node* node
+    cdef int level = 0
+    settle(tree)
+    node = tree.root
+    tree.path[0] = node
+    while not node.is_leaf:
+        tree.places[level] = _below(node, key, size)
+        node = <Node*>node.items[tree.places[level]]
+        level += 1
+        tree.path[level] = node
+    tree.depth = level
+    return node
+
+
+cdef inline Node* outermost(Tree* tree, bint last) noexcept:
+    """The last leaf, or the first; path and places lead there."""
+    cdef Node* node
+    cdef int level = 0
+    settle(tree)
+    node = tree.root
+    tree.path[0] = node
+    while not node.is_leaf:
+        tree.places[level] = node.count - 1 if last else 0
+        node = <Node*>node.items[tree.places[level]]
+        level += 1
+        tree.path[level] = node
+    tree.depth = level
+    return node
+
+
+cdef inline void add_late(Tree* tree, Item* item) noexcept:
+    """Have an item in the tree, some time (T6)."""
+    if tree.late_count == _LATE:
+        settle(tree)
+    if tree.late_count == tree.late_room:
+        tree.late_room = 2 * tree.late_count + 64
+        tree.late = <Placed*>must(tree.late_room * sizeof(Placed), tree.late)
+    tree.late[tree.late_count].item = item
+    tree.late_count += 1
+
+
+cdef inline void settle(Tree* tree) noexcept:
+    """Have in the tree what is late; neighbours come one after the other."""
+    cdef Placed* new = tree.late
+    cdef Py_ssize_t count = tree.late_count
+    if not count:
+        return
+    tree.late = NULL
+    tree.late_count = tree.late_room = 0
+    _insert_many(tree, new, count)
+    PyMem_Free(new)
+
+
+cdef inline void _insert_many(Tree* tree, Placed* new, Py_ssize_t count) noexcept:
+    cdef Py_ssize_t at, skip, same, size, place = -1
+    cdef Node* leaf = NULL
+    cdef Item* low
+    cdef const char* key
+    cdef bint is_there
+    skip = key_size_of(new[0].item) if count else 0
+    for at in range(1, count):
+        if at + 2 * AHEAD < count:
+            fetch_line(new[at + 2 * AHEAD].item)
+        same = _shared(new[0].item, new[at].item)
+        skip = min(skip, same)
+        if not skip:
+            break
+    for at in range(count):
+        key, size = key_of(new[at].item), key_size_of(new[at].item)
+        new[at].word = <uint64_t>_head(key, size, skip) << 32 | _head(key, size, skip + 4)
+    sort(new, count)
+    for at in range(count):
+        if at + 2 * AHEAD < count:
+            fetch_line(new[at + 2 * AHEAD].item)
+        key, size = key_of(new[at].item), key_size_of(new[at].item)
+        if leaf != NULL and leaf.after != NULL:
+            low = leaf.after.low
+            if compare(key, size, key_of(low), key_size_of(low)) >= 0:
+                leaf = NULL
+        if leaf == NULL:
+            leaf = descend(tree, key, size)
+            place = -1
+        if place != leaf.count or leaf.after != NULL:  # else this one is the last of all, too
+            place = find(leaf, key, size, &is_there)
+        same = leaf.count
+        insert(tree, tree.depth, place, new[at].item)
+        place += 1
+        if leaf.count != same + 1:
+            leaf = NULL  # it was split
+
+
+cdef inline void insert(Tree* tree, int level, Py_ssize_t at, void* item) noexcept:
+    """Put an item, or a node, into the node of the path at that level."""
+    cdef Node* node = tree.path[level]
+    cdef Py_ssize_t behind = node.count - at
+    cdef Py_ssize_t first = not node.is_leaf
+    cdef Item* mine
+    if node.count == node.room:
+        if behind == 0 and node.after == NULL and node.before != NULL:
+            _make_room(node, _ORDER + 1)  # keys come in order, or may
+        else:
+            _make_room(node, node.room + node.room // 8 + 4)
+    memmove(node.items + at + 1, node.items + at, behind * sizeof(void*))
+    memmove(node.heads + at + 1, node.heads + at, behind * sizeof(int))
+    node.items[at] = item
+    node.count += 1
+    mine = _item(node, at)
+    if node.is_open and (
+        node.count <= first + 1
+        or _shared(mine, _item(node, first if at > first else first + 1)) < <Py_ssize_t>node.skip
+    ):
+        _index(node)
+    else:
+        node.heads[at] = _head(key_of(mine), key_size_of(mine), node.skip)
+    if node.count > _ORDER:
+        _split(tree, level, behind == 0 and node.after == NULL)
+
+
+cdef inline void _split(Tree* tree, int level, bint is_last) noexcept:
+    """Part a node in two; is_last: keys come in order, and so leave full nodes behind."""
+    cdef Node* node = tree.path[level]
+    cdef Py_ssize_t cut = node.count - 1 if is_last else node.count // 2
+    cdef Py_ssize_t moved = node.count - cut, size
+    cdef Node* right = _new_node(node.is_leaf, moved + moved // 8 + 4)
+    cdef Node* root
+    cdef Item* first = _item(node, cut)
+    size = key_size_of(first)
+    if node.is_leaf:  # the shortest that parts them
+        size = min(size, _shared(_item(node, cut - 1), first) + 1)
+    right.low = _bound(key_of(first), size)
+    memcpy(right.items, node.items + cut, moved * sizeof(void*))
+    memcpy(right.heads, node.heads + cut, moved * sizeof(int))
+    right.count = moved
+    right.skip = node.skip
+    node.count = cut
+    right.before, right.after = node, node.after
+    if node.after != NULL:
+        node.after.before = right
+    node.after = right
+    if not is_last:
+        _make_room(node, cut + cut // 8 + 4)
+    _index(node, True)
+    _index(right, True)
+    if level:
+        insert(tree, level - 1, tree.places[level - 1] + 1, right)
+        return
+    root = _new_node(False, 4)
+    root.items[0], root.items[1] = node, right
+    root.count = 2
+    _index(root)
+    tree.root = root
+
+
+cdef inline void take_out(Tree* tree, int level, Py_ssize_t at) noexcept:
+    """Take an item, or a node, out of the node of the path at that level."""
+    cdef Node* node = tree.path[level]
+    cdef Py_ssize_t behind, place
+    cdef Node* parent
+    node.count -= 1
+    behind = node.count - at
+    memmove(node.items + at, node.items + at + 1, behind * sizeof(void*))
+    memmove(node.heads + at, node.heads + at + 1, behind * sizeof(int))
+    if not level:
+        while not node.is_leaf and node.count == 1:
+            tree.root = <Node*>node.items[0]
+            _free_node(node)
+            node = tree.root
+        return
+    if node.count >= _FEW:
+        return
+    parent, place = tree.path[level - 1], tree.places[level - 1]
+    if place + 1 < parent.count:
+        _merge(tree, level, place)
+    if place and tree.path[level] == node and node.count < _FEW:
+        _merge(tree, level, place - 1)
+
+
+cdef inline void _merge(Tree* tree, int level, Py_ssize_t at) noexcept:
+    """Take the second of two neighbours into the first, if it is not too full then."""
+    cdef Node* parent = tree.path[level - 1]
+    cdef Node* left = <Node*>parent.items[at]
+    cdef Node* right = <Node*>parent.items[at + 1]
+    cdef Py_ssize_t count = left.count + right.count
+    if count > _ORDER * 3 // 4 and left.count and right.count:
+        return
+    if count > left.room:
+        _make_room(left, count + count // 8 + 4)
+    memcpy(left.items + left.count, right.items, right.count * sizeof(void*))
+    left.count = count
+    left.after = right.after
+    if right.after != NULL:
+        right.after.before = left
+    _index(left)
+    tree.path[level] = NULL  # it may be the one that goes
+    _free_node(right)
+    take_out(tree, level - 1, at + 1)

@@ -1,0 +1,59 @@
+"""Deletes the keys of slots that are served elsewhere.
+
+Owns the pace; which slots these are is a row's to say (sharding/moves.py).
+
+S1  a slot is no longer stray only after a whole pass that began when it was: nothing of it is left.
+S2  nobody hears of these deletions: the keys are where they belong (coding/event.py E3).
+
+Threading: the thread that owns the node, for a slice at a time.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from marram.errors import Error
+from marram.foundation.coding.batch import delete
+from marram.foundation.coding.slots import NO_SLOTS, Slots, slot_of
+
+if TYPE_CHECKING:
+    from marram.server.cluster.shard import Shard
+
+_SLICE_KEYS: Final = 500
+_REST_S: Final = 0.002
+
+
+class Sweep:
+    """A leader's part."""
+
+    def __init__(self, shard: Shard) -> None:
+        self._shard = shard
+        self._slots: Slots = NO_SLOTS  # of the pass under way
+
+    def go_on(self) -> None:
+        """Begin a pass if there is anything to delete, and none is under way."""
+        if not self._slots and self._shard.moves.stray:
+            self._slots = self._shard.moves.stray
+            self._slice(b"")
+
+    def rest(self) -> None:
+        """This server leads no longer, or does from now on: no pass is under way."""
+        self._slots = NO_SLOTS
+
+    def _slice(self, start: bytes) -> None:
+        """Delete what there is from a key on, and go on a little later."""
+        shard, store = self._shard, self._shard.store
+        keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
+        gone = [delete(0, key) for key in keys if slot_of(key) in self._slots]
+        try:
+            if gone:
+                shard.write_moved(gone)
+            if len(keys) < _SLICE_KEYS:
+                swept, self._slots = self._slots, NO_SLOTS
+                shard.write(moves=replace(shard.moves, stray=shard.moves.stray - swept))  # S1
+                return
+        except Error:  # a full disk: there is another pass
+            self._slots = NO_SLOTS
+            return
+        shard.later(_REST_S, lambda: self._slice(keys[-1] + b"\0"))

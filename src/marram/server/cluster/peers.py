@@ -1,0 +1,268 @@
+"""A connection between two members of a group, whichever of them made it.
+
+Owns how they meet: the greeting, the proofs that both know the password, who they are; not what
+they say to each other then (membership.py), nor the socket (sockets.py).
+
+    who connects                          who is connected to
+    request(op 7, hello)        ->
+                                <-        OK(Challenge)
+    Introduction                ->
+                                <-        Reception
+    words                       <->       words
+
+P1  nothing of what a stranger says is believed, and nothing of the group is told, before the proof.
+P2  a connection that does not get so far within MEET_S ends.
+
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication.codec import Decoder, decode_hello, encode, encode_hello
+from marram.cluster.replication.credentials import (
+    NO_PROOF,
+    Greeting,
+    is_right,
+    prove_replica,
+    prove_upstream,
+)
+from marram.cluster.replication.election import Answer, Ask, Beat, Handover, Pulse, Word
+from marram.cluster.replication.member_messages import (
+    DECODERS,
+    LARGE,
+    MEMBERS_VERSION,
+    NO_GROUP,
+    Health,
+    Introduction,
+    Located,
+    Parted,
+    Published,
+    Reception,
+    Request,
+    Response,
+    encode_word,
+)
+from marram.cluster.replication.messages import (
+    GREETING_FRAME_BYTES,
+    MAX_FRAME_BYTES,
+    VERSION,
+    Challenge,
+    Hello,
+)
+from marram.errors import ProtocolError
+from marram.foundation.protocol.frames import (
+    FrameReplyParser,
+    Op,
+    Status,
+    encode_ok,
+    encode_request,
+)
+from marram.server.cluster.wire import Wire
+
+if TYPE_CHECKING:
+    from marram.server.cluster.membership import Membership
+
+_logger = logging.getLogger("marram.server.node")
+
+MEET_S: Final = 10.0
+_WORDS: Final = (Ask, Answer, Pulse, Beat, Handover)
+
+
+class Peer:
+    """One connection. address: "host:port" where this end made it, else ""; host: the other
+    end's.
+    """
+
+    def __init__(self, membership: Membership, address: str = "", host: str = "") -> None:
+        self.address = address
+        self.host: str = address.rpartition(":")[0] or host
+        self.node_id: bytes = b""
+        """Who is at the other end, once that is proved."""
+        self.group_id: bytes = NO_GROUP
+        """Its group, as it was when they met."""
+        self.announced: str = ""
+        """Where it is reached, by protocol, as it told if it made the connection."""
+        self.version: int = VERSION
+        """The newest one that both ends speak."""
+        self.is_open: bool = True
+        self._membership = membership
+        self._part = membership.part
+        self._env = membership.part.node.env
+        self._wire: Wire | None = None
+        self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
+        self._decoder = Decoder(GREETING_FRAME_BYTES, DECODERS, LARGE)
+        self._greeting = Greeting(b"", b"", b"", b"")
+        self._digest = b""  # of the password, as the other end keeps it
+        part = membership.part
+        part.node.loop.call_later(MEET_S, self._give_up)
+
+    # -- the connection ----------------------------------------------------------------------------
+
+    def connected(self, wire: Wire) -> None:
+        """It is there, and this end made it."""
+        self._wire = wire
+        if not self.is_open:
+            wire.close()
+            return
+        nonce = self._env.random_bytes(16)
+        self._greeting = Greeting(nonce, self._part.run_id, b"", b"")
+        hello = encode_hello(Hello(VERSION, MEMBERS_VERSION, nonce, self._part.run_id))
+        wire.write(encode_request(Op.MEET, b"", hello))
+
+    def accepted(self, wire: Wire, value: bytes) -> None:
+        """The other end made it; value: of its request. Raises ProtocolError: it is no member."""
+        hello = decode_hello(value)
+        self._wire = wire
+        nonce = self._env.random_bytes(16)
+        self._greeting = Greeting(hello.nonce, hello.run_id, nonce, self._part.run_id)
+        password = self._part.node.settings.password
+        parameters = b"" if password is None else password.secret.parameters
+        self._digest = b"" if password is None else password.secret.digest
+        self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
+        challenge = Challenge(self.version, nonce, self._part.run_id, parameters)
+        wire.write(encode_ok(b"".join(encode(challenge))))
+
+    def lost(self, why: str) -> None:
+        """There is no connection, or no longer."""
+        if self.is_open:
+            self.is_open = False
+            self._membership.left(self, why)
+
+    def close(self, why: str) -> None:
+        """End it from this side."""
+        if self._wire is not None:
+            self._wire.close()
+        self.lost(why)
+
+    def tell(self, word: Any) -> None:
+        """Send a word."""
+        self.write(encode_word(word))
+
+    def write(self, word: bytes) -> None:
+        """Send a word that is encoded."""
+        if self._wire is not None and self.is_open:
+            self._wire.write(word)
+
+    def untaken_bytes(self) -> int:
+        """What the other end has not taken yet."""
+        return 0 if self._wire is None else self._wire.untaken_bytes()
+
+    def received(self, data: bytes) -> None:
+        """Bytes of the other end's."""
+        if self._parser is not None:
+            data = self._answer(self._parser, data)
+        for message in self._decoder.feed(data):
+            if not self.is_open:
+                return
+            self._take(message)
+        if self._decoder.error is not None:
+            self.close(self._decoder.error)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _answer(self, parser: FrameReplyParser, data: bytes) -> bytes:
+        """The first answer, which rides in a frame of the framed protocol; b"" until it is
+        whole.
+        """
+        try:
+            replies = parser.feed(data)
+        except ProtocolError as error:
+            self.close(f"{self.address} is no frame port of a marram server: {error}")
+            return b""
+        if not replies:
+            return b""
+        self._parser = None
+        if replies[0].status is Status.OK:
+            return replies[0].payload
+        self.close(f"{self.address} answered: {replies[0].message}")
+        return b""
+
+    def _take(self, message: Any) -> None:
+        if isinstance(message, _WORDS) and self.node_id:
+            word: Word = message
+            self._membership.heard(self, word)
+        elif isinstance(message, Published) and self.node_id:
+            self._membership.heard_message(message)
+        elif isinstance(message, Located) and self.node_id:
+            self._membership.heard_of(self, message)
+        elif isinstance(message, Health) and self.node_id:
+            self._membership.health.heard(self.node_id, message)
+        elif isinstance(message, Parted) and self.node_id:
+            self._membership.part_from(self)
+        elif isinstance(message, Request) and self.node_id:
+            self._membership.shard.errands.do(self, message)
+        elif isinstance(message, Response) and self.node_id:
+            self._membership.shard.neighbours.answered(message)
+        elif isinstance(message, Challenge) and self.address and not self._greeting.upstream_run:
+            self._challenged(message)
+        elif isinstance(message, Introduction) and not self.address and not self.node_id:
+            self._introduced(message)
+        elif isinstance(message, Reception) and self.address and not self.node_id:
+            self._received(message)
+        else:
+            self.close(f"{type(message).__name__} out of place")
+
+    def _challenged(self, challenge: Challenge) -> None:
+        greeting = self._greeting
+        self.version = min(challenge.version, MEMBERS_VERSION)
+        self._greeting = Greeting(
+            greeting.replica_nonce, greeting.replica_run, challenge.nonce, challenge.run_id
+        )
+        if challenge.run_id == self._part.run_id:
+            self.close("a server cannot be a member beside itself")
+        elif bool(challenge.parameters) != bool(self._part.node.settings.replication.password):
+            self.close(f"{self.address} and this server do not have the same password")
+        elif challenge.parameters:
+            self._part.secrets.derive(challenge.parameters, self._derived)
+        else:
+            self._introduce(NO_PROOF)
+
+    def _derived(self, digest: bytes | Exception) -> None:
+        if isinstance(digest, Exception):
+            self.close(str(digest))
+        elif self.is_open:
+            self._digest = digest
+            self._introduce(prove_replica(digest, self._greeting))
+
+    def _introduce(self, proof: bytes) -> None:
+        membership = self._membership
+        self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # the answer may have others behind it
+        self.tell(
+            Introduction(
+                proof, membership.group_id, membership.node_id, membership.is_joining,
+                self._part.address,
+            )
+        )  # fmt: skip
+
+    def _introduced(self, message: Introduction) -> None:
+        proof = NO_PROOF
+        if self._digest:
+            if not is_right(message.proof, prove_replica(self._digest, self._greeting)):
+                self.close("wrong password")  # (P1)
+                return
+            proof = prove_upstream(self._digest, self._greeting)
+        self._decoder.max_frame_bytes = MAX_FRAME_BYTES
+        self.node_id, self.group_id = message.node_id, message.group_id
+        self.announced = message.address
+        is_parted, leader = self._membership.introduced(self, message)
+        membership = self._membership
+        self.tell(Reception(proof, membership.group_id, membership.node_id, is_parted, leader))
+        membership.whereabouts.spread(self)
+
+    def _received(self, message: Reception) -> None:
+        if self._digest and not is_right(
+            message.proof, prove_upstream(self._digest, self._greeting)
+        ):
+            self.close(f"{self.address} does not know the password")  # (P1)
+            return
+        self.node_id, self.group_id = message.node_id, message.group_id
+        self._membership.received(self, message)
+        self._membership.whereabouts.spread(self)
+
+    def _give_up(self) -> None:
+        """P2."""
+        if self.is_open and not self.node_id:
+            self.close("it did not introduce itself in time")

@@ -1,0 +1,731 @@
+"""Replication: a node's place among primary and replicas.
+
+Owns the role and its changes, the links, what is refused because of either, and the figures; what a
+link does is downlink.py's and uplink.py's, ack levels are levels.py's.
+
+A node is the primary, which takes writes, or a replica, whose store changes only by what its
+upstream sends. A primary that hears of an epoch above its own was deposed: it takes no writes.
+
+E1  a change of role is written to the store's directory before it shows; one at a time.
+E2  a promotion raises the epoch durably before the first write is taken, and begins with a batch of
+    that epoch (Store.lead).
+E3  where replicas have to acknowledge (min_acks), nothing that they might not have is shown: a node
+    that was just opened, or promoted, or took over a copy, answers readers once all it holds is
+    known to be committed. A replica with no such option, whose upstream alone asks for levels,
+    shows what it opens with; a copy it took over waits all the same.
+E4  a write that cannot reach its level, for too few replicas are connected, is refused before it is
+    made; one that does not reach it in time is in doubt, and says so.
+E5  strangers keep no replica out: of the links that have not logged in, the oldest makes room for
+    the next one. Whoever knows the password logs in within a round trip, before it is the oldest.
+
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections import deque
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from marram.cluster.replication.acks import AckRules, Level
+from marram.cluster.replication.codec import decode_hello, refusal_line
+from marram.cluster.replication.lag import Timeline
+from marram.cluster.replication.messages import Code, Refusal
+from marram.cluster.replication.primary import Feed, FeedOptions, Host, Standing
+from marram.cluster.replication.replica import FollowerOptions
+from marram.commands.spec import CommandError
+from marram.errors import InvalidArgument, ProtocolError
+from marram.foundation.protocol.replies import OK, ErrorReply, Simple
+from marram.server.cluster import figures
+from marram.server.cluster.ack_levels import Levels
+from marram.server.cluster.address import join_address, read_addresses, split_address
+from marram.server.cluster.membership import Membership
+from marram.server.cluster.record import Record, read_ballot, read_record, write_record
+from marram.server.cluster.replica_connection import Downlink
+from marram.server.cluster.secrets import Secrets
+from marram.server.cluster.upstream_connection import Uplink
+from marram.server.cluster.waits import Waits, too_few
+from marram.server.cluster.wire import Gate, Wire
+from marram.server.node.deferred import Deferred
+from marram.server.node.work import Work
+from marram.storage.store.store import Store
+
+if TYPE_CHECKING:
+    from marram.server.cluster.peers import Peer
+    from marram.server.commit import Waiter
+    from marram.server.node.node import Node
+
+_logger = logging.getLogger("marram.server.node")
+
+PUSH_S: Final = 0.005
+"""How often, where nobody waits for them, replicas are sent what has become durable meanwhile."""
+_PUSH_NS: Final = int(PUSH_S * 1e9)
+_REST: Final = 20
+"""Between two such pushes there are so many times as long as one takes: a busy server has no more
+than a twentieth of its time for them. No longer than _REST_NS."""
+_REST_NS: Final = 50_000_000
+STRANGERS_MAX: Final = 128
+"""Links that have not logged in: each takes a descriptor, and next to nothing else."""
+NO_ONE: Final = "none"
+"""As an upstream: be the primary, whatever the record says."""
+
+_CHANGING: Final = "READONLY the role of this server is being changed"
+
+
+class Shell(Protocol):
+    """What is asked of the server around the node."""
+
+    gate: Gate
+
+    def dismiss(self) -> None:
+        """Close all clients' connections, once they have their replies."""
+        ...
+
+    def connect(self, host: str, port: int, uplink: Uplink) -> None:
+        """Connect, and tell the uplink: connected(), or lost(), for its present link."""
+        ...
+
+    def meet(self, host: str, port: int, peer: Peer) -> None:
+        """Connect to a member of the group, and tell the peer: connected(), or lost()."""
+        ...
+
+    def appended(self) -> None:
+        """Batches of a primary were taken: have them written, beside what else there is."""
+        ...
+
+    def committed(self) -> None:
+        """`committed` moved: what waited for it may go."""
+        ...
+
+    def give_up(self, first: int, last: int) -> None:
+        """Whoever waits for one of these positions is told that its outcome is unknown."""
+        ...
+
+
+class _NoGate:
+    moment = confirmed = leased_until_ns = 0
+
+    def hold(self, waiter: Waiter) -> None:
+        """Whoever plays the server looks by himself."""
+
+
+class _Alone:
+    """The shell of a node that has none."""
+
+    gate: Gate = _NoGate()
+
+    def dismiss(self) -> None:
+        """There are no connections."""
+
+    def connect(self, host: str, port: int, uplink: Uplink) -> None:
+        uplink.lost(uplink.link, "there is no network here")
+
+    def meet(self, host: str, port: int, peer: Peer) -> None:
+        peer.lost("there is no network here")
+
+    def appended(self) -> None:
+        """Whoever plays the server writes groups himself."""
+
+    def committed(self) -> None:
+        """Likewise."""
+
+    def give_up(self, first: int, last: int) -> None:
+        """Likewise."""
+
+
+class Replication:
+    """The node's part."""
+
+    def __init__(self, node: Node) -> None:
+        store = node.store
+        self.node = node
+        self.shell: Shell = _Alone()
+        self.address = ""
+        """Where this server is reached: "resp=host:port http=host:port ..."."""
+        self.run_id: bytes = node.env.random_bytes(16)
+        # Made of where the store is, not kept with it: a copied directory is another replica.
+        where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
+        self.node_id: bytes = hashlib.sha256(where).digest()[:16]
+        self.downlinks: list[Downlink] = []
+        self.uplink: Uplink | None = None
+        self.is_there: bool = False
+        """Whether anybody is to be told of each commit group: server/commit.py Audience."""
+        self.levels: Levels = Levels(store, node.env, node.loop, self._committed_moved)
+        self.waits: Waits = Waits(self)
+        self.timeline: Timeline = Timeline(store.last, node.env.monotonic_ns())
+        self.read_refusal: str = ""
+        """Why readers are not answered (E3); "" where they are."""
+        self.write_refusal: str = ""
+        """Why writes are not taken; "" where they are."""
+        self.full_syncs = 0  # as upstream
+        self.received_bytes = 0
+        self.received_batches = 0
+        self.set_aside: list[str] = []
+        self.deposed_by: int = 0
+        self._store: Store = store
+        self._work = Work(node.env, node.loop, "marram-role")
+        self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
+        self.membership: Membership | None = None
+        """This server's part in an elected group; None: it is in none."""
+        self._is_changing = False
+        self._is_stopping = False
+        self._route: tuple[bytes, ...] = ()  # that replicas were told of
+        self._links = 0  # made so far, for their names
+        self._known_from = store.last  # what is older the timeline knows nothing of
+        self._told_ms = store.now_ms()  # to those who follow us
+        self._noted = store.commit.point[:2]
+        self._pushed_ns = 0
+        self._rest_ns = _PUSH_NS
+        self._is_push_due = False
+        self._late: deque[tuple[int, int]] = deque()  # (when, position): who still waits, gives up
+        self.levels.begin(self._rules())
+        self._opened_at = store.last
+        self._must_reach = self._has_levels
+
+    # -- starting ----------------------------------------------------------------------------------
+
+    def open(self, upstream: str, cluster: str = "", neighbour: str = "") -> None:
+        """Take the role that the options and the record say. Blocks: before anybody is served.
+
+        upstream: "host:port"; "" for what the record says; NO_ONE. cluster: NEW to found a group,
+        "host:port" to join one; "" for what the record says. neighbour: see Membership. Raises
+        Error, OSError.
+        """
+        store, env = self._store, self._store.env
+        ballot = read_ballot(env, store.directory)
+        if cluster or ballot is not None:
+            if upstream:
+                raise InvalidArgument("a member of a group follows whom the group elects")
+            self.membership = Membership(self, ballot, cluster, neighbour)
+            self.node_id = self.membership.node_id
+            self.node.is_member = True
+            self.membership.open()
+            return
+        record = read_record(env, store.directory)
+        if upstream == NO_ONE:
+            if record != Record():
+                epoch = max(store.epoch, record.deposed_by) + 1
+                store.raise_epoch(epoch)
+                write_record(env, store.directory, Record())
+                _logger.warning("promoted at the start: epoch %d; before, %s", epoch, _told(record))
+            self.lead()
+            return
+        if upstream:
+            wanted = Record(upstream)
+            if wanted != record:
+                write_record(env, store.directory, wanted)
+            record = wanted
+        elif record != Record():
+            _logger.warning("%s, and goes on so; --replica-of none makes it a primary",
+                            _told(record))  # fmt: skip
+        self.deposed_by = record.deposed_by
+        if record.upstream:
+            self.rest(lambda: None)
+            self.begin_following(*split_address(record.upstream), 0)
+        elif not self.deposed_by:
+            self.lead()
+        else:
+            self._settle()
+
+    def stop(self, then: Callable[[], None]) -> None:
+        """End all links: the server stops. then() once nothing of them runs any more."""
+        self._is_stopping = True
+        if self.membership is not None:
+            self.membership.close()
+        for link in list(self.downlinks):
+            link.stop(Code.RESTART, "the server stops")
+        uplink, self.uplink = self.uplink, None
+        if uplink is None:
+            then()
+        else:
+            uplink.stop(then)
+
+    def role(self) -> Any:
+        """What ROLE answers, in Redis's shape."""
+        return figures.role(self)
+
+    # -- what it is --------------------------------------------------------------------------------
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the store follows another."""
+        return bool(self._store.read_only)
+
+    @property
+    def cluster(self) -> Membership | None:
+        """The group, for commands."""
+        return self.membership
+
+    @property
+    def is_elsewhere(self) -> bool:
+        """Whether clients are sent to another member of the group."""
+        return self.membership is not None and not self.membership.leads
+
+    @property
+    def primary(self) -> dict[str, str]:
+        """Where the primary serves clients, by protocol; empty where that is not known."""
+        if self.membership is not None:
+            return self.membership.address_of(self.membership.leader)
+        if not self.is_replica:
+            return {}
+        uplink = self.uplink
+        if uplink is None:
+            return {}
+        return read_addresses(uplink.follower.primary, uplink.upstream.rpartition(":")[0])
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether what is here is of the history of the store's epoch.
+
+        An epoch is taken over from the upstream before it is known what of the own history is the
+        upstream's, too.
+        """
+        uplink = self.uplink
+        return not self.is_replica or (uplink is not None and uplink.follower.is_verified)
+
+    def why_not_ready(self) -> str:
+        """Why reads or writes are not taken as they should be; "" if they are."""
+        trouble = "" if self.membership is None else self.membership.health.own.trouble
+        return self.read_refusal or (trouble and f"this node {trouble}")
+
+    def standing(self) -> Standing:
+        """How far this node is."""
+        store = self._store
+        if self.is_replica:
+            bound = 0 if self.uplink is None else self.uplink.follower.committed
+            committed = min(store.committed, bound)
+        else:
+            rule = self.levels.rules.bound
+            committed = store.committed if rule is None else min(store.committed, rule)
+        # Not past what is on its way: what takes a deadline away arrives before that is past.
+        if store.commit.durable == store.commit.last:
+            self._told_ms = store.now_ms()
+        return Standing(store.commit.durable, committed, self._told_ms, store.clock.ahead_ms)
+
+    def behind_bytes(self, sequence: int) -> int:
+        """About how many bytes of the log are after a position."""
+        if sequence < self._known_from:
+            return 1 << 62
+        return self.timeline.behind(sequence, 0).bytes
+
+    # -- changing the role -------------------------------------------------------------------------
+
+    def follow(self, host: str, port: int) -> Any:
+        """REPLICAOF host port. Raises CommandError."""
+        self._check_change()
+        uplink = self.uplink
+        if uplink is not None and (uplink.host, uplink.port) == (host, port):
+            return Simple("OK Already connected to specified master")
+        deferred = Deferred()
+        store, env = self._store, self._store.env
+        upstream = join_address(host, port)
+
+        def recorded(outcome: Any) -> None:
+            known = self.standing().committed
+            if isinstance(outcome, Exception):
+                self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
+            else:
+                self.rest(lambda: stopped(known))
+
+        def stopped(known: int) -> None:
+            self.begin_following(host, port, known)
+            self._changed(deferred, OK)
+
+        self._is_changing = True
+        self._settle()
+        self._work.do(lambda: write_record(env, store.directory, Record(upstream)), recorded)
+        return deferred
+
+    def promote(self) -> Any:
+        """REPLICAOF NO ONE: take the writes, in a new epoch (E2). Raises CommandError."""
+        self._check_change()
+        if not self.is_replica and not self.deposed_by:
+            return OK
+        deferred = Deferred()
+        store, env = self._store, self._store.env
+        upstream = "" if self.uplink is None else self.uplink.upstream
+        known = self.standing().committed
+
+        def stopped() -> None:
+            epoch = max(store.epoch, self.deposed_by) + 1
+            self.prepare(epoch, lambda: write_record(env, store.directory, Record()), raised)
+
+        def raised(outcome: Any) -> None:
+            if isinstance(outcome, Exception):
+                if upstream:
+                    self.begin_following(*split_address(upstream), known)
+                self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
+                return
+            self.lead()
+            _logger.warning("promoted: epoch %d from position %d on", store.epoch, store.last)
+            self._changed(deferred, OK)
+
+        self._is_changing = True
+        self.rest(stopped)
+        return deferred
+
+    def _check_change(self) -> None:
+        if self.membership is not None:
+            raise CommandError("ERR this server is in a group, whose members elect their leader")
+        if self._is_changing:
+            raise CommandError("ERR the role of this server is being changed already")
+        if self._is_stopping:
+            raise CommandError("ERR the server is shutting down")
+
+    def _changed(self, deferred: Deferred, reply: Any) -> None:
+        self._is_changing = False
+        self._settle()
+        self.node.settle(deferred, reply)
+
+    # -- the steps that change a role: an operator's, and an election's ----------------------------
+
+    def rest(self, then: Callable[[], None]) -> None:
+        """Neither lead nor follow, from this moment on; then() once nothing of that runs any more.
+
+        Links are closed and writes refused when this returns, and what is committed stands still.
+        """
+        store = self._store
+        uplink, self.uplink = self.uplink, None
+        self.look_for_audience()
+        if not store.read_only:
+            store.follow()
+            self._opened_at = store.last
+            # What is here may be short of its level (E3).
+            self._must_reach = self._has_levels
+            self.levels.end()
+            # Those who wait for replicas of a reign that is over wait for nothing.
+            self.shell.give_up(0, store.last)
+        self._restart_links("another role")
+        self._settle()
+        if uplink is None:
+            then()
+        else:
+            uplink.stop(then)
+
+    def begin_following(self, host: str, port: int, known: int) -> None:
+        """Follow a server, after rest(). known: up to where the history here is committed."""
+        settings = self.node.settings.replication
+        self._store.commit.set_bound(known)
+        self._must_reach = self._must_reach and known < self._opened_at
+        self.deposed_by = 0
+        options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
+        self.uplink = Uplink(self, host, port, options, known)
+        self.look_for_audience()
+        _logger.info("follows %s", self.uplink.upstream)
+        self._settle()
+        self.uplink.start()
+
+    def prepare(self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]) -> None:
+        """Raise the epoch, and note() what is to survive, elsewhere; then(None, or the error)."""
+        store = self._store
+
+        def job() -> None:
+            store.wait_durable(store.last)
+            store.raise_epoch(epoch)
+            note()
+
+        self._work.do(job, then)
+
+    def lead(self) -> None:
+        """Take the writes, after prepare(), and decide what is committed.
+
+        Nothing waits: all there is, is durable. Raises StoreFull, StoreFailed.
+        """
+        self._store.lead()  # the newest batch is of the store's own epoch from here on
+        self.deposed_by = 0
+        self._opened_at = self._store.last
+        self._must_reach = self._has_levels
+        self.levels.begin(self._rules())
+        self.shell.appended()
+        self._restart_links("another role")
+        self._settle()
+
+    def _rules(self) -> AckRules:
+        """What commits the writes of a reign that begins now."""
+        if self.membership is not None:
+            return self.membership.rules(self._store.last)
+        settings = self.node.settings.replication
+        level = Level.ON_DISK if settings.ack_on_disk else Level.RECEIVED
+        return AckRules(settings.min_acks, level, self._store.last)
+
+    @property
+    def _has_levels(self) -> bool:
+        """Whether what this store holds may be short of a level that every write needs (E3)."""
+        return self.membership is not None or self.node.settings.replication.min_acks > 0
+
+    def hears_epoch(self, epoch: int) -> None:
+        """Somebody knows of an epoch above ours."""
+        if self.membership is not None:
+            self.membership.hears_epoch(epoch)
+            return
+        if self.is_replica or self._is_changing or epoch <= max(self._store.epoch, self.deposed_by):
+            return
+        self.deposed_by = epoch
+        _logger.error(
+            "deposed: a replica knows of epoch %d, this primary is at %d; it takes no more writes. "
+            "REPLICAOF host port makes it follow the new primary", epoch, self._store.epoch,
+        )  # fmt: skip
+        self._settle()
+        store, env, record = self._store, self._store.env, Record("", epoch)
+        self._work.do(lambda: write_record(env, store.directory, record), self._recorded)
+
+    def _recorded(self, outcome: Any) -> None:
+        if isinstance(outcome, Exception):
+            _logger.error("the record of the role could not be written: %s", outcome)
+
+    def epoch_changed(self) -> None:
+        """The store's epoch was raised for the upstream's sake."""
+        self._restart_links("another epoch")
+
+    # -- links to replicas -------------------------------------------------------------------------
+
+    def accept(self, value: bytes, wire: Wire, peer: str) -> Downlink:
+        """A connection that asked for replication; value: of the request. hello() comes next.
+
+        Raises CommandError: it is refused.
+        """
+        try:
+            decode_hello(value)
+        except ProtocolError as error:
+            raise CommandError(f"ERR {error}") from None
+        settings = self.node.settings.replication
+        strangers = [link for link in self.downlinks if not link.feed.node_id]
+        known = len(self.downlinks) - len(strangers)
+        refusal = None
+        if self._is_changing or self._is_stopping:
+            refusal = Refusal(Code.RESTART, self._store.epoch, "the role is being changed")
+        elif self.membership is not None and self.membership.is_removed:
+            refusal = Refusal(Code.BEHIND, self._store.epoch, self.membership.trouble)
+        elif self.is_replica and not self._store.last:
+            refusal = Refusal(Code.BEHIND, self._store.epoch, "this replica holds nothing yet")
+        elif known >= settings.max_replicas:
+            text = f"{known} replicas are connected, as many as are taken (--max-replicas)"
+            refusal = Refusal(Code.BUSY, self._store.epoch, text)
+        if refusal is not None:
+            raise CommandError(refusal_line(refusal))
+        if len(strangers) >= STRANGERS_MAX:
+            strangers[0].stop(Code.BUSY, "others came before this link had logged in")
+        password = self.node.settings.password
+        secret = None if password is None else password.secret
+        options = replace(FeedOptions(), sync_rate=settings.sync_rate)
+        feed = Feed(self._host(), options, secret, self.timeline, self.node.env.monotonic_ns())
+        self._links += 1
+        link = Downlink(self, wire, feed, f"{peer} #{self._links}", peer)
+        self.downlinks.append(link)
+        self.look_for_audience()
+        return link
+
+    def look_for_audience(self) -> None:
+        """A link, or somebody who reads changes, came or went."""
+        is_linked = self.uplink is not None or bool(self.downlinks)
+        self.is_there = is_linked or len(self.node.feeds) > 0
+
+    def _host(self) -> Host:
+        store = self._store
+        primary = self.address
+        route: tuple[bytes, ...] = ()
+        if self.uplink is not None:
+            primary = " ".join(f"{name}={at}" for name, at in self.primary.items())
+            route = self.uplink.follower.route
+        epoch = store.epoch if self.membership is None else max(store.epoch, self.membership.epoch)
+        return Host(
+            store.store_id, self.run_id, epoch, not self.is_replica, self.is_verified,
+            primary, route,
+        )  # fmt: skip
+
+    def admit(self, link: Downlink) -> None:
+        """A replica logged in: it has one link."""
+        for other in list(self.downlinks):
+            if other is not link and other.feed.node_id == link.feed.node_id:
+                other.stop(Code.DISPLACED, "the replica has connected once more")
+        _logger.info("replica %s logged in", link.peer)
+
+    def acked(self, link: Downlink, received: int, durable: int) -> None:
+        """A replica has come so far."""
+        self.levels.acked(link.feed.node_id, received, durable)
+        if self.write_refusal or self.read_refusal:
+            self._settle()
+        if self.membership is not None:
+            self.membership.acked()
+
+    def gone(self, link: Downlink, why: str) -> None:
+        """A link ended."""
+        self.downlinks.remove(link)
+        self.look_for_audience()
+        node_id = link.feed.node_id
+        if node_id:
+            _logger.info("replica %s left: %s", link.peer, why)
+        if node_id and all(other.feed.node_id != node_id for other in self.downlinks):
+            self.levels.left(node_id)
+            self._settle()
+
+    def note_trouble(self, link: Downlink, error: Exception) -> None:
+        """Our own files could not be read for a replica."""
+        _logger.error("cannot feed replica %s: %s", link.peer, error)
+
+    def _restart_links(self, why: str) -> None:
+        for link in list(self.downlinks):
+            link.stop(Code.RESTART, why)
+
+    # -- what the upstream says --------------------------------------------------------------------
+
+    def committed_upstream(self, sequence: int) -> None:
+        """The upstream's committed position; told by links whose histories agree."""
+        uplink = self.uplink
+        if uplink is not None and uplink.follower.route != self._route:
+            # Replicas of ours know another one: by the new one they may be in a circle.
+            self._route = uplink.follower.route
+            self._restart_links("another way to the primary")
+        if self._store.commit.set_bound(sequence):
+            self._committed_moved()
+        if self._must_reach and sequence >= self._opened_at:
+            self._must_reach = False
+            self._settle()
+
+    def history_changed(self, last: int, before: int) -> None:
+        """Another history is here, up to `last`, in the place of ours, which went up to
+        `before`.
+        """
+        store = self._store
+        self._must_reach = False  # what it holds is held back by the store until it is committed
+        self.shell.give_up(0, before)  # they wait for positions of another history
+        self._late.clear()
+        self.node.replaced()
+        self.timeline = Timeline(last, self.node.env.monotonic_ns())
+        self._known_from = last
+        self._noted = store.commit.point[:2]
+        self._restart_links("another history")
+        self._settle()
+
+    def note_set_aside(self, path: str | None) -> None:
+        """Batches that the upstream does not have were written to that file."""
+        if path is not None:
+            self.set_aside.append(path)
+
+    # -- positions ---------------------------------------------------------------------------------
+
+    def advanced(self) -> None:
+        """More may be durable, or committed: tell the links, not too often (PUSH_S)."""
+        if self.node.feeds.is_awaited:
+            self.node.feeds.advanced()
+        if self.uplink is not None:
+            self.uplink.synced()
+        if not self.downlinks:
+            return
+        now_ns = self.node.env.monotonic_ns()
+        has_rested = now_ns - self._pushed_ns >= self._rest_ns and not self._is_push_due
+        if self.levels.is_urgent or has_rested:
+            self.push(now_ns)
+        else:
+            self._push_later()
+
+    def _push_later(self) -> None:
+        if not self._is_push_due:
+            self._is_push_due = True
+            self.node.loop.call_later(self._rest_ns / 1e9, self._push_due)
+
+    def _push_due(self) -> None:
+        self._is_push_due = False
+        self.push(self.node.env.monotonic_ns())
+
+    def push(self, now_ns: int) -> None:
+        """Send replicas what is durable and they have not."""
+        self._pushed_ns = now_ns
+        self._note(now_ns)
+        for link in list(self.downlinks):
+            if link.feed.node_id:
+                link.advanced()
+        took_ns = self.node.env.monotonic_ns() - now_ns
+        self._rest_ns = min(max(_PUSH_NS, _REST * took_ns), _REST_NS)
+
+    def _note(self, now_ns: int) -> None:
+        """Note how far the log is, for lags."""
+        number, end, sequence, *_ = self._store.commit.point
+        if sequence > self.timeline.newest:
+            before = self._noted[1] if self._noted[0] == number else 0
+            self.timeline.note(sequence, max(0, end - before), now_ns)
+            self._noted = (number, end)
+
+    def _committed_moved(self) -> None:
+        self.shell.committed()
+        self.node.feeds.advanced()
+        if self.downlinks:  # their readers wait for it, too; mostly the next batches tell them
+            self._push_later()
+
+    def tick(self) -> None:
+        """Every 100 ms."""
+        now_ns = self.node.env.monotonic_ns()
+        self.push(now_ns)
+        for link in list(self.downlinks):
+            link.tick(now_ns)
+        if self.uplink is not None:
+            self.uplink.synced()
+            self.uplink.tick(now_ns)
+        self._give_up(now_ns)
+        if self.membership is not None:
+            self.membership.tick(now_ns)
+        if self.read_refusal or self.write_refusal:
+            self._settle()
+
+    def _give_up(self, now_ns: int) -> None:
+        """Tell those who waited too long for replicas that they will not be told (E4)."""
+        store, late = self._store, self._late
+        if store.commit.durable > store.committed and (not late or late[-1][1] < store.last):
+            timeout_ns = self.node.settings.replication.ack_timeout_ms * 1_000_000
+            late.append((now_ns + timeout_ns, store.commit.durable))
+        position = 0
+        while late and (late[0][0] <= now_ns or late[0][1] <= store.committed):
+            position = late.popleft()[1]
+        if position > store.committed:
+            self.shell.give_up(0, position)
+
+    # -- refusals ----------------------------------------------------------------------------------
+
+    def _settle(self) -> None:
+        """Work out what is refused, and tell the node."""
+        reads, writes = self._refusals()
+        if (reads, writes) != (self.read_refusal, self.write_refusal):
+            self.read_refusal, self.write_refusal = reads, writes
+            self.node.roles_changed()
+
+    def _refusals(self) -> tuple[str, str]:
+        if self.membership is not None and self.membership.is_removed:
+            refusal = f"CLUSTERDOWN {self.membership.trouble}"
+            return refusal, refusal
+        if self.is_replica:
+            at = self.primary.get("resp", "")
+            where = f"; writes go to the primary at {at}" if at else ""
+            writes = f"READONLY this is a replica{where}"
+            if self._is_changing:
+                writes = _CHANGING
+            if self._must_reach:
+                return "MASTERDOWN this replica waits to hear what of it is committed", writes
+            return "", writes
+        if self._is_changing:
+            return "", _CHANGING
+        if self.deposed_by:
+            return "", (
+                f"READONLY this primary was deposed: there is an epoch {self.deposed_by}; "
+                "REPLICAOF makes it follow the new primary"
+            )
+        rules = self.levels.rules
+        if self._must_reach:
+            if not rules.is_known:
+                text = (
+                    f"NOREPLICAS the newest writes of this store are not known to have reached "
+                    f"{rules.need} replicas; they are not shown before"
+                )
+                return text, text
+            self._must_reach = False
+        if rules.need > self.levels.replicas:
+            return "", too_few(rules.need, self.levels.replicas)
+        return "", ""
+
+
+def _told(record: Record) -> str:
+    if record.upstream:
+        return f"this store followed {record.upstream}"
+    return f"this primary was deposed by epoch {record.deposed_by}"

@@ -1,0 +1,155 @@
+"""Connections to other groups, and what is asked over them.
+
+Owns which member of each group is connected to, and who waits for an answer; not the connections
+themselves (replication/peers.py).
+
+N1  each question is answered once: by the other end, or by None once its time is over or nobody of
+    that group can be reached. None says nothing of whether it was done.
+N2  there is a connection to each group that is known, to its leader if somebody asks something.
+N3  who is at a group's address and not of that group is told nothing: it may be of another cluster.
+
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.cluster.replication.member_messages import NO_GROUP, Request, Response
+from marram.errors import ProtocolError
+from marram.foundation.protocol.replies import ErrorReply
+from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from marram.server.cluster.address import read_addresses
+
+if TYPE_CHECKING:
+    from marram.server.cluster.membership import Membership
+    from marram.server.cluster.peers import Peer
+
+NOT_LEADER: Final = "NOTLEADER"
+"""First word of a member's refusal to do what its leader does; the leader's address follows."""
+_PATIENCE_NS: Final = 10 * 10**9
+
+Answered = Callable[[Any], None]
+
+
+class Neighbours:
+    """A member's part. contact: "host:port" of a member of some other group, or ""."""
+
+    def __init__(self, membership: Membership, contact: str) -> None:
+        self._membership = membership
+        self._contact = contact
+        self._numbers = count(1)
+        self._waiting: dict[int, tuple[int, bytes, Answered]] = {}  # (until when, whom, what then)
+        self._chosen: dict[bytes, str] = {}  # by group: the address to connect to
+
+    # -- questions ---------------------------------------------------------------------------------
+
+    def ask(self, group: bytes, words: Sequence[bytes], then: Answered) -> None:
+        """Have a group's leader run a command; then(reply), or then(None) (N1)."""
+        peer = self._peer_of(group)
+        if peer is None:
+            then(None)
+            return
+        number = next(self._numbers)
+        self._waiting[number] = (self._now() + _PATIENCE_NS, group, then)
+        peer.tell(Request(number, encode_command(words)))
+
+    def answered(self, response: Response) -> None:
+        """A reply came, maybe too late."""
+        _, group, then = self._waiting.pop(response.number, (0, b"", _nobody))
+        try:
+            (reply,) = ReplyParser().feed(response.reply)
+        except (ProtocolError, ValueError):
+            then(None)
+            return
+        if isinstance(reply, ErrorReply) and reply.code == NOT_LEADER:
+            self._choose(group, reply.text.partition(" ")[2])
+            reply = None
+        then(reply)
+
+    # -- connections -------------------------------------------------------------------------------
+
+    def groups(self) -> list[bytes]:
+        """All that can be asked, by their ids."""
+        known = self._membership.shard.atlas
+        return sorted({*known.present, *(self._chosen.keys() - known.groups.keys())})
+
+    def reached(self) -> list[Peer]:
+        """A connection to each group there is one to."""
+        known = self._membership.shard.atlas.present  # (N3)
+        peers = filter(self._is_neighbour, self._membership.peers)
+        return list({peer.group_id: peer for peer in peers if peer.group_id in known}.values())
+
+    def tick(self, now_ns: int) -> None:
+        """Connect where there is no connection, and end questions whose time is over."""
+        membership = self._membership
+        # Once for all groups: there may be hundreds of them, and of connections.
+        met = {peer.address: peer for peer in membership.peers if peer.address}
+        if self._contact and not self.reached():  # none is known yet, or all have moved
+            membership.meet(self._contact, now_ns)
+            peer = met.get(self._contact)
+            if peer is not None and self._is_neighbour(peer):
+                self._chosen.setdefault(peer.group_id, peer.address)
+        for group in self.groups():
+            peer = met.get(self._chosen.get(group, ""))
+            is_other = peer is not None and peer.group_id not in (group, NO_GROUP)  # (N3)
+            if is_other or group not in self._chosen:
+                self._choose(group)
+            if group in self._chosen and (peer is None or peer.group_id != group):
+                membership.meet(self._chosen[group], now_ns)
+        for number, (until_ns, group, then) in list(self._waiting.items()):
+            if now_ns > until_ns:
+                del self._waiting[number]
+                self._choose(group)
+                then(None)
+
+    def left(self, peer: Peer) -> None:
+        """A connection is over: nobody answers there, and another member may."""
+        group = next((g for g, address in self._chosen.items() if address == peer.address), None)
+        if group is None or not peer.address:
+            return
+        self._choose(group)
+        for number, (_, whom, then) in list(self._waiting.items()):
+            if whom == group:
+                del self._waiting[number]
+                then(None)
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _is_neighbour(self, peer: Peer) -> bool:
+        """Whether the other end is there, and of another group."""
+        return peer.is_open and bool(peer.node_id) and self._membership.is_foreign(peer)
+
+    def _peer_of(self, group: bytes) -> Peer | None:
+        """The connection to the member that was chosen."""
+        address = self._chosen.get(group)
+        found = (peer for peer in self._membership.peers if peer.address == address)
+        return next((p for p in found if self._is_neighbour(p) and p.group_id == group), None)
+
+    def _choose(self, group: bytes, address: str = "") -> None:
+        """Go to that address, or to the next member; to the contact where none is known yet."""
+        address = address or self._next_of(group)
+        if address:
+            self._chosen[group] = address
+        else:
+            self._chosen.pop(group, None)
+
+    def _next_of(self, group: bytes) -> str:
+        """The address of the member after the one that was chosen; of the leader at first."""
+        neighbour = self._membership.shard.atlas.groups.get(group)
+        members = () if neighbour is None else neighbour.members
+        told = [read_addresses(at).get("frame", "") for _, at in members]
+        heard = self._membership.whereabouts.heard_of(bytes.fromhex(node) for node, _ in members)
+        addresses = list(dict.fromkeys([*told, *heard]))
+        before = self._chosen.get(group)
+        at = addresses.index(before) + 1 if before in addresses else 0
+        return addresses[at % len(addresses)] if addresses else ""
+
+    def _now(self) -> int:
+        return self._membership.part.node.env.monotonic_ns()
+
+
+def _nobody(reply: Any) -> None:
+    """Whoever asked has gone on."""

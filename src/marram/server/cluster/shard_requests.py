@@ -1,0 +1,74 @@
+"""What members of other groups ask of this one: commands, run as a client's would be.
+
+Owns a session for each of them; what the commands do is commands/cluster.py's and changes.py's. Who
+asks has proved that it knows the password that all members share; if there is none, anybody may do
+everything (users.py).
+
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from marram.cluster.replication.member_messages import Request, Response
+from marram.foundation.protocol.resp import RequestParser, encode
+from marram.server.cluster.outbox import Outbox
+from marram.server.node.deferred import Deferred
+
+if TYPE_CHECKING:
+    from marram.server.cluster.peers import Peer
+    from marram.server.cluster.role import Replication
+    from marram.server.node.session import Session
+
+
+class Errands:
+    """A member's part."""
+
+    def __init__(self, part: Replication) -> None:
+        self._part = part
+        self._outbox = Outbox(part)
+        self._sessions: dict[Peer, Session] = {}
+
+    def do(self, peer: Peer, request: Request) -> None:
+        """Run a command and send its reply, once it may be told."""
+        node = self._part.node
+        parser = RequestParser(authenticated=True)
+        for args in parser.feed(request.command):
+            session = self._sessions.get(peer) or self._open(peer)
+            node.begin_turn()
+            reply = node.execute(session, args)
+            if isinstance(reply, Deferred):
+                reply.on_done(partial(self._came_later, peer, request.number, reply))
+            else:
+                self._answer(peer, request.number, reply, node.waits_for)
+
+    def left(self, peer: Peer) -> None:
+        """A connection is over."""
+        session = self._sessions.pop(peer, None)
+        if session is not None:
+            self._part.node.close_session(session)
+
+    def _open(self, peer: Peer) -> Session:
+        node = self._part.node
+        session = node.open_session(
+            f"{peer.host or 'member'}:0", "", _unheard, lambda: peer.close("it was ended here")
+        )
+        session.name = b"group-" + peer.group_id.hex()[:8].encode()
+        session.user = node.users.member
+        session.authenticated = True
+        session.update()
+        self._sessions[peer] = session
+        return session
+
+    def _came_later(self, peer: Peer, number: int, deferred: Deferred, reply: Any) -> None:
+        self._answer(peer, number, reply, deferred.waits_for)
+
+    def _answer(self, peer: Peer, number: int, reply: Any, position: int) -> None:
+        response = Response(number, encode(reply, 2))
+        self._outbox.put(position, lambda: peer.tell(response))
+
+
+def _unheard(message: Any, position: int) -> None:
+    """A group subscribes to nothing."""

@@ -1,0 +1,184 @@
+"""Clients that wait for replicas, or for a position: WAIT, WAITAOF, ACKS, WAITPOS.
+
+Owns when they are answered, and with what; the commands' grammar is commands/replication.py's, ack
+levels are levels.py's.
+
+Threading: the thread that owns the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from marram.cluster.replication.acks import Level, Verdict
+from marram.commands.spec import CommandError
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.deferred import UNBLOCKED, Deferred
+from marram.server.node.session import AckWish
+from marram.server.node.work import Work
+
+if TYPE_CHECKING:
+    from marram.server.cluster.role import Replication
+    from marram.server.node.session import Session
+
+
+class Waits:
+    """The node's part."""
+
+    def __init__(self, part: Replication) -> None:
+        self._part = part
+        self._node = part.node
+        self._work = Work(part.node.env, part.node.loop, "marram-positions")
+
+    def wait_replicas(
+        self,
+        position: int,
+        replicas: int,
+        timeout_ms: int,
+        answer: Callable[[int], Any],
+        *,
+        on_disk: bool,
+    ) -> Any:
+        """answer(how many have the position) once so many do, or the time is over; WAIT's way.
+
+        timeout_ms: 0 for as long as it takes. Raises CommandError: this is a replica.
+        """
+        if self._part.is_replica:
+            raise CommandError("ERR WAIT cannot be used with replica instances")
+        level = Level.ON_DISK if on_disk else Level.RECEIVED
+        wanted = min(replicas, self._node.settings.replication.max_replicas + 1)
+        deferred = Deferred()
+
+        def told(verdict: Verdict) -> None:
+            self._node.settle(deferred, answer(verdict.replicas))
+
+        end = self._part.levels.wait(position, wanted, level, timeout_ms, told)
+        if not deferred.done:
+            # What is durable is not held back for it.
+            self._part.push(self._node.env.monotonic_ns())
+
+        def cancel(with_error: bool) -> None:
+            if with_error:
+                self._node.settle(deferred, ErrorReply(UNBLOCKED))
+            end()
+
+        deferred.on_cancel = cancel
+        return deferred.reply if deferred.done else deferred
+
+    def count(self, position: int, *, on_disk: bool) -> int:
+        """How many replicas have a position: applied, or on disk."""
+        return self._part.levels.rules.count(position, Level.ON_DISK if on_disk else Level.RECEIVED)
+
+    def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
+        """Have the next write of the session that asks wait for replicas; ACKS."""
+        session = self._node.session
+        session.acks = AckWish(replicas, on_disk, timeout_ms) if replicas else None
+        session.update()
+
+    def run_with_level(self, session: Session, args: list[bytes]) -> Any:
+        """Run a command of a session that asked for an ack level: of its next write, this or not.
+
+        What is held back is not committed, so the reply waits for it like any other, and so does
+        who reads what was written. Where the level is not reached in time both are told so
+        (role.py E4).
+        """
+        node, wish = self._node, session.acks
+        row = node.rows.find(args[0])
+        assert wish is not None
+        if (
+            row is None
+            or not node.is_write(session, row)
+            or (session.queue is not None and row.name != "exec")
+            or node.clients.holds(session, row, args)  # it will run later, and then with its level
+        ):
+            return node.run_checked(session, args)
+        session.acks = None
+        session.update()
+        if not self._part.write_refusal and self._part.levels.replicas < wish.replicas:
+            refusal = too_few(wish.replicas, self._part.levels.replicas)
+            return node.refuse_command(session, row, refusal)
+        store = self._node.store
+        before = store.last
+        self._part.levels.hold_after(before)
+        reply = node.run_checked(session, args)
+        if store.last == before:
+            self._part.levels.release()
+            return reply
+        position = store.last
+
+        def told(verdict: Verdict) -> None:
+            if not verdict.met:
+                self._part.shell.give_up(position, position)
+
+        timeout_ms = wish.timeout_ms or node.settings.replication.ack_timeout_ms
+        level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
+        self._part.levels.hold(position, wish.replicas, level, timeout_ms, told)
+        node.depend_on(position)
+        return reply
+
+    def wait_position(
+        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]
+    ) -> Any:
+        """answer(whether the store came to a position in time); an error where it is not ours.
+
+        A position of an earlier epoch is looked up: what its primary had written may be lost.
+        """
+        store, feeds = self._node.store, self._node.feeds
+
+        def has_come() -> bool:
+            return epoch <= store.epoch and sequence <= store.committed
+
+        def look(_: object = None) -> Any:
+            if has_come():
+                return self._look_up(epoch, sequence, timeout_ms, answer)
+            return answer(False)
+
+        if has_come():
+            return look()
+        # What comes by then may be of another history.
+        return self._node.upkeep.wait_until(
+            lambda: has_come() or feeds.is_stopping, timeout_ms, look
+        )
+
+    def _look_up(
+        self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]
+    ) -> Any:
+        """wait_position(), of one that is committed here."""
+        node, store = self._node, self._node.store
+        history = store.history
+        if epoch == store.epoch and self._part.is_verified:
+            return answer(True)
+        deferred = Deferred()
+
+        def told(reply: Any) -> None:
+            if isinstance(reply, Deferred):
+                reply.on_done(lambda value: node.settle(deferred, value))
+            else:
+                node.settle(deferred, reply)
+
+        def found(mark: Any) -> None:
+            if isinstance(mark, Exception):
+                told(ErrorReply(node.refusal(mark)))
+            elif mark is not None and mark.epoch > epoch:
+                text = f"NOPOSITION {epoch}-{sequence} is of a history that was not gone on with"
+                told(ErrorReply(text))
+            elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
+                told(answer(True))
+            else:
+                # Of an earlier reign, and it is not known yet whether this one went on from it.
+                told(
+                    node.upkeep.wait_until(
+                        lambda: self._part.is_verified and sequence <= store.committed,
+                        timeout_ms,
+                        answer,
+                    )
+                )
+
+        self._work.do(lambda: history.mark(sequence), found)
+        return deferred
+
+
+def too_few(wanted: int, have: int) -> str:
+    """The refusal of a write that needs more replicas than are connected."""
+    return f"NOREPLICAS Not enough good replicas to write: {have} of {wanted} are connected"

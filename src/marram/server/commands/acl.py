@@ -1,0 +1,214 @@
+"""ACL: users and what they may do, as in Redis 7.
+
+Owns the commands' grammar and replies; what rules mean is rights.py's, who there is the node's.
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from marram.commands.containers import container, subcommand, unfitting
+from marram.commands.context import Context
+from marram.commands.grammar import one_of, optional, word
+from marram.commands.spec import Arg, Args, Command, CommandError, Reply, Support, integer
+from marram.foundation.protocol.replies import OK
+from marram.server.commands.introspection import CATEGORIES, categories
+from marram.server.node.rights import Denied, Selector
+
+_PASSWORD_BITS: Final = 256
+_PASSWORD_BITS_MAX: Final = 4096
+_LOG_ENTRIES: Final = 10
+_BAD_BITS: Final = (
+    "ERR ACL GENPASS argument must be the number of bits for the output password, a positive "
+    "number up to 4096"
+)
+
+
+def _text(word: bytes) -> str:
+    return word.decode("utf-8", "surrogateescape")
+
+
+def _raw(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _setuser(context: Context, args: Args) -> Reply:
+    """ACL SETUSER name [rule ...]."""
+    name = _text(args[2])
+    if not name or any(letter.isspace() or letter == "\0" for letter in name):
+        raise CommandError("ERR Usernames can't contain spaces or null characters")
+    context.users.change(name, [_text(rule) for rule in args[3:]])
+    return OK
+
+
+def _deluser(context: Context, args: Args) -> Reply:
+    """ACL DELUSER name [name ...]: how many there were."""
+    return context.users.remove([_text(name) for name in args[2:]])
+
+
+def _getuser(context: Context, args: Args) -> Reply:
+    """ACL GETUSER name."""
+    user = context.users.get(_text(args[2]))
+    if user is None:
+        return None
+    own, *more = user.selectors
+    return {
+        b"flags": [flag.encode() for flag in user.flags],
+        b"passwords": [digest.encode() for digest in user.passwords],
+        **_described(own),
+        b"selectors": [_described(selector) for selector in more],
+    }
+
+
+def _described(selector: Selector) -> dict[bytes, Any]:
+    return {
+        b"commands": _raw(selector.commands_text),
+        b"keys": _raw(selector.keys_text),
+        b"channels": _raw(selector.channels_text),
+    }
+
+
+def _users(context: Context, args: Args) -> Reply:
+    """ACL USERS."""
+    return [_raw(user.name) for user in context.users]
+
+
+def _list(context: Context, args: Args) -> Reply:
+    """ACL LIST."""
+    return [_raw(str(user)) for user in context.users]
+
+
+def _whoami(context: Context, args: Args) -> Reply:
+    """ACL WHOAMI."""
+    return _raw(context.session.user.name)
+
+
+def _cat(context: Context, args: Args) -> Reply:
+    """ACL CAT [category]."""
+    if len(args) > 3:
+        raise unfitting(args)
+    if len(args) == 2:
+        return [name.encode() for name in CATEGORIES]
+    wanted = _text(args[2]).lower()
+    if wanted not in CATEGORIES:
+        raise CommandError(f"ERR Unknown category '{wanted}'")
+    rows = [each for row in context.table for each in (row, *row.subcommands)]
+    return [row.name.encode() for row in rows if wanted in categories(row)]
+
+
+def _genpass(context: Context, args: Args) -> Reply:
+    """ACL GENPASS [bits]: hex digits."""
+    if len(args) > 3:
+        raise unfitting(args)
+    bits = integer(args[2], _BAD_BITS) if len(args) == 3 else _PASSWORD_BITS
+    if not 0 < bits <= _PASSWORD_BITS_MAX:
+        raise CommandError(_BAD_BITS)
+    digits = (bits + 3) // 4
+    numbers = [context.random_number() for _ in range(digits // 16 + 1)]
+    return "".join(f"{number:016x}" for number in numbers)[:digits].encode()
+
+
+def _dryrun(context: Context, args: Args) -> Reply:
+    """ACL DRYRUN name command [arg ...]: OK, or why not."""
+    user = context.users.get(_text(args[2]))
+    if user is None:
+        raise CommandError(f"ERR User '{_text(args[2])}' not found")
+    command = args[3:]
+    row = context.table.lookup(command[0])
+    if row is not None and row.subcommands and len(command) > 1:
+        wanted = f"{row.name}|{_text(command[1]).lower()}"
+        row = next((sub for sub in row.subcommands if sub.name == wanted), None)
+    if row is None:
+        raise CommandError(f"ERR Command '{_text(command[0])}' not found")
+    if not row.accepts(len(command)):
+        raise CommandError(f"ERR wrong number of arguments for '{row.name}' command")
+    denied = user.denies(row, command)
+    return OK if denied is None else _raw(why(denied))
+
+
+def why(denied: Denied) -> str:
+    """What was refused, and to what."""
+    name = _text(denied.name)
+    if denied.kind == "command":
+        return f"This user has no permissions to run the '{name}' command"
+    return f"This user has no permissions to access the '{name}' {denied.kind}"
+
+
+def _log(context: Context, args: Args) -> Reply:
+    """ACL LOG [count | RESET]: what was refused, newest first."""
+    log = context.users.log
+    if len(args) > 3:
+        raise unfitting(args)
+    if len(args) == 3 and args[2].upper() == b"RESET":
+        log.clear()
+        return OK
+    count = max(0, integer(args[2])) if len(args) == 3 else _LOG_ENTRIES
+    return [
+        {
+            b"count": entry.count,
+            b"reason": entry.reason.encode(),
+            b"context": entry.context.encode(),
+            b"object": entry.object,
+            b"username": _raw(entry.username),
+            b"age-seconds": max(0, context.now_ms - entry.at_ms) / 1000,
+            b"client-info": entry.client.encode(),
+        }
+        for entry in list(log)[:count]
+    ]
+
+
+def _load(context: Context, args: Args) -> Reply:
+    """ACL LOAD: the users file, whole or not at all."""
+    context.users.reload()
+    return OK
+
+
+def _save(context: Context, args: Args) -> Reply:
+    """ACL SAVE."""
+    context.users.save()
+    return OK
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_row: Final = partial(subcommand, group="server", since="6.0.0")
+_ADMIN: Final = "admin noscript loading stale"
+_OPEN: Final = "noscript loading stale"
+_NAME: Final = Arg("username")
+
+ROWS: Final[tuple[Command, ...]] = (
+    container(
+        "acl", "server", "Users, and what they may do.",
+        (
+            _row("acl|cat", _cat, -2, _OPEN, complexity="O(N) for N commands",
+                 summary="Names the categories, or the commands in one.",
+                 args=(Arg("category", optional=True),)),
+            _row("acl|deluser", _deluser, -3, _ADMIN, args=(Arg("username", multiple=True),),
+                 summary="Removes users, and ends their connections."),
+            _row("acl|dryrun", _dryrun, -4, _ADMIN, since="7.0.0",
+                 summary="Says whether a user may run a command, without running it.",
+                 args=(_NAME, Arg("command"), Arg("arg", optional=True, multiple=True))),
+            _row("acl|genpass", _genpass, -2, _OPEN, args=(Arg("bits", "integer", optional=True),),
+                 summary="Makes a password that nobody guesses."),
+            _row("acl|getuser", _getuser, 3, _ADMIN, args=(_NAME,),
+                 summary="Describes a user.", support=Support.PARTIAL,
+                 note="The commands are the rules as they were given, as Redis 7.2 has them."),
+            _row("acl|list", _list, 2, _ADMIN, summary="Describes the users, as a file does.",
+                 support=Support.PARTIAL, note="As GETUSER."),
+            _row("acl|load", _load, 2, _ADMIN, summary="Reads the users file anew."),
+            _row("acl|log", _log, -2, _ADMIN,
+                 summary="Tells what was refused for want of a right.",
+                 args=(optional(one_of("operation", Arg("count", "integer"), word("RESET"))),)),
+            _row("acl|save", _save, 2, _ADMIN, summary="Writes the users file."),
+            _row("acl|setuser", _setuser, -3, _ADMIN,
+                 summary="Makes or changes a user; durable, and known to all replicas.",
+                 args=(_NAME, Arg("rule", optional=True, multiple=True))),
+            _row("acl|users", _users, 2, _ADMIN, summary="Names the users."),
+            _row("acl|whoami", _whoami, 2, _OPEN, summary="Gives the user's name."),
+        ),
+        since="6.0.0",
+    ),
+)  # fmt: skip

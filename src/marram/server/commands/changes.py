@@ -1,0 +1,118 @@
+"""CHANGES: what was written after a position, as it is committed.
+
+Owns its grammar and reply; reading and waiting are the node's (node/feeds.py).
+
+    CHANGES $                                       [1-41, []]: where to begin, to hear of what
+    comes CHANGES 1-41 PREFIX user: BLOCK 5000            [1-43, [1-43, put, user:7, ada, 0]]
+    CHANGES 1-43 PREFIX user: BLOCK 5000            ... and so on
+
+With SNAPSHOT, CHANGES "" begins with all there is; so does a position that the log does not go on
+from any more, which is LOGGONE else. With MOVES it also says when slots came or went (event.py E4).
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from marram.commands.context import Context, WantedChanges
+from marram.commands.grammar import optional, word
+from marram.commands.spec import (
+    SYNTAX,
+    Arg,
+    Args,
+    Command,
+    CommandError,
+    KeyRange,
+    Reply,
+    Support,
+    flags,
+    integer,
+)
+from marram.foundation.coding.event import Scope, read_place
+from marram.foundation.coding.prefix import after_prefix
+from marram.foundation.coding.slots import Slots
+from marram.server.commands.cluster import slots_in
+from marram.server.commands.replication import timeout_of
+
+DEFAULT_COUNT: Final = 1000
+MAX_COUNT: Final = 100_000
+
+NOW: Final = b"$"
+
+
+def _changes(context: Context, args: Args) -> Reply:
+    """CHANGES after [PREFIX prefix] [SLOTS slots] [COUNT n] [BLOCK ms] [SNAPSHOT] [MOVES]."""
+    prefix, count, may_copy, moves = b"", DEFAULT_COUNT, False, False
+    slots: Slots | None = None
+    wait_ms: int | None = None
+    at = 2
+    while at < len(args):
+        option = args[at].upper()
+        if option in (b"SNAPSHOT", b"MOVES"):
+            may_copy, moves = may_copy or option == b"SNAPSHOT", moves or option == b"MOVES"
+            at += 1
+            continue
+        if at + 1 == len(args):
+            raise CommandError(SYNTAX)
+        value = args[at + 1]
+        if option == b"PREFIX":
+            prefix = value
+        elif option == b"SLOTS":
+            slots = slots_in(value)
+        elif option == b"COUNT":
+            count = integer(value)
+            if not 0 < count <= MAX_COUNT:
+                raise CommandError(f"ERR COUNT is 1 .. {MAX_COUNT}")
+        elif option == b"BLOCK":
+            wait_ms = timeout_of(value)
+        else:
+            raise CommandError(SYNTAX)
+        at += 2
+    after = args[1]
+    if after == NOW:
+        newest = context.newest_position()
+        context.depend_on(newest)
+        return [b"%d-%d" % tuple(context.position(newest)), []]
+    place = None
+    try:
+        place = read_place(after.decode("ascii", "replace"))
+    except ValueError as error:
+        if not may_copy:
+            raise CommandError(f"ERR {error}") from None
+    cluster = context.replication.cluster
+    if cluster is not None and slots is not None and place is None:
+        cluster.shard.check_whole(slots)
+    flags = None if slots is None else slots.flags
+    scope = Scope(context.session.keyspace, prefix, flags, moves)
+    wanted = WantedChanges(scope, after, place, may_copy, count, wait_ms)
+    return context.feeds.read(context.session, wanted)
+
+
+def _ranges(args: Args) -> list[KeyRange]:
+    """What a feed tells of: the keys with its prefix."""
+    words = [word.upper() for word in args[2:-1]]
+    prefix = args[words.index(b"PREFIX") + 3] if b"PREFIX" in words else b""
+    return [(prefix, after_prefix(prefix))]
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+ROWS: Final[tuple[Command, ...]] = (
+    Command(
+        "changes", _changes, -2, flags("readonly noscript blocking no_multi"), "marram",
+        "Gives what was written after a position, in order, each change once.",
+        since="0.3.0", complexity="O(N) for N changes since", control=True, support=Support.OWN,
+        find_ranges=_ranges,
+        args=(
+            Arg("position"),
+            Arg("prefix", "string", "PREFIX", True),
+            Arg("slots", "string", "SLOTS", True),
+            Arg("count", "integer", "COUNT", True),
+            Arg("milliseconds", "integer", "BLOCK", True),
+            optional(word("SNAPSHOT")),
+            optional(word("MOVES")),
+        ),
+    ),
+)  # fmt: skip

@@ -1,0 +1,487 @@
+"""Commands by which clients find their way in a group: CLUSTER, READONLY, ASKING, SENTINEL.
+
+Owns their replies, which are as Redis Cluster's and Redis Sentinel's, so that the clients of both
+follow the leader; who leads is the group's (context.Cluster). A server that is in no group refuses
+them as a standalone Redis does.
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from operator import itemgetter
+from typing import Any, Final
+
+from marram.commands.containers import container, subcommand
+from marram.commands.context import Cluster, Context, GroupMember, ShardMembers
+from marram.commands.spec import (
+    Arg,
+    Args,
+    Command,
+    CommandError,
+    Reply,
+    Support,
+    flags,
+    integer,
+)
+from marram.foundation.coding.slots import SLOTS, Slots, slot_of
+from marram.foundation.protocol.replies import OK, wire_to_text
+
+_SLICE: Final = 1000
+MASTER_NAME: Final = b"mymaster"
+"""The name that Sentinel's clients ask for by default; any other one is answered as well."""
+
+
+def _cluster(context: Context) -> Cluster:
+    cluster = context.replication.cluster
+    if cluster is None:
+        raise CommandError("ERR This instance has cluster support disabled")
+    return cluster
+
+
+def _digits(node: str) -> bytes:
+    """A server's id, with 40 hex digits as Redis has them."""
+    return node.encode().ljust(40, b"0")
+
+
+def _id(member: GroupMember) -> bytes:
+    return _digits(member.node)
+
+
+def _info(context: Context, args: Args) -> Reply:
+    cluster = _cluster(context)
+    shards = cluster.shards()
+    assigned = sum(len(shard.slots) for shard in shards)
+    served = sum(len(shard.slots) for shard in shards if _is_led(shard))
+    fields = {
+        "cluster_state": "ok" if served == SLOTS else "fail",
+        "cluster_slots_assigned": assigned,
+        "cluster_slots_ok": served,
+        "cluster_slots_pfail": 0,
+        "cluster_slots_fail": assigned - served,
+        "cluster_known_nodes": sum(len(shard.members) for shard in shards),
+        "cluster_size": sum(bool(shard.slots) for shard in shards),
+        "cluster_current_epoch": cluster.epoch,
+        "cluster_my_epoch": cluster.epoch,
+        "cluster_stats_messages_sent": 0,
+        "cluster_stats_messages_received": 0,
+        "total_cluster_links_buffer_limit_exceeded": 0,
+    }
+    return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
+
+
+def _myid(context: Context, args: Args) -> Reply:
+    return _digits(_cluster(context).node_id.hex())
+
+
+def _is_led(shard: ShardMembers) -> bool:
+    return bool(shard.members) and shard.members[0].role == "leader"
+
+
+def _slots(context: Context, args: Args) -> Reply:
+    found: list[tuple[int, int, list[Reply]]] = []
+    for shard in _cluster(context).shards():
+        if _is_led(shard):
+            nodes: list[Reply] = [
+                [each.host.encode(), each.port, _id(each), []] for each in shard.members
+            ]
+            found += [(first, last, nodes) for first, last in shard.slots.runs]
+    return [[first, last, *nodes] for first, last, nodes in sorted(found, key=itemgetter(0))]
+
+
+def _shards(context: Context, args: Args) -> Reply:
+    return [_shard(shard) for shard in _cluster(context).shards() if _is_led(shard)]
+
+
+def _shard(shard: ShardMembers) -> Reply:
+    nodes: list[Reply] = [
+        {
+            b"id": _id(each),
+            b"port": each.port,
+            b"ip": each.host.encode(),
+            b"endpoint": each.host.encode(),
+            b"role": b"master" if each.role == "leader" else b"replica",
+            b"replication-offset": each.lag or 0,
+            b"health": b"online" if each.is_heard else b"fail",
+        }
+        for each in shard.members
+    ]
+    slots: list[Reply] = [slot for run in shard.slots.runs for slot in run]
+    return {b"slots": slots, b"nodes": nodes}
+
+
+def _nodes(context: Context, args: Args) -> Reply:
+    cluster = _cluster(context)
+    return b"".join(
+        _line(each, shard, cluster.epoch) + b"\n"
+        for shard in cluster.shards()
+        for each in shard.members
+    )
+
+
+def _replicas(context: Context, args: Args) -> Reply:
+    cluster = _cluster(context)
+    for shard in cluster.shards():
+        for each in shard.members:
+            if _id(each) == args[2]:
+                if each.role != "leader":
+                    raise CommandError("ERR The specified node is not a master")
+                others = [other for other in shard.members if other is not each]
+                return [_line(other, shard, cluster.epoch) for other in others]
+    raise CommandError(f"ERR Unknown node {wire_to_text(args[2])}")
+
+
+def _line(member: GroupMember, shard: ShardMembers, epoch: int) -> bytes:
+    """One line of CLUSTER NODES."""
+    leader = next((each for each in shard.members if each.role == "leader"), None)
+    leads = member is leader
+    words = ["myself"] if member.is_own else []
+    words.append("master" if leads else "slave")
+    if not member.is_heard:
+        words.append("fail")
+    of = b"-" if leads or leader is None else _id(leader)
+    link = "connected" if member.is_heard else "disconnected"
+    text = f"{member.host}:{member.port}@{member.port} {','.join(words)} "
+    runs = str(shard.slots).replace(",", " ") if leads else ""
+    slots = f" {runs}" if runs else ""
+    return _id(member) + b" " + text.encode() + of + f" 0 0 {epoch} {link}{slots}".encode()
+
+
+def _keyslot(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return slot_of(args[2])
+
+
+def _slot(text: bytes) -> int:
+    slot = integer(text, "ERR Invalid or out of range slot")
+    if not 0 <= slot < SLOTS:
+        raise CommandError("ERR Invalid slot")
+    return slot
+
+
+def _keys_in(context: Context, slot: int, limit: int) -> list[bytes]:
+    found: list[bytes] = []
+    start: bytes | None = b""
+    while start is not None and len(found) < limit:
+        keys, start = context.view.keys(start, None, _SLICE)
+        found += [key for key in keys if slot_of(key) == slot]
+    return found[:limit]
+
+
+def _countkeysinslot(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return len(_keys_in(context, _slot(args[2]), 1 << 62))
+
+
+def _getkeysinslot(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    slot, count = _slot(args[2]), integer(args[3])
+    if count < 0:
+        raise CommandError("ERR Invalid number of keys")
+    return _keys_in(context, slot, count)
+
+
+def _links(context: Context, args: Args) -> Reply:
+    return [
+        {b"direction": b"to", b"node": _id(each)}
+        for each in _cluster(context).members()
+        if each.is_heard and not each.is_own
+    ]
+
+
+def _failures(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return 0
+
+
+def _refused(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    raise CommandError(
+        "ERR the members of a group change by themselves, and by 'marram cluster': see its --help"
+    )
+
+
+# -- what only marram has --------------------------------------------------------------------------
+
+
+def _status(context: Context, args: Args) -> Reply:
+    return json.dumps(_cluster(context).status()).encode()
+
+
+def _remove(context: Context, args: Args) -> Reply:
+    _cluster(context).remove(wire_to_text(args[2]))
+    return OK
+
+
+def slots_in(text: bytes) -> Slots:
+    """The slots of "0-5460,7000". Raises CommandError."""
+    try:
+        return Slots.read(text.decode("ascii", "replace"))
+    except ValueError:
+        raise CommandError("ERR Invalid or out of range slot") from None
+
+
+def _group_in(text: bytes) -> bytes:
+    try:
+        return bytes.fromhex(text.decode("ascii", "replace"))
+    except ValueError:
+        raise CommandError("ERR a group's id has 32 hex digits") from None
+
+
+def _give(context: Context, args: Args) -> Reply:
+    return _cluster(context).shard.give(slots_in(args[2]), _group_in(args[3]))
+
+
+def _take(context: Context, args: Args) -> Reply:
+    if args[2].upper() == b"NOTHING":
+        return _cluster(context).shard.cancel()
+    return _cluster(context).shard.take(slots_in(args[2]))
+
+
+def _share(context: Context, args: Args) -> Reply:
+    return _cluster(context).share()
+
+
+def _feed(context: Context, args: Args) -> Reply:
+    """[ids, position, slots, origin, [group, position, ...], [[id, [host, port, node], ...], ...]]:
+    of this group, and then all others; one that is gone has no members. nil: another member leads.
+    """
+    cluster = _cluster(context)
+    standing = cluster.standing()
+    if standing is None:
+        return None
+    context.depend_on(standing.position.sequence)  # what was only written is shown as well
+    others: list[Reply] = [
+        [_hex(shard.group), *([each.host.encode(), each.port, _id(each)] for each in shard.members)]
+        for shard in cluster.shards()[1:]
+    ]
+    others += [[_hex(group)] for group in standing.gone]
+    newest = [each for id_, at in standing.newest.items() for each in (_hex(id_), at.encode())]
+    ids = [_hex(group) for group in standing.ids]
+    position = str(standing.position).encode()
+    return [ids, position, cluster.share(), standing.origin.encode(), newest, others]
+
+
+def _hex(group: bytes) -> bytes:
+    return group.hex().encode()
+
+
+def _hear(context: Context, args: Args) -> Reply:
+    return _cluster(context).shard.hear(_group_in(args[2]), args[3])
+
+
+def _handover(context: Context, args: Args) -> Reply:
+    return _cluster(context).hand_over()
+
+
+# -- sessions --------------------------------------------------------------------------------------
+
+
+def _readonly(is_readonly: bool, context: Context, args: Args) -> Reply:
+    _cluster(context)
+    context.session.is_readonly = is_readonly
+    return OK
+
+
+def _asking(context: Context, args: Args) -> Reply:
+    _cluster(context)
+    return OK  # no slot is ever moved in a way that needs it
+
+
+# -- Sentinel --------------------------------------------------------------------------------------
+
+
+def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
+    """(the leader, the others). Raises CommandError: this server is in no group."""
+    cluster = context.replication.cluster
+    if cluster is None:
+        raise CommandError("ERR this server is in no group that could be watched")
+    members = cluster.members()
+    leader = next((each for each in members if each.role == "leader"), None)
+    return leader, [each for each in members if each is not leader]
+
+
+def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[bytes, bytes]:
+    """What Sentinel says of a server, all as text."""
+    words = kind if member.is_heard else f"{kind},s_down,disconnected"
+    fields: dict[str, Any] = {
+        "ip": member.host, "port": member.port, "runid": _id(member).decode(), "flags": words,
+        "link-pending-commands": 0, "link-refcount": 1, "last-ping-sent": 0,
+        "last-ok-ping-reply": 0, "last-ping-reply": 0, "down-after-milliseconds": 1000,
+        "info-refresh": 0,
+        "role-reported": kind, "role-reported-time": 0,
+    }  # fmt: skip
+    if kind == "master":
+        fields |= {
+            "config-epoch": 0, "num-slaves": others, "num-other-sentinels": others,
+            "quorum": (others + 1) // 2 + 1, "failover-timeout": 1000, "parallel-syncs": others,
+        }  # fmt: skip
+    elif kind == "slave":
+        fields |= {"master-link-status": "ok" if member.is_heard else "err", "slave-priority": 100}
+    found = {b"name": name}
+    return found | {key.encode(): str(value).encode() for key, value in fields.items()}
+
+
+def _masters(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    return [] if leader is None else [_state(MASTER_NAME, leader, "master", len(others))]
+
+
+def _master(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    if leader is None:
+        raise CommandError("ERR No such master with that name")
+    return _state(args[2], leader, "master", len(others))
+
+
+def _slaves(context: Context, args: Args) -> Reply:
+    """The followers, by their names, each at the leader's address.
+
+    Who asks for replicas here does not say READONLY to them, and without it only the leader
+    answers.
+    """
+    leader, others = _sentinels_view(context)
+    if leader is None:
+        return []
+    return [
+        _state(
+            f"{each.host}:{each.port}".encode(),
+            each._replace(host=leader.host, port=leader.port), "slave", 0,
+        )
+        for each in others
+    ]  # fmt: skip
+
+
+def _sentinels(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    everybody = others if leader is None else [leader, *others]
+    return [_state(_id(m), m, "sentinel", 0) for m in everybody if not m.is_own]
+
+
+def _address(context: Context, args: Args) -> Reply:
+    leader, _ = _sentinels_view(context)
+    return None if leader is None else [leader.host.encode(), b"%d" % leader.port]
+
+
+def _ckquorum(context: Context, args: Args) -> Reply:
+    leader, others = _sentinels_view(context)
+    if leader is None:
+        raise CommandError("NOQUORUM nobody leads")
+    return f"OK {len(others) + 1} usable members. A leader is elected".encode()
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_row: Final = subcommand
+_NODE: Final = Arg("node-id")
+_SLOT: Final = Arg("slot", "integer")
+_OWN: Final = Support.OWN
+_NO_MOVES: Final = "Refused: a group's members and slots change by themselves."
+_REFUSED: Final = {
+    "admin noscript stale": {"reset": -2},
+    "admin stale no_async_loading": {
+        "addslots": -3, "addslotsrange": -4, "bumpepoch": 2, "delslots": -3, "delslotsrange": -4,
+        "failover": -2, "flushslots": 2, "forget": 3, "meet": -4, "replicate": 3, "saveconfig": 2,
+        "set-config-epoch": 3, "setslot": -4,
+    },
+}  # fmt: skip
+"""By flags: the names, and their arities."""
+
+
+def _arguments(arity: int) -> tuple[Arg, ...]:
+    needed = (Arg("argument"),) * (abs(arity) - 2)
+    return needed if arity > 0 else (*needed, Arg("argument", optional=True, multiple=True))
+
+
+def _told(
+    name: str,
+    run: Callable[[Context, Args], Reply],
+    arity: int,
+    summary: str,
+    words: str = "stale",
+    **about: Any,
+) -> Command:
+    return _row(f"cluster|{name}", run, arity, words, "cluster", summary, since="3.0.0", **about)
+
+
+ROWS: Final[tuple[Command, ...]] = (
+    container(
+        "cluster", "cluster", "The elected group that this server is a member of.",
+        (
+            _told("info", _info, 2, "Says whether somebody leads, and in which epoch."),
+            _told("myid", _myid, 2, "Gives this member's id."),
+            _told("slots", _slots, 2, "Says which member serves which slots."),
+            _told("shards", _shards, 2, "The same, with more about each member."),
+            _told("nodes", _nodes, 2, "Describes the members, a line each."),
+            _told("replicas", _replicas, 3, "Describes the followers of a leader.", args=(_NODE,),
+                  words="admin stale"),
+            _told("slaves", _replicas, 3, "The older name of REPLICAS.", args=(_NODE,),
+                  words="admin stale"),
+            _told("keyslot", _keyslot, 3, "Gives the slot of a key.", args=(Arg("key", "string"),)),
+            _told("countkeysinslot", _countkeysinslot, 3, "Counts the keys of a slot.",
+                  complexity="O(N) for N keys", args=(_SLOT,)),
+            _told("getkeysinslot", _getkeysinslot, 4, "Gives keys of a slot.",
+                  complexity="O(N) for N keys", args=(_SLOT, Arg("count", "integer"))),
+            _told("links", _links, 2, "Lists the members that this one is connected to."),
+            _told("count-failure-reports", _failures, 3, "Gives 0: members vote instead.",
+                  args=(_NODE,), words="admin stale"),
+            _told("status", _status, 2, "Describes the group, and what is wrong with it, as JSON.",
+                  support=_OWN),
+            _told("remove", _remove, 3, "Has a member leave the group; by the start of its id.",
+                  support=_OWN, args=(_NODE,)),
+            _told("handover", _handover, 2, "Has the leader hand over to another member.",
+                  support=_OWN),
+            _told("share", _share, 2, "Gives the group's slots, if this member leads.",
+                  support=_OWN),
+            _told("feed", _feed, 2, "Says how far the group's changes are, and more.",
+                  support=_OWN),
+            _told("take", _take, 3, "Has the group take slots from others; NOTHING: no more.",
+                  support=_OWN, args=(Arg("slots", "string"),)),
+            _told("give", _give, 4, "Gives slots to a group that has their keys: groups ask so.",
+                  support=_OWN, args=(Arg("slots", "string"), Arg("group-id", "string"))),
+            _told("hear", _hear, 4, "Tells who has which slots: groups tell each other so.",
+                  support=_OWN, args=(Arg("group-id", "string"), Arg("atlas", "string"))),
+            *(
+                _row(f"cluster|{name}", _refused, arity, words, "cluster", _NO_MOVES,
+                     since="3.0.0", args=_arguments(arity), support=Support.PARTIAL, note=_NO_MOVES)
+                for words, names in _REFUSED.items()
+                for name, arity in names.items()
+            ),
+        ),
+        since="3.0.0",
+    ),
+    *(
+        Command(name, run, 1, flags(words), "cluster", summary, since="3.0.0", control=True)
+        for name, run, words, summary in (
+            ("readonly", partial(_readonly, True), "loading stale fast",
+             "Lets this connection read what a follower has, which may be old."),
+            ("readwrite", partial(_readonly, False), "loading stale fast", "Ends READONLY."),
+            ("asking", _asking, "fast", "Accepted: no slot moves in a way that needs it."),
+        )
+    ),
+    container(
+        "sentinel", "cluster", "What clients of Redis Sentinel ask, answered by every member.",
+        (
+            _row("sentinel|masters", _masters, 2, "stale", "cluster", "Describes the leader."),
+            _row("sentinel|master", _master, 3, "stale", "cluster", "The same, by any name.",
+                 args=(Arg("name"),)),
+            _row("sentinel|replicas", _slaves, 3, "stale", "cluster",
+                 "Describes the followers, at the leader's address: reads go there.",
+                 args=(Arg("name"),)),
+            _row("sentinel|slaves", _slaves, 3, "stale", "cluster", "The older name of REPLICAS.",
+                 args=(Arg("name"),)),
+            _row("sentinel|sentinels", _sentinels, 3, "stale", "cluster", "The other members.",
+                 args=(Arg("name"),)),
+            _row("sentinel|get-master-addr-by-name", _address, 3, "stale", "cluster",
+                 "Gives the leader's address.", args=(Arg("name"),)),
+            _row("sentinel|ckquorum", _ckquorum, 3, "stale", "cluster", "Says if anybody leads.",
+                 args=(Arg("name"),)),
+            _row("sentinel|myid", _myid, 2, "stale", "cluster", "Gives this member's id."),
+        ),
+        since="2.8.4", support=Support.PARTIAL,
+        note="There is one master, whatever its name; a group elects without sentinels.",
+    ),
+)  # fmt: skip

@@ -1,0 +1,185 @@
+"""Copying to Redis and its tools: SYNC and REPLCONF, MIGRATE.
+
+Owns their grammar; how the bytes go, is the node's (server/node/copies.py, migrations.py).
+
+`redis-cli --rdb` says REPLCONF what it can take, then SYNC, and is answered with an RDB file. There
+is no stream of commands behind it: marram's replicas speak another protocol.
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from marram.commands.grammar import syntax
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, Support, flags, integer
+from marram.foundation.protocol.replies import NO_REPLY, OK, Simple
+
+if TYPE_CHECKING:
+    from marram.commands.context import Context, Session
+
+BY_MARK: Final = b"eof"
+"""The client takes a file that ends with a mark instead of beginning with its length."""
+FUNCTIONS: Final = b"functions"
+"""It wants the functions and no keys."""
+NO_KEYS: Final = b"nothing"
+_REPLICA: Final = b"replica"
+
+_KEY_AND_KEYS: Final = (
+    "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string"
+)
+_NO_STREAM: Final = (
+    "ERR a Redis cannot be a replica of marram: copy once, with redis-cli --rdb, or let marram "
+    "import from the Redis"
+)
+_NONE_THERE: Final = Simple("NOKEY")
+_DEFAULT_MS: Final = 1000
+
+
+class Move(NamedTuple):
+    """What MIGRATE is told. login: AUTH's arguments, or none."""
+
+    host: str
+    port: int
+    keys: tuple[bytes, ...]
+    database: int
+    timeout_ms: int
+    copies: bool
+    replaces: bool
+    login: tuple[bytes, ...]
+
+
+class Copies(Protocol):
+    """The node's part."""
+
+    def send_file(self, session: Session, wishes: frozenset[bytes], *, head: bytes) -> Reply:
+        """Send an RDB file behind `head`, then end the connection."""
+        ...
+
+    def migrate(self, session: Session, move: Move) -> Reply:
+        """Move keys to another server."""
+        ...
+
+
+def _replconf(context: Context, args: Args) -> Reply:
+    """REPLCONF [option value ...]."""
+    if len(args) % 2 == 0:
+        raise CommandError(SYNTAX)
+    wishes = set(context.session.copy_wishes)
+    for at in range(1, len(args), 2):
+        option, value = args[at].lower(), args[at + 1]
+        if option == b"capa":
+            wishes |= {BY_MARK} & {value.lower()}
+        elif option == b"listening-port":
+            wishes.add(_REPLICA)
+        elif option == b"rdb-only":
+            if integer(value):
+                wishes.discard(_REPLICA)
+        elif option == b"rdb-filter-only":
+            wishes -= {FUNCTIONS, NO_KEYS}
+            if value.lower() not in (b"", FUNCTIONS):
+                shown = value.decode("utf-8", "surrogateescape")
+                raise CommandError(f"ERR Unsupported rdb-filter-only option: {shown}")
+            wishes.add(value.lower() or NO_KEYS)
+        elif option == b"ack":
+            return NO_REPLY
+        elif option != b"ip-address":
+            shown = args[at].decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR Unrecognized REPLCONF option: {shown}")
+    context.session.copy_wishes = frozenset(wishes)
+    return OK
+
+
+def _sync(context: Context, args: Args) -> Reply:
+    """SYNC; PSYNC replicationid offset: an RDB file."""
+    wishes = context.session.copy_wishes
+    if _REPLICA in wishes:
+        raise CommandError(_NO_STREAM)
+    head = b"" if len(args) == 1 else b"+FULLRESYNC %b 0\r\n" % (b"0" * 40)
+    return context.copies.send_file(context.session, wishes, head=head)
+
+
+def _migrate(context: Context, args: Args) -> Reply:
+    """MIGRATE host port key|"" database timeout [COPY] [REPLACE] [AUTH password]
+    [AUTH2 user password] [KEYS key ...].
+    """
+    copies = replaces = False
+    login: tuple[bytes, ...] = ()
+    keys: tuple[bytes, ...] = (args[3],)
+    words = iter(range(6, len(args)))
+    for at in words:
+        option = args[at].upper()
+        if option == b"COPY":
+            copies = True
+        elif option == b"REPLACE":
+            replaces = True
+        elif option in (b"AUTH", b"AUTH2"):
+            login = tuple(_operands(args, words, 1 if option == b"AUTH" else 2))
+        elif option == b"KEYS":
+            if args[3]:
+                raise CommandError(_KEY_AND_KEYS)
+            keys = tuple(args[at + 1 :])
+            break
+        else:
+            raise CommandError(SYNTAX)
+    timeout_ms, database, port = integer(args[5]), integer(args[4]), integer(args[2])
+    found = tuple(key for key in dict.fromkeys(keys) if key and context.view.exists(key))
+    if not found:
+        return _NONE_THERE
+    if context.in_transaction:
+        raise CommandError("ERR MIGRATE takes its time, and nothing waits inside MULTI")
+    move = Move(
+        args[1].decode("utf-8", "replace"), port, found, database,
+        timeout_ms if timeout_ms > 0 else _DEFAULT_MS, copies, replaces, login,
+    )  # fmt: skip
+    return context.copies.migrate(context.session, move)
+
+
+def _operands(args: Args, words: Iterator[int], count: int) -> Iterator[bytes]:
+    for _ in range(count):
+        at = next(words, None)
+        if at is None:
+            raise CommandError(SYNTAX)
+        yield args[at]
+
+
+def _moved_keys(args: Args) -> list[int]:
+    """Where MIGRATE's keys are."""
+    if args[3]:
+        return [3]
+    places = (at for at in range(6, len(args)) if args[at].upper() == b"KEYS")
+    return list(range(next(places, len(args)) + 1, len(args)))
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_SYNCS: Final = flags("admin noscript no_async_loading no_multi")
+_NOTE: Final = "An RDB file, and no stream behind it."
+
+ROWS: Final[tuple[Command, ...]] = (
+    Command(
+        "replconf", _replconf, -1, flags("admin noscript loading stale allow_busy"), "server",
+        "Says what SYNC should send; redis-cli --rdb does.",
+        since="3.0.0", control=True, support=Support.PARTIAL, note="What copying takes.",
+    ),
+    Command(
+        "sync", _sync, 1, _SYNCS, "server", "Sends all data as an RDB file.",
+        control=True, support=Support.PARTIAL, note=_NOTE,
+    ),
+    Command(
+        "psync", _sync, -3, _SYNCS, "server", "The same, as newer tools ask for it.",
+        since="2.8.0", control=True, support=Support.PARTIAL, note=_NOTE,
+        args=syntax("replicationid offset"),
+    ),
+    Command(
+        "migrate", _migrate, -6, flags("write movablekeys"), "generic",
+        "Moves keys to another server, a Redis or a marram; others are served meanwhile.",
+        since="2.6.0", complexity="O(N)", keys=(3, 3, 1), control=True, find_keys=_moved_keys,
+        args=syntax(
+            "host port key destination-db timeout [COPY] [REPLACE] [AUTH password] "
+            "[AUTH2 username password] [KEYS key ...]"
+        ),
+    ),
+)  # fmt: skip

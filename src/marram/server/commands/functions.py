@@ -1,0 +1,220 @@
+"""FUNCTION, and FCALL with its read-only form.
+
+Owns their handlers and rows, and what these ask of libraries; which there are, and running what is
+in them, is the node's (marram.server.node.libraries).
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any, Final, Protocol
+
+from marram.commands.containers import container, subcommand, unfitting
+from marram.commands.context import Context
+from marram.commands.glob import Glob
+from marram.commands.grammar import one_of, optional, word
+from marram.commands.spec import Arg, Args, Command, CommandError, Reply
+from marram.foundation.protocol.replies import OK, SetReply, Simple
+from marram.server.commands.scripting import count_keys, script_row
+
+_ENGINE: Final = b"LUA"
+_POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
+
+
+class Function(Protocol):
+    """A function of a library."""
+
+    @property
+    def name(self) -> bytes: ...
+    @property
+    def description(self) -> bytes | None: ...
+    @property
+    def flags(self) -> Sequence[str]: ...
+
+
+class Library(Protocol):
+    """Functions that came together."""
+
+    @property
+    def name(self) -> bytes: ...
+    @property
+    def text(self) -> bytes: ...
+    @property
+    def functions(self) -> Sequence[Function]: ...
+
+
+class Libraries(Protocol):
+    """Functions that stay; all of these may raise CommandError."""
+
+    def __iter__(self) -> Iterator[Library]: ...
+    def load(self, text: bytes, *, replaces: bool) -> bytes:
+        """Add a library; its name."""
+        ...
+
+    def remove(self, name: bytes) -> None:
+        """Remove one."""
+        ...
+
+    def flush(self) -> None:
+        """Remove them all."""
+        ...
+
+    def dump(self) -> bytes:
+        """All of them, for restore()."""
+        ...
+
+    def restore(self, payload: bytes, policy: bytes) -> None:
+        """Add those of a dump. policy: APPEND, REPLACE or FLUSH."""
+        ...
+
+    def find(self, name: bytes) -> Any:
+        """The function of a name, for call()."""
+        ...
+
+    def call(self, function: Any, command: Args, num_keys: int, *, reads_only: bool) -> Reply:
+        """Run it for an FCALL; what it returns."""
+        ...
+
+    def running(self) -> dict[bytes, Any] | None:
+        """What runs now, as FUNCTION STATS tells of it."""
+        ...
+
+
+def _fcall(context: Context, args: Args, *, reads_only: bool = False) -> Reply:
+    """FCALL function numkeys [key ...] [arg ...]."""
+    function = context.libraries.find(args[1])
+    count = count_keys(args, "ERR Bad number of keys provided")
+    return context.libraries.call(function, args, count, reads_only=reads_only)
+
+
+def _load(context: Context, args: Args) -> Reply:
+    """FUNCTION LOAD [REPLACE] code."""
+    for given in args[2:-1]:
+        if given.upper() != b"REPLACE":
+            shown = given.decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR Unknown option given: {shown}")
+    return context.libraries.load(args[-1], replaces=len(args) > 3)
+
+
+def _list(context: Context, args: Args) -> Reply:
+    """FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
+    left, pattern = {b"WITHCODE", b"LIBRARYNAME"}, Glob(b"*")
+    words = iter(args[2:])
+    for given in words:
+        option = given.upper()
+        if option not in left:
+            shown = given.decode("utf-8", "surrogateescape")
+            raise CommandError(f"ERR Unknown argument {shown}")
+        left.remove(option)
+        if option == b"LIBRARYNAME":
+            name = next(words, None)
+            if name is None:
+                raise CommandError("ERR library name argument was not given")
+            pattern = Glob(name.lower())
+    found = []
+    for library in context.libraries:
+        if pattern.matches(library.name.lower()):
+            shown_library: dict[bytes, Any] = {
+                b"library_name": library.name,
+                b"engine": _ENGINE,
+                b"functions": [
+                    {
+                        b"name": function.name,
+                        b"description": function.description,
+                        b"flags": SetReply([Simple(flag) for flag in function.flags]),
+                    }
+                    for function in library.functions
+                ],
+            }
+            if b"WITHCODE" not in left:
+                shown_library[b"library_code"] = library.text
+            found.append(shown_library)
+    return found
+
+
+def _delete(context: Context, args: Args) -> Reply:
+    context.libraries.remove(args[2])
+    return OK
+
+
+def _flush(context: Context, args: Args) -> Reply:
+    if len(args) > 3:
+        raise unfitting(args)
+    if len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC"):
+        raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
+    context.libraries.flush()
+    return OK
+
+
+def _dump(context: Context, args: Args) -> Reply:
+    return context.libraries.dump()
+
+
+def _restore(context: Context, args: Args) -> Reply:
+    """FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]."""
+    if len(args) > 4:
+        raise unfitting(args)
+    policy = args[3].upper() if len(args) == 4 else b"APPEND"
+    if policy not in _POLICIES:
+        raise CommandError(
+            "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
+        )
+    context.libraries.restore(args[2], policy)
+    return OK
+
+
+def _kill(context: Context, args: Args) -> Reply:
+    context.scripts.kill(function=True)
+    return OK
+
+
+def _stats(context: Context, args: Args) -> Reply:
+    running = context.libraries.running()
+    libraries = list(context.libraries)
+    counts = {
+        b"libraries_count": len(libraries),
+        b"functions_count": sum(len(library.functions) for library in libraries),
+    }
+    return {b"running_script": running, b"engines": {_ENGINE: counts}}
+
+
+_row: Final = partial(subcommand, group="scripting", since="7.0.0")
+_MODE: Final = optional(one_of("async", word("ASYNC"), word("SYNC")))
+_POLICY: Final = optional(one_of("policy", word("FLUSH"), word("APPEND"), word("REPLACE")))
+
+ROWS: Final[tuple[Command, ...]] = (
+    script_row("fcall", partial(_fcall), "function", "7.0.0",
+               "Runs a function of a library, as one batch."),
+    script_row("fcall_ro", partial(_fcall, reads_only=True), "function", "7.0.0",
+               "Runs a function that writes nothing."),
+    container(
+        "function", "scripting", "Libraries of functions, which are kept like data.",
+        (
+            _row("function|load", _load, -3, "denyoom noscript write",
+                 summary="Adds a library; gives its name.",
+                 args=(optional(word("REPLACE")), Arg("function-code"))),
+            _row("function|list", _list, -2, "noscript", summary="Describes the libraries.",
+                 complexity="O(N) for N functions",
+                 args=(Arg("library-name-pattern", token="LIBRARYNAME", optional=True),
+                       optional(word("WITHCODE")))),
+            _row("function|delete", _delete, 3, "noscript write", summary="Removes a library.",
+                 args=(Arg("library-name"),)),
+            _row("function|flush", _flush, -2, "noscript write", summary="Removes all libraries.",
+                 complexity="O(N) for N functions", args=(_MODE,)),
+            _row("function|dump", _dump, 2, "noscript",
+                 summary="Gives all libraries as bytes that FUNCTION RESTORE takes.",
+                 complexity="O(N) for N functions"),
+            _row("function|restore", _restore, -3, "denyoom noscript write",
+                 summary="Adds the libraries that FUNCTION DUMP gave, also Redis's.",
+                 complexity="O(N) for N functions", args=(Arg("serialized-value"), _POLICY)),
+            _row("function|kill", _kill, 2, "allow_busy noscript",
+                 summary="Ends the function that runs, if it has written nothing."),
+            _row("function|stats", _stats, 2, "allow_busy noscript",
+                 summary="Says which function runs, and how many there are."),
+        ),
+        since="7.0.0",
+    ),
+)  # fmt: skip

@@ -1,0 +1,196 @@
+"""SUBSCRIBE, PUBLISH and their kin.
+
+Owns their handlers and rows; who is subscribed and how messages travel is the node's.
+
+A subscription is acknowledged by one message a channel, not by a reply: pushed beside the replies,
+in order with them, or, where EXEC runs the command, as the command's element of EXEC's array.
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from marram.commands.containers import container, subcommand, unfitting
+from marram.commands.context import Channels, Context, Session
+from marram.commands.glob import Glob
+from marram.commands.spec import Arg, Args, Command, Reply, flags
+from marram.foundation.protocol.replies import NO_REPLY, Push
+
+
+def _subscribe(context: Context, args: Args) -> Reply:
+    """SUBSCRIBE channel [channel ...]."""
+    return _change(context, b"subscribe", args[1:], context.channels.subscribe)
+
+
+def _ssubscribe(context: Context, args: Args) -> Reply:
+    """SSUBSCRIBE channel [channel ...]."""
+    return _change(context, b"ssubscribe", args[1:], context.shard_channels.subscribe)
+
+
+def _sunsubscribe(context: Context, args: Args) -> Reply:
+    """SUNSUBSCRIBE [channel ...]: without channels, from all."""
+    names = args[1:] or list(context.session.shard_channels)
+    return _change(context, b"sunsubscribe", names, context.shard_channels.unsubscribe)
+
+
+def _psubscribe(context: Context, args: Args) -> Reply:
+    """PSUBSCRIBE pattern [pattern ...]."""
+    return _change(context, b"psubscribe", args[1:], context.channels.psubscribe)
+
+
+def _unsubscribe(context: Context, args: Args) -> Reply:
+    """UNSUBSCRIBE [channel ...]: without channels, from all."""
+    names = args[1:] or list(context.session.channels)
+    return _change(context, b"unsubscribe", names, context.channels.unsubscribe)
+
+
+def _punsubscribe(context: Context, args: Args) -> Reply:
+    """PUNSUBSCRIBE [pattern ...]: without patterns, from all."""
+    names = args[1:] or list(context.session.patterns)
+    return _change(context, b"punsubscribe", names, context.channels.punsubscribe)
+
+
+def _change(
+    context: Context, verb: bytes, names: Sequence[bytes], change: Callable[[Session, bytes], None]
+) -> Reply:
+    """Change the subscriptions one by one, each with its acknowledgement."""
+    session, is_sharded = context.session, verb.startswith((b"ss", b"sun"))
+
+    def left() -> int:
+        return len(session.shard_channels) if is_sharded else session.subscriptions
+
+    messages = []
+    for name in names:
+        change(session, name)
+        messages.append(Push([verb, name, left()]))
+    if not names:  # nothing to leave is acknowledged all the same, once
+        messages.append(Push([verb, None, left()]))
+    if context.in_transaction:
+        return messages[0] if len(messages) == 1 else messages
+    for message in messages:
+        context.push(message)
+    return NO_REPLY
+
+
+def _publish(context: Context, args: Args) -> Reply:
+    """PUBLISH channel message: how many got it."""
+    return context.publish(args[1], args[2])
+
+
+def _spublish(context: Context, args: Args) -> Reply:
+    """SPUBLISH channel message: how many got it."""
+    return context.publish(args[1], args[2], is_sharded=True)
+
+
+def _channels(context: Context, args: Args) -> Reply:
+    return _named(context.channels, args)
+
+
+def _named(channels: Channels, args: Args) -> Reply:
+    if len(args) > 3:
+        raise unfitting(args)
+    if len(args) == 2:
+        return list(channels.names())
+    matches = Glob(args[2]).matches
+    return [name for name in channels.names() if matches(name)]
+
+
+def _numsub(context: Context, args: Args) -> Reply:
+    return _counted(context.channels, args)
+
+
+def _counted(channels: Channels, args: Args) -> Reply:
+    found: list[Reply] = []
+    for name in args[2:]:
+        found += (name, channels.count(name))
+    return found
+
+
+def _numpat(context: Context, args: Args) -> Reply:
+    return context.channels.num_patterns()
+
+
+def _shard_channels(context: Context, args: Args) -> Reply:
+    return _named(context.shard_channels, args)
+
+
+def _shard_numsub(context: Context, args: Args) -> Reply:
+    return _counted(context.shard_channels, args)
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_WORDS: Final = flags("pubsub noscript loading stale")
+_ASK: Final = "pubsub loading stale"
+_row: Final = partial(subcommand, group="pubsub")
+_PATTERN: Final = Arg("pattern", "pattern", optional=True)
+_SOME: Final = Arg("channel", optional=True, multiple=True)
+
+ROWS: Final[tuple[Command, ...]] = (
+    Command(
+        "subscribe", _subscribe, -2, _WORDS, "pubsub", "Listens to channels.", since="2.0.0",
+        complexity="O(N) for N channels", control=True, args=(Arg("channel", multiple=True),),
+    ),
+    Command(
+        "unsubscribe", _unsubscribe, -1, _WORDS, "pubsub",
+        "Stops listening to channels, or to all.", since="2.0.0",
+        complexity="O(N) for N channels", control=True, args=(_SOME,),
+    ),
+    Command(
+        "psubscribe", _psubscribe, -2, _WORDS, "pubsub",
+        "Listens to the channels that match patterns.", since="2.0.0",
+        complexity="O(N) for N patterns", control=True,
+        args=(Arg("pattern", "pattern", multiple=True),),
+    ),
+    Command(
+        "punsubscribe", _punsubscribe, -1, _WORDS, "pubsub",
+        "Stops listening to patterns, or to all.", since="2.0.0",
+        complexity="O(N) for N patterns", control=True,
+        args=(Arg("pattern", "pattern", optional=True, multiple=True),),
+    ),
+    Command(
+        "publish", _publish, 3, flags("pubsub loading stale fast"), "pubsub",
+        "Sends a message to a channel and counts who gets it.", since="2.0.0",
+        complexity="O(N+M) for N subscribers and M patterns", control=True,
+        args=(Arg("channel"), Arg("message")),
+    ),
+    Command(
+        "ssubscribe", _ssubscribe, -2, _WORDS, "pubsub",
+        "Listens to channels that belong to a slot, as keys do.", since="7.0.0",
+        complexity="O(N) for N channels", control=True, args=(Arg("channel", multiple=True),),
+    ),
+    Command(
+        "sunsubscribe", _sunsubscribe, -1, _WORDS, "pubsub",
+        "Stops listening to such channels, or to all.", since="7.0.0",
+        complexity="O(N) for N channels", control=True, args=(_SOME,),
+    ),
+    Command(
+        "spublish", _spublish, 3, flags("pubsub loading stale fast"), "pubsub",
+        "Sends a message to such a channel, within the group that has its slot.", since="7.0.0",
+        complexity="O(N) for N subscribers", control=True, args=(Arg("channel"), Arg("message")),
+    ),
+    container(
+        "pubsub", "pubsub", "Who listens to what.",
+        (
+            _row("pubsub|channels", _channels, -2, _ASK, since="2.8.0",
+                 summary="Names the channels somebody listens to.",
+                 complexity="O(N) for N channels", args=(_PATTERN,)),
+            _row("pubsub|numsub", _numsub, -2, _ASK, since="2.8.0",
+                 summary="Counts the subscribers of channels, patterns aside.",
+                 complexity="O(N) for N channels", args=(_SOME,)),
+            _row("pubsub|numpat", _numpat, 2, _ASK, since="2.8.0",
+                 summary="Counts the different patterns."),
+            _row("pubsub|shardchannels", _shard_channels, -2, _ASK, since="7.0.0",
+                 summary="Names the sharded channels somebody listens to.",
+                 complexity="O(N) for N channels", args=(_PATTERN,)),
+            _row("pubsub|shardnumsub", _shard_numsub, -2, _ASK, since="7.0.0",
+                 summary="Counts the subscribers of sharded channels.",
+                 complexity="O(N) for N channels", args=(_SOME,)),
+        ),
+        since="2.8.0",
+    ),
+)  # fmt: skip

@@ -1,0 +1,171 @@
+"""EVAL, EVALSHA and their read-only forms; SCRIPT.
+
+Owns their handlers and rows, and what these ask of scripts; running them is the node's
+(marram.server.node.scripts).
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol
+
+from marram.commands.containers import container, subcommand
+from marram.commands.context import Context
+from marram.commands.grammar import KEY, one_of, optional, repeated, word
+from marram.commands.spec import (
+    NOT_AN_INTEGER,
+    Arg,
+    Args,
+    Command,
+    CommandError,
+    Reply,
+    Support,
+    flags,
+    integer,
+)
+from marram.foundation.protocol.replies import OK
+
+
+class Scripts(Protocol):
+    """Scripts in Lua, by the SHA1 of their texts."""
+
+    def load(self, text: bytes) -> bytes:
+        """Keep a text; returns its SHA1. Raises CommandError: it is no script."""
+        ...
+
+    def exists(self, name: bytes) -> bool:
+        """Whether there is a text of that SHA1."""
+        ...
+
+    def flush(self) -> None:
+        """Forget them all."""
+        ...
+
+    def run(self, command: Args, reads_only: bool) -> Reply:
+        """What one returns to EVALSHA. Raises CommandError: there is none, or it failed."""
+        ...
+
+    def run_text(self, command: Args, reads_only: bool) -> Reply:
+        """What one returns to EVAL, which brings it. Raises CommandError: it is none, or failed."""
+        ...
+
+    def kill(self, *, function: bool = False) -> None:
+        """End the one that runs, or the function. Raises CommandError: none does, or it wrote."""
+        ...
+
+
+def _eval(context: Context, args: Args) -> Reply:
+    return context.scripts.run_text(args, False)
+
+
+def _eval_ro(context: Context, args: Args) -> Reply:
+    return context.scripts.run_text(args, True)
+
+
+def _evalsha(context: Context, args: Args) -> Reply:
+    return context.scripts.run(args, False)
+
+
+def _evalsha_ro(context: Context, args: Args) -> Reply:
+    return context.scripts.run(args, True)
+
+
+def count_keys(args: Args, refusal: str = NOT_AN_INTEGER) -> int:
+    """How many keys follow args[2], which says so. Raises CommandError."""
+    count = integer(args[2], refusal)
+    if count > len(args) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    return count
+
+
+def _keys(args: Args) -> list[int]:
+    """Where the keys are; none if their number is none."""
+    try:
+        return list(range(3, 3 + count_keys(args)))
+    except CommandError:
+        return []
+
+
+def _load(context: Context, args: Args) -> Reply:
+    return context.scripts.load(args[2])
+
+
+def _exists(context: Context, args: Args) -> Reply:
+    return [int(context.scripts.exists(name)) for name in args[2:]]
+
+
+def _flush(context: Context, args: Args) -> Reply:
+    if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    context.scripts.flush()
+    return OK
+
+
+def _kill(context: Context, args: Args) -> Reply:
+    context.scripts.kill()
+    return OK
+
+
+def _debug(context: Context, args: Args) -> Reply:
+    mode = args[2].upper()
+    if mode in (b"YES", b"SYNC"):
+        raise CommandError("ERR scripts cannot be debugged here")
+    if mode != b"NO":
+        raise CommandError("ERR Use SCRIPT DEBUG YES/SYNC/NO")
+    return OK
+
+
+_WORDS: Final = "noscript stale skip_monitor no_mandatory_keys movablekeys"
+_MANY_KEYS: Final = optional(repeated(KEY))
+_MANY_ARGS: Final = Arg("arg", optional=True, multiple=True)
+
+
+def script_row(
+    name: str, run: Callable[[Context, Args], Reply], what: str, since: str, summary: str
+) -> Command:
+    """The row of EVAL, or of one of its kin. what: they run."""
+    reads_only = name.endswith("_ro")
+    return Command(
+        name, run, -3, flags(f"readonly {_WORDS}" if reads_only else _WORDS), "scripting", summary,
+        since=since, complexity="Depends on the script that is executed.", control=True,
+        find_keys=_keys, args=(Arg(what), Arg("numkeys", "integer"), _MANY_KEYS, _MANY_ARGS),
+    )  # fmt: skip
+
+
+_sub: Final = partial(subcommand, since="2.6.0")
+
+ROWS: Final[tuple[Command, ...]] = (
+    script_row("eval", _eval, "script", "2.6.0", "Runs a script in Lua, as one batch."),
+    script_row("evalsha", _evalsha, "sha1", "2.6.0", "Runs a script that the server has."),
+    script_row("eval_ro", _eval_ro, "script", "7.0.0",
+         "Runs a script that writes nothing."),
+    script_row("evalsha_ro", _evalsha_ro, "sha1", "7.0.0",
+         "Runs a script that the server has, and that writes nothing."),
+    container(
+        "script", "scripting", "The scripts that the server has.",
+        (
+            _sub("script|load", _load, 3, "noscript stale", "scripting",
+                 "Keeps a script until SCRIPT FLUSH; gives its SHA1.", args=(Arg("script"),),
+                 complexity="O(N) with N being the length in bytes of the script body."),
+            _sub("script|exists", _exists, -3, "noscript", "scripting",
+                 "Says of each SHA1 if the server has the script.",
+                 args=(Arg("sha1", multiple=True),),
+                 complexity="O(N) with N being the number of scripts to check."),
+            _sub("script|flush", _flush, -2, "noscript", "scripting", "Forgets all scripts.",
+                 args=(optional(one_of("async", word("ASYNC"), word("SYNC"))),),
+                 complexity="O(N) with N being the number of scripts in cache"),
+            _sub("script|kill", _kill, 2, "noscript allow_busy", "scripting",
+                 "Ends the script that runs, if it has written nothing."),
+            _sub("script|debug", _debug, 3, "noscript", "scripting",
+                 "Takes NO: there is no debugger.", since="3.2.0", support=Support.PARTIAL,
+                 note="Only NO.",
+                 args=(one_of("mode", word("YES"), word("SYNC"), word("NO")),)),
+        ),
+        since="2.6.0",
+    ),
+)  # fmt: skip

@@ -1,0 +1,356 @@
+"""SNAPSHOT and COMMITAT: a read view that stays put, and optimistic transactions over it.
+
+Owns their grammar and replies; pinning, and what counts as changed, is the store's.
+
+A session opens a snapshot, reads from it in as many commands as it likes, and either closes it or
+commits: COMMITAT applies its writes as one batch if nothing that it says it read has been written
+since. Snapshots belong to their session and end with it.
+
+H1  every answer from a snapshot is as of one position and one time, in the keyspace that was
+    selected when it was opened.
+H2  COMMITAT writes all or nothing, and only if no key it names in READS and no key of a range it
+    names in RANGES was written since the snapshot, and nothing that the snapshot has shown has come
+    to its deadline. It ends the snapshot either way, unless its arguments are malformed.
+H3  bounds are SCANRANGE's: a key, whatever its bytes; only "", which is no key, means "no bound".
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, NamedTuple
+
+from marram.commands.containers import container, subcommand
+from marram.commands.context import Context, OpenSnapshot
+from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
+from marram.commands.ordered import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
+from marram.commands.spec import (
+    SYNTAX,
+    WRONG_TYPE,
+    Arg,
+    Args,
+    Command,
+    CommandError,
+    KeyRange,
+    Reply,
+    Support,
+    counted,
+    flags,
+    integer,
+    wall_deadline,
+)
+from marram.foundation.coding.batch import Change, delete, delete_range, put
+from marram.foundation.coding.entry import (
+    TYPE_STRING,
+    Stored,
+    deadline_of,
+    entry_of,
+    is_expired,
+    is_string,
+    lasts_until,
+)
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.protocol.replies import OK
+from marram.storage.store.clock import store_time, wall_time
+
+NO_SNAPSHOT: Final = "ERR no such snapshot"
+CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
+
+Range = tuple[bytes, bytes | None]
+
+
+# -- SNAPSHOT --------------------------------------------------------------------------------------
+
+
+def _open(context: Context, args: Args) -> Reply:
+    """SNAPSHOT OPEN: [id, [epoch, sequence number]]."""
+    snapshot_id = context.snapshots.open(context.session, context.now_ms)
+    opened = _find(context, b"%d" % snapshot_id)
+    return [snapshot_id, context.position(opened.pin.position)]
+
+
+def _close(context: Context, args: Args) -> Reply:
+    """SNAPSHOT CLOSE id."""
+    if not context.snapshots.close(context.session, integer(args[2])):
+        raise CommandError(NO_SNAPSHOT)
+    return OK
+
+
+def _get(context: Context, args: Args) -> Reply:
+    """SNAPSHOT GET id key [key ...]: a list of values."""
+    snapshot = _find(context, args[2])
+    served = snapshot.served
+    held = (
+        snapshot.pin.get(snapshot.keyspace, key) if served is None or served[slot_of(key)] else None
+        for key in args[3:]
+    )
+    return [
+        None if value is None or is_expired(value, snapshot.now_ms) else _shown(snapshot, value)
+        for value in held
+    ]
+
+
+def _scan(context: Context, args: Args) -> Reply:
+    """SNAPSHOT SCAN id start stop [LIMIT n] [REV] [DEADLINES]: [cursor or null, [key, value, ...]].
+
+    Collections are left out. The cursor is the next call's start, with REV its stop; null at the
+    end. DEADLINES: each value has its deadline behind it, ms since 1970, or 0 for none.
+    """
+    snapshot = _find(context, args[2])
+    limit, reverse, has_deadlines = _scan_options(args)
+    start, stop = args[3], args[4] or None
+    rows: list[bytes | int] = []
+    served = snapshot.served
+    left, size, last = limit, 0, b""
+    onward: bytes | None = None
+    while left > 0 and size < MAX_ANSWER_BYTES:
+        found, onward = snapshot.pin.chunk(
+            snapshot.keyspace, start, stop, min(left, SLICE), snapshot.now_ms, reverse=reverse
+        )
+        for key, held in found:
+            if size >= MAX_ANSWER_BYTES:
+                onward = last if reverse else last + b"\0"
+                break
+            last = key
+            if not is_string(held) or (served is not None and not served[slot_of(key)]):
+                continue
+            value = _shown(snapshot, held)
+            rows += (key, value)
+            if has_deadlines:
+                rows.append(wall_time(deadline_of(held), context.view.ahead_ms))
+            size += len(key) + len(value)
+            left -= 1
+        if onward is None:
+            break
+        if reverse:
+            stop = onward
+        else:
+            start = onward
+    return [onward, rows]
+
+
+def _scan_options(args: Args) -> tuple[int, bool, bool]:
+    limit, reverse, has_deadlines = DEFAULT_LIMIT, False, False
+    words = iter(args[5:])
+    for given in words:
+        option = given.upper()
+        if option == b"LIMIT":
+            limit = limit_of(words)
+        elif option == b"REV":
+            reverse = True
+        elif option == b"DEADLINES":
+            has_deadlines = True
+        else:
+            raise CommandError(SYNTAX)
+    return limit, reverse, has_deadlines
+
+
+def _changed(context: Context, args: Args) -> Reply:
+    """SNAPSHOT CHANGED id [READS n key ...] [RANGES n start stop ...]: 1 or 0, as for H2."""
+    snapshot = _find(context, args[2])
+    at, read = _reads(args, 3)
+    if at != len(args):
+        raise CommandError(SYNTAX)
+    keys = [args[index] for index in read.keys]
+    return int(context.snapshots.changed_since(snapshot, keys, read.ranges))
+
+
+# -- COMMITAT --------------------------------------------------------------------------------------
+
+
+class _Read(NamedTuple):
+    """What was read: indexes of the keys in the arguments, and ranges."""
+
+    keys: list[int]
+    ranges: list[Range]
+
+
+class _Write(NamedTuple):
+    """One write; the index is the key's, 0 for a range's."""
+
+    at: int
+    word: bytes
+    operands: Args
+
+
+def commitat(context: Context, args: Args) -> Reply:
+    """COMMITAT id [READS n key ...] [RANGES n start stop ...]
+    WRITES n [PUT key value deadline-ms | DEL key | DELRANGE start stop ...]: [epoch, sequence].
+
+    `deadline-ms` is a time in ms since 1970, or 0 for none. Refused with CONFLICT (H2).
+    """
+    snapshot = _find(context, args[1])
+    read, writes = _commit_parts(args)
+    ahead_ms = context.view.ahead_ms
+    changes = [_change(snapshot.keyspace, write, ahead_ms) for write in writes]
+    keys = [args[index] for index in read.keys]
+    conflict = context.snapshots.changed_since(snapshot, keys, read.ranges)
+    context.snapshots.close(context.session, integer(args[1]))
+    if conflict:
+        raise CommandError(CONFLICT)
+    if not changes:
+        return context.position(snapshot.pin.position)
+    return context.position(context.append(changes))
+
+
+def _change(keyspace: int, write: _Write, ahead_ms: int) -> Change:
+    operands = write.operands
+    if write.word == b"PUT":
+        deadline_ms = wall_deadline(operands[2], "commitat")
+        return put(keyspace, operands[0], operands[1], store_time(deadline_ms, ahead_ms))
+    if write.word == b"DEL":
+        return delete(keyspace, operands[0])
+    return delete_range(keyspace, operands[0], operands[1] or None)
+
+
+_OPERANDS: Final = {b"PUT": 3, b"DEL": 1, b"DELRANGE": 2}
+
+
+def _commit_parts(args: Args) -> tuple[_Read, list[_Write]]:
+    """What COMMITAT says it read and writes. Raises CommandError: malformed."""
+    at, read = _reads(args, 2)
+    if at >= len(args) or args[at].upper() != b"WRITES":
+        raise CommandError(SYNTAX)
+    count = counted(args, at + 1, least=2)
+    at += 2
+    writes: list[_Write] = []
+    for _ in range(count):
+        name = args[at].upper() if at < len(args) else b""
+        if name not in _OPERANDS or at + _OPERANDS[name] >= len(args):
+            raise CommandError(SYNTAX)
+        operands = args[at + 1 : at + 1 + _OPERANDS[name]]
+        writes.append(_Write(0 if name == b"DELRANGE" else at + 1, name, operands))
+        at += 1 + _OPERANDS[name]
+    if at != len(args):
+        raise CommandError(SYNTAX)
+    return read, writes
+
+
+def _reads(args: Args, at: int) -> tuple[int, _Read]:
+    """[READS n key ...] [RANGES n start stop ...] from `at` on, and where they end."""
+    read = _Read([], [])
+    if at < len(args) and args[at].upper() == b"READS":
+        count = counted(args, at + 1, least=1)
+        read.keys.extend(range(at + 2, at + 2 + count))
+        at += 2 + count
+    if at < len(args) and args[at].upper() == b"RANGES":
+        count = counted(args, at + 1, least=2)
+        at += 2
+        for first in range(at, at + 2 * count, 2):
+            read.ranges.append((args[first], args[first + 1] or None))
+        at += 2 * count
+    return at, read
+
+
+def _commit_keys(args: Args) -> list[int]:
+    """Where COMMITAT's keys are; none where it is malformed, which running it will say."""
+    try:
+        read, writes = _commit_parts(args)
+    except CommandError:
+        return []
+    return read.keys + [write.at for write in writes if write.at]
+
+
+def _commit_ranges(args: Args) -> list[KeyRange]:
+    """Which ranges COMMITAT names; none where it is malformed."""
+    try:
+        read, writes = _commit_parts(args)
+    except CommandError:
+        return []
+    ranges = [write.operands for write in writes if write.word == b"DELRANGE"]
+    return read.ranges + [(start, stop or None) for start, stop in ranges]
+
+
+def _changed_ranges(args: Args) -> list[KeyRange]:
+    """Likewise of SNAPSHOT CHANGED; what keys it names counts as ranges of one."""
+    try:
+        _, read = _reads(args, 3)
+    except CommandError:
+        return []
+    keys = [args[index] for index in read.keys]
+    return read.ranges + [(key, key + b"\0") for key in keys]
+
+
+# -- private ---------------------------------------------------------------------------------------
+
+
+def _find(context: Context, text: bytes) -> OpenSnapshot:
+    """The session's snapshot; the reply waits until its position is committed."""
+    snapshot = context.session.snapshots.get(integer(text))
+    if snapshot is None:
+        raise CommandError(NO_SNAPSHOT)
+    context.depend_on(snapshot.pin.position)
+    return snapshot
+
+
+def _shown(snapshot: OpenSnapshot, held: Stored) -> bytes:
+    """The string that a key holds, whose deadline counts from now on (H2)."""
+    entry = entry_of(held)
+    if entry.type != TYPE_STRING:
+        raise CommandError(WRONG_TYPE)
+    snapshot.until_ms = lasts_until(snapshot.until_ms, held)
+    return entry.value
+
+
+# -- the table -------------------------------------------------------------------------------------
+
+_SINCE: Final = "0.1.0"
+_ID: Final = Arg("id", "integer")
+_START: Final = Arg("start")
+_STOP: Final = Arg("stop")
+_READ: Final = (
+    optional(Arg("reads", "block", "READS", parts=(Arg("count", "integer"), KEYS))),
+    optional(
+        Arg(
+            "ranges", "block", "RANGES",
+            parts=(Arg("count", "integer"), repeated(block("range", _START, _STOP))),
+        )
+    ),
+)  # fmt: skip
+_WRITE: Final = one_of(
+    "write",
+    Arg("put", "block", "PUT", parts=(KEY, VALUE, Arg("deadline-ms", "unix-time"))),
+    Arg("key", "key", "DEL"),
+    Arg("delrange", "block", "DELRANGE", parts=(_START, _STOP)),
+)
+_row: Final = partial(
+    subcommand, words="noscript no_multi", group="marram", since=_SINCE, support=Support.OWN
+)
+
+ROWS: Final[tuple[Command, ...]] = (
+    container(
+        "snapshot", "marram", "Read views of one position, which stay as they are.",
+        (
+            _row("snapshot|open", _open, 2,
+                 summary="Opens a snapshot of the selected database; gives its id and position."),
+            _row("snapshot|get", _get, -4, keys=(3, -1, 1),
+                 summary="Gives the strings at several keys.",
+                 complexity="O(N) for N keys", args=(_ID, KEYS)),
+            _row("snapshot|scan", _scan, -5,
+                 summary="Gives where to go on, and keys and values of a range, in key order.",
+                 complexity="O(log(N)+M) for N keys held and M given",
+                 find_ranges=lambda args: [(args[3], args[4] or None)],
+                 args=(_ID, _START, _STOP, Arg("limit", "integer", "LIMIT", True),
+                       optional(word("REV")), optional(word("DEADLINES")))),
+            _row("snapshot|changed", _changed, -3,
+                 summary="Says whether keys or ranges were written since.",
+                 complexity="O(N+M) for N keys and ranges and M keys written since",
+                 find_ranges=_changed_ranges,
+                 args=(_ID, *_READ)),
+            _row("snapshot|close", _close, 3, summary="Lets a snapshot go.", args=(_ID,)),
+        ),
+        since=_SINCE, support=Support.OWN,
+    ),
+    Command(
+        "commitat", commitat, -4, flags("write denyoom noscript no_multi movablekeys"), "marram",
+        "Writes a batch if nothing that was read has been written since a snapshot; ends it.",
+        since=_SINCE, complexity="O(N+M) for N reads and writes and M keys written since",
+        control=True, support=Support.OWN, find_keys=_commit_keys, find_ranges=_commit_ranges,
+        args=(
+            _ID, *_READ,
+            Arg("writes", "block", "WRITES",
+                parts=(Arg("count", "integer"), optional(repeated(_WRITE)))),
+        ),
+    ),
+)  # fmt: skip

@@ -1,0 +1,97 @@
+"""The command table: every command by name.
+
+Owns the collection of the families' rows and the look-up; not the rows themselves.
+
+T1  a name is there once; subcommands are under their container, not here.
+
+Threading: immutable after import.
+"""
+
+from __future__ import annotations
+
+from itertools import chain
+from typing import Final
+
+from marram.commands import (
+    bitfield,
+    bitmaps,
+    counters,
+    dumping,
+    expiry,
+    geo,
+    hash_deadlines,
+    hashes,
+    hyperloglog,
+    keys,
+    lcs,
+    lists,
+    ordered,
+    scan,
+    sets,
+    sorted_sets,
+    sorting,
+    streams,
+    strings,
+)
+from marram.commands.spec import Command
+from marram.server.commands import (
+    acl,
+    changes,
+    cluster,
+    connection,
+    copying,
+    functions,
+    pubsub,
+    replication,
+    scripting,
+    server,
+    snapshots,
+    transactions,
+)
+
+# connection.ROWS and server.ROWS bring those of the modules they are split into.
+_FAMILIES: Final[tuple[tuple[Command, ...], ...]] = (
+    strings.ROWS,
+    acl.ROWS,
+    counters.ROWS,
+    lcs.ROWS,
+    bitmaps.ROWS,
+    bitfield.ROWS,
+    hyperloglog.ROWS,
+    keys.ROWS,
+    expiry.ROWS,
+    scan.ROWS,
+    ordered.ROWS,
+    snapshots.ROWS,
+    changes.ROWS,
+    transactions.ROWS,
+    scripting.ROWS,
+    functions.ROWS,
+    hashes.ROWS,
+    hash_deadlines.ROWS,
+    lists.ROWS,
+    sets.ROWS,
+    sorted_sets.ROWS,
+    geo.ROWS,
+    sorting.ROWS,
+    dumping.ROWS,
+    copying.ROWS,
+    streams.ROWS,
+    pubsub.ROWS,
+    connection.ROWS,
+    replication.ROWS,
+    cluster.ROWS,
+    server.ROWS,
+)
+
+TABLE: Final[dict[bytes, Command]] = {
+    row.name.encode("ascii"): row for row in chain.from_iterable(_FAMILIES)
+}
+"""Every command by its name in lower case."""
+
+assert len(TABLE) == sum(map(len, _FAMILIES)), "T1"
+
+
+def lookup(name: bytes) -> Command | None:
+    """The row of a command, its name in any case, or None."""
+    return TABLE.get(name) or TABLE.get(name.lower())

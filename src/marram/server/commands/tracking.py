@@ -1,0 +1,182 @@
+"""CLIENT TRACKING and its kin: how a client that caches wants to hear of changes.
+
+Owns their grammar and rows; who is told what is the node's (marram.server.node.tracking).
+
+Threading: control handlers (spec.py).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from marram.commands.containers import subcommand
+from marram.commands.context import Context
+from marram.commands.grammar import syntax
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
+from marram.foundation.protocol.replies import OK, SetReply
+
+_OTHER_MODE: Final = (
+    "ERR You can't switch {} mode {}before disabling tracking for this client, and then "
+    "re-enabling it with a different mode."
+)
+_NOT_OPTING: Final = (
+    "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or "
+    "OPTOUT mode enabled"
+)
+_OVERLAP: Final = (
+    "ERR Prefix '{}' overlaps with {} '{}'. Prefixes for a single client must not overlap."
+)
+
+
+@dataclass(slots=True)
+class Cached:
+    """How a session caches. redirect: the session that is told instead, or 0. prefixes: of keys
+    that it is told of, shown or not; is_opt_in, is_opt_out: only what CLIENT CACHING says, or all
+    but that. says: what it said last, for the next command.
+    """
+
+    redirect: int = 0
+    is_broadcast: bool = False
+    prefixes: tuple[bytes, ...] = ()
+    is_opt_in: bool = False
+    is_opt_out: bool = False
+    no_loop: bool = False
+    says: bool | None = None
+
+
+def _options(context: Context, args: Args) -> Cached:
+    found, prefixes = Cached(), []
+    words = iter(args)
+    for given in words:
+        option = given.upper()
+        if option in (b"REDIRECT", b"PREFIX"):
+            operand = next(words, None)
+            if operand is None:
+                raise CommandError(SYNTAX)
+            if option == b"PREFIX":
+                prefixes.append(operand)
+                continue
+            found.redirect = integer(operand)
+            if context.clients.get(found.redirect) is None:
+                raise CommandError("ERR The client ID you want redirect to does not exist")
+        elif option == b"BCAST":
+            found.is_broadcast = True
+        elif option == b"OPTIN":
+            found.is_opt_in = True
+        elif option == b"OPTOUT":
+            found.is_opt_out = True
+        elif option == b"NOLOOP":
+            found.no_loop = True
+        else:
+            raise CommandError(SYNTAX)
+    found.prefixes = tuple(prefixes)
+    return found
+
+
+def _tracking(context: Context, args: Args) -> Reply:
+    """CLIENT TRACKING ON|OFF [options]."""
+    wish, switch = _options(context, args[3:]), args[2].upper()
+    if switch == b"OFF":
+        context.tracking.set(context.session, None)
+        return OK
+    if switch != b"ON":
+        raise CommandError(SYNTAX)
+    before = context.tracking.of(context.session)
+    _check(wish, before)
+    kept = before.prefixes if before is not None and wish.is_broadcast else ()
+    _check_prefixes(wish.prefixes, kept)
+    if wish.is_broadcast:
+        wish.prefixes = (*kept, *wish.prefixes) or (b"",)
+    context.tracking.set(context.session, wish)
+    return OK
+
+
+def _check(wish: Cached, before: Cached | None) -> None:
+    """Raises CommandError: these options do not go together, or not with those of before."""
+    if wish.prefixes and not wish.is_broadcast:
+        raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
+    if before is not None and before.is_broadcast != wish.is_broadcast:
+        raise CommandError(_OTHER_MODE.format("BCAST", "on/off "))
+    if wish.is_broadcast and (wish.is_opt_in or wish.is_opt_out):
+        raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
+    if wish.is_opt_in and wish.is_opt_out:
+        raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
+    if before is not None and (
+        (wish.is_opt_in and before.is_opt_out) or (wish.is_opt_out and before.is_opt_in)
+    ):
+        raise CommandError(_OTHER_MODE.format("OPTIN/OPTOUT", ""))
+
+
+def _check_prefixes(new: tuple[bytes, ...], kept: tuple[bytes, ...]) -> None:
+    """Raises CommandError: a key would be told of twice."""
+    for at, prefix in enumerate(new):
+        for what, others in (
+            ("an existing prefix", kept),
+            ("another provided prefix", new[at + 1 :]),
+        ):
+            for other in others:
+                if prefix.startswith(other) or other.startswith(prefix):
+                    shown = [word.decode("utf-8", "surrogateescape") for word in (prefix, other)]
+                    raise CommandError(_OVERLAP.format(shown[0], what, shown[1]))
+
+
+def _caching(context: Context, args: Args) -> Reply:
+    """CLIENT CACHING YES|NO: of the next command."""
+    wish = context.tracking.of(context.session)
+    if wish is None or not (wish.is_opt_in or wish.is_opt_out):
+        raise CommandError(_NOT_OPTING)
+    word = args[2].upper()
+    if word not in (b"YES", b"NO"):
+        raise CommandError(SYNTAX)
+    if word == b"YES" and not wish.is_opt_in:
+        raise CommandError(
+            "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
+        )
+    if word == b"NO" and not wish.is_opt_out:
+        raise CommandError(
+            "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
+        )
+    wish.says = word == b"YES"
+    return OK
+
+
+def _tracking_info(context: Context, args: Args) -> Reply:
+    """CLIENT TRACKINGINFO."""
+    wish = context.tracking.of(context.session)
+    if wish is None:
+        return {b"flags": SetReply([b"off"]), b"redirect": -1, b"prefixes": []}
+    flags = [
+        (b"on", True), (b"bcast", wish.is_broadcast), (b"optin", wish.is_opt_in),
+        (b"caching-yes", wish.says is True), (b"optout", wish.is_opt_out),
+        (b"caching-no", wish.says is False), (b"noloop", wish.no_loop),
+        (b"broken_redirect", wish.redirect and context.clients.get(wish.redirect) is None),
+    ]  # fmt: skip
+    return {
+        b"flags": SetReply([name for name, is_set in flags if is_set]),
+        b"redirect": wish.redirect,
+        b"prefixes": list(wish.prefixes),
+    }
+
+
+def _getredir(context: Context, args: Args) -> Reply:
+    """CLIENT GETREDIR."""
+    wish = context.tracking.of(context.session)
+    return -1 if wish is None else wish.redirect
+
+
+_row: Final = partial(subcommand, words="noscript loading stale", group="connection")
+
+ROWS: Final[tuple[Command, ...]] = (
+    _row("client|tracking", _tracking, -3, since="6.0.0",
+         summary="Has the client told when keys change that it was shown, or keys with prefixes.",
+         args=syntax("(ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] "
+                     "[NOLOOP]")),
+    _row("client|trackinginfo", _tracking_info, 2, summary="Says how the client is told.",
+         since="6.2.0"),
+    _row("client|caching", _caching, 3, since="6.0.0", args=syntax("(YES|NO)"),
+         summary="Says whether the client caches what the next command gives."),
+    _row("client|getredir", _getredir, 2, since="6.0.0",
+         summary="Gives the connection that is told instead of this one."),
+)  # fmt: skip

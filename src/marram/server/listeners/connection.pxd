@@ -1,0 +1,82 @@
+cimport cython
+from marram.server.node.node cimport Node, Traffic
+from marram.server.node.session cimport Session
+from marram.server.commit cimport Committer, Waiter
+from marram.storage.store.commit cimport CommitQueue
+
+
+cdef class Connection(Waiter):
+    cdef readonly Session session
+    cdef object _clients
+    cdef Node _node
+    cdef Committer _committer
+    cdef CommitQueue _queue
+    cdef Traffic _traffic
+    cdef object _transport
+    cdef int _stalled
+    cdef bint _reading
+    cdef bint _reads_on
+    cdef object _patience
+    cdef Py_ssize_t _untaken
+    cdef bint _eof
+    cdef bint _is_finishing
+    cdef bint _is_encrypted
+    cdef list _todo
+    cdef object _unread
+    cdef list _out
+    cdef Py_ssize_t _out_bytes
+    cdef Py_ssize_t _out_replies
+    cdef long long _out_position
+    cdef long long _out_since
+    cdef bint _flushing
+    cdef list _held
+    cdef Py_ssize_t _held_bytes
+    cdef Py_ssize_t _age_s
+    cdef Py_ssize_t _idle_s
+    cdef Py_ssize_t _slow_s
+
+    cpdef data_received(self, bytes data)
+    cpdef _take(self, bytes data)
+    cpdef _run(self, list requests)
+    cpdef bytes _in_doubt(self, Py_ssize_t replies, why=*)
+    cpdef bytes _too_many(self)
+    cpdef _push(self, reply, long long position)
+    cpdef _limits(self)
+    @cython.locals(held=list, first=tuple, position="long long", moment="long long", data=bytes)
+    cpdef release(self, long long committed)
+    @cython.locals(
+        held=list, parts=list, position="long long", moment="long long", confirmed="long long",
+        data=bytes,
+    )
+    cdef _write_held(self, long long committed)
+    cpdef give_up(self, long long first, long long last)
+
+    cpdef unsent_bytes(self)
+
+    cdef _add(self, bytes data, long long position, Py_ssize_t replies)
+
+    @cython.locals(
+        out=list, size=Py_ssize_t, replies=Py_ssize_t, data=bytes, position="long long",
+        moment="long long",
+    )
+    cpdef flush(self)
+
+    cdef _write(self, bytes data)
+
+    cdef _hold(self, long long position, long long moment, bytes data, Py_ssize_t replies)
+    cdef _queue_push(self, bytes data, long long position)
+    cpdef _resume(self, int reason)
+    cdef _end_with_reply(self)
+    cdef _take_last(self, bytes data)
+    cdef _keep(self, bytes data)
+    cdef _start_reading(self)
+    cdef _stop_waiting(self)
+    cdef _take_no_more(self)
+    cpdef _go_on(self, list todo)
+    cdef _deferred_over(self)
+    cdef _end_turn(self, list rest)
+    cdef _close_if_done(self)
+    cpdef _idle_limit_s(self)
+    cdef _check_output(self)
+    cdef _cut_off(self, str reason)
+    cpdef _unparsed_bytes(self)

@@ -1,0 +1,186 @@
+"""The framed protocol on a connection: the same node, the same order and limits as RESP.
+
+Owns which command an op stands for and how its reply becomes a frame; not the framing
+(marram.foundation.protocol.frames), not when replies leave (connection.py).
+
+A Ping with a key logs in: the key is the password. The protocol has no op of its own for that, and
+without one a server with a password could not be used through it (docs/protocols/frames.md).
+
+Threading: the event loop's.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, Final
+
+from marram.foundation.protocol.frames import (
+    FrameParser,
+    FrameRequest,
+    Op,
+    encode_error,
+    encode_not_found,
+    encode_ok,
+)
+from marram.foundation.protocol.replies import ErrorReply, Simple
+from marram.server.cluster.sockets import take_over
+from marram.server.listeners.connection import (
+    CLOSING,
+    LOG_FAILED,
+    OUT_HIGH_BYTES,
+    TURN_REQUESTS,
+    Clients,
+    Connection,
+)
+from marram.server.node.deferred import Deferred
+
+TOO_MANY: Final = encode_error("ERR max number of clients reached")
+NOT_FIRST: Final = encode_error(
+    "ERR this has to be the first request of its connection, and nothing may follow it before it "
+    "is answered"
+)
+_NO_PROOF: Final = encode_error(
+    "NOAUTH this server has users and no password: replicas and members prove theirs by one "
+    "(--password)"
+)
+_BEFORE_LOGIN_BYTES: Final = 16 << 10
+_OK: Final = encode_ok()
+_LINKS: Final = (Op.REPLICATE, Op.MEET)
+"""What makes a connection a link between servers."""
+
+
+class FrameConnection(Connection):
+    """One client that speaks the framed protocol. stats: what op Stats answers, plain values."""
+
+    __slots__ = ("_has_asked", "_is_logged_in", "_max_frame_bytes", "_parser", "_stats")
+
+    def __init__(
+        self, clients: Clients, max_frame_bytes: int, stats: Callable[[], dict[str, Any]]
+    ) -> None:
+        super().__init__(clients)
+        self._parser = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
+        self._max_frame_bytes = max_frame_bytes
+        self._is_logged_in = False  # as the parser was told
+        self._has_asked = False
+        self._stats = stats
+
+    def _take(self, data: bytes) -> None:
+        self._idle_s = 0
+        self._traffic.received_bytes += len(data)
+        requests = self._parser.feed(data)
+        if requests and requests[0].op in _LINKS and self._may_replicate(requests):
+            transport, peer = self.take_over()
+            take_over(self._node, transport, requests[0], peer)
+            return
+        self._has_asked = self._has_asked or bool(requests)
+        self._committer.note(self)
+        self._go_on(requests)
+
+    def _run(self, requests: list[FrameRequest]) -> None:
+        since = self._queue.last
+        self._node.begin_turn()
+        for index, request in enumerate(requests):
+            if index == TURN_REQUESTS:
+                self._end_turn(requests[index:])
+                break
+            answer = self._answer(request)
+            if answer is not None:
+                data, position = answer
+                if position and not self._out_position:
+                    self.flush()  # these wait for nothing, so a failure must not touch them
+                self._add(data, position, 1)
+                self._out_since = since
+                if self._out_bytes > OUT_HIGH_BYTES:
+                    self.flush()  # it may stall: the transport has enough
+            if self._stalled:
+                if not self._stalled & CLOSING:
+                    self._todo += requests[index + 1 :]
+                break
+        self.flush()
+        self._committer.wake()
+
+    def _may_replicate(self, requests: list[FrameRequest]) -> bool:
+        """Whether the connection can become a replica's link: nothing else was asked on it."""
+        return (
+            self._is_trusted
+            and len(requests) == 1
+            and not self._has_asked
+            and not self._parser.buffered_bytes
+            and self._parser.error is None
+        )
+
+    @property
+    def _is_trusted(self) -> bool:
+        """Whether the other end will have to prove the password, or anybody may do everything."""
+        return self._node.settings.password is not None or self._node.users.is_open_to_all()
+
+    def _answer(self, request: FrameRequest) -> tuple[bytes, int] | None:
+        """Run one request: its reply and the position it waits for; None: it comes later."""
+        op, key, value = request
+        if op in _LINKS:
+            return NOT_FIRST if self._is_trusted else _NO_PROOF, 0
+        if op is Op.STATS:
+            args = [b"PING"]  # so that Stats needs a login where the others do
+        elif op is Op.GET:
+            args = [b"GET", key]
+        elif op is Op.PUT:
+            args = [b"SET", key, value]
+        elif op is Op.DELETE:
+            args = [b"DEL", key]
+        else:
+            login = [key, value] if value else [key]
+            args = [b"AUTH", *login] if key else [b"PING"]
+        reply = self._node.execute(self.session, args)
+        position = self._node.waits_for
+        if isinstance(reply, Deferred):
+            if not reply.done:
+                self._defer(op, reply)
+                return None
+            position = reply.waits_for
+            reply = reply.reply
+        return self._encode(op, reply), position
+
+    def _encode(self, op: Op, reply: Any) -> bytes:
+        if isinstance(reply, ErrorReply):
+            return encode_error(reply.text)
+        if op is Op.GET:
+            return encode_not_found() if reply is None else encode_ok(reply)
+        if op is Op.STATS:
+            return encode_ok(json.dumps(self._stats()).encode())
+        assert isinstance(reply, Simple | int), f"{op.name} answered {reply!r}"
+        return _OK
+
+    def _defer(self, op: Op, deferred: Deferred) -> None:
+        def answer(reply: Any) -> None:
+            data = self._encode(op, reply)
+            self._add(data, deferred.waits_for, 1)
+            self.flush()
+
+        self._defer_to(deferred, answer)
+
+    def _go_on(self, todo: list[Any]) -> None:
+        self._run(todo)
+        if not self._is_logged_in and self.session.authenticated and not self._stalled:
+            self._is_logged_in = True
+            self._parser.allow(self._max_frame_bytes)
+            self._run(self._parser.feed(b""))
+        if self._parser.error is not None and not self._stalled:
+            self._clients.protocol_errors += 1
+            data = encode_error(f"ERR Protocol error: {self._parser.error}")
+            self._add(data, 0, 1)
+            self.flush()
+            self.close_when_sent()
+        self._close_if_done()
+
+    def _push(self, reply: Any, position: int) -> None:
+        """Nothing is ever pushed: no op subscribes."""
+
+    def _unparsed_bytes(self) -> int:
+        return self._parser.buffered_bytes
+
+    def _in_doubt(self, replies: int, why: str = LOG_FAILED) -> bytes:
+        return encode_error(f"OUTCOMEUNKNOWN {why}") * replies
+
+    def _too_many(self) -> bytes:
+        return TOO_MANY

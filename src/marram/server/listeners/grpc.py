@@ -1,0 +1,331 @@
+"""gRPC: marram.proto's service over the same node that RESP uses, with health and reflection.
+
+Owns its methods, what status a refusal has, and the listener; not how a request runs (calls.py).
+
+K1  a request that is refused has changed nothing. Its status has `x-marram-error` beside it, the
+    same word as HTTP's, and `x-marram-primary` where another server is to be asked.
+K2  a scan shows one moment. What its client does not take is not read from the store.
+K3  metadata are HTTP's headers (levels.py), and `authorization`.
+K4  a feed's first metadata come once it has begun, and name the position: what is written from then
+    on will be told.
+
+Threading: the event loop's; a request is a coroutine, and ends with its deadline, or if its client
+cancels it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any, Final
+from urllib.parse import unquote
+
+from grpc import (
+    StatusCode,
+    aio,
+    dynamic_ssl_server_credentials,
+    ssl_server_certificate_configuration,
+)
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+from grpc_reflection.v1alpha import reflection
+
+from marram.foundation.arguments import check_key, check_value
+from marram.foundation.coding.event import Event, read_place
+from marram.foundation.coding.prefix import prefix_range
+from marram.foundation.protocol.replies import ErrorReply
+from marram.grpc import marram_pb2 as messages
+from marram.grpc.marram_pb2_grpc import KVServicer, add_KVServicer_to_server
+from marram.server.commands.snapshots import NO_SNAPSHOT
+from marram.server.config import ServerConfig
+from marram.server.listeners import operations
+from marram.server.listeners.ack_headers import read_levels, read_position
+from marram.server.listeners.calls import Call, Calls
+from marram.server.listeners.feed import news
+from marram.server.listeners.refused import Refused, bad_request
+from marram.server.tls import Tls
+from marram.storage.store.store import Store
+
+SERVICE: Final = messages.DESCRIPTOR.services_by_name["KV"].full_name
+_CHUNK: Final = 1000  # entries of a scan that are read at once
+
+_STATUS: Final = {
+    "bad_request": StatusCode.INVALID_ARGUMENT,
+    "unauthorized": StatusCode.UNAUTHENTICATED,
+    "forbidden": StatusCode.PERMISSION_DENIED,
+    "wrong_type": StatusCode.FAILED_PRECONDITION,
+    "position_lost": StatusCode.FAILED_PRECONDITION,
+    "log_gone": StatusCode.OUT_OF_RANGE,
+    "behind": StatusCode.DEADLINE_EXCEEDED,
+    "store_full": StatusCode.RESOURCE_EXHAUSTED,
+    "outcome_unknown": StatusCode.UNKNOWN,  # no client tries that again by itself
+    "corruption": StatusCode.DATA_LOSS,
+    "io_error": StatusCode.INTERNAL,
+}
+"""By Refused.code; anything else: nothing was changed, and may be tried again (UNAVAILABLE)."""
+
+Context = Any
+"""grpc.aio.ServicerContext."""
+
+
+class KeyValues(KVServicer):
+    """The service."""
+
+    def __init__(self, calls: Calls, store: Store, config: ServerConfig, address: str) -> None:
+        self._calls = calls
+        self._store = store
+        self._max_key_bytes = config.max_key_bytes
+        self._max_value_bytes = config.max_value_bytes
+        self._address = address
+
+    async def Get(self, request: Any, context: Context) -> Any:
+        """The value of a key, and its deadline."""
+        async with self._call(context, at_least=request.at_least) as call:
+            key = self._key(request.key)
+            found = await call.ask([b"GET", key], [b"PEXPIRETIME", key])
+            while call.has_waited:  # the deadline may be another value's
+                call.has_waited = False
+                found = await call.ask([b"GET", key], [b"PEXPIRETIME", key])
+            value, deadline_ms = found
+            await self._calls.settle(call, value)
+            self._calls.raise_for(deadline_ms)  # some may run GET alone
+        return messages.GetReply(
+            found=value is not None, value=value or b"", deadline_ms=max(0, deadline_ms),
+            position=self._position(max(call.position, self._store.committed)),
+        )  # fmt: skip
+
+    async def Put(self, request: Any, context: Context) -> Any:
+        """Store a value."""
+        async with self._call(context, writes=True) as call:
+            put = self._put(request)
+            ttl = [] if put.ttl_ms is None else [b"PX", b"%d" % put.ttl_ms]
+            (reply,) = await call.ask([b"SET", put.key, put.value, *ttl])
+            await self._calls.settle(call, reply)
+        return messages.WriteReply(position=self._position(call.position))
+
+    async def Delete(self, request: Any, context: Context) -> Any:
+        """Remove a key, if it is there."""
+        async with self._call(context, writes=True) as call:
+            (count,) = await call.ask([b"DEL", self._key(request.key)])
+            await self._calls.settle(call, count)
+        position = self._position(call.position or self._store.committed)
+        return messages.WriteReply(position=position, existed=bool(count))
+
+    async def Scan(self, request: Any, context: Context) -> AsyncIterator[Any]:
+        """Keys and values of a range, of one moment (K2)."""
+        start, stop = prefix_range(request.prefix, request.start or None, request.stop or None)
+        async with self._call(context) as call:
+            (opened,) = await call.ask([b"SNAPSHOT", b"OPEN"])
+            await self._calls.settle(call, opened)
+            left = request.limit or sys.maxsize
+            while left and (stop is None or start < stop):
+                words = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]
+                words += [b"LIMIT", b"%d" % min(left, _CHUNK), b"DEADLINES"]
+                (reply,) = await call.ask([*words, b"REV"] if request.reverse else words)
+                if isinstance(reply, ErrorReply) and reply.text == NO_SNAPSHOT:
+                    raise Refused(503, "ended", "the scan took longer than a snapshot is kept")
+                await self._calls.settle(call, reply)
+                onward, rows = reply
+                for at in range(0, len(rows), 3):
+                    key, value, deadline_ms = rows[at : at + 3]
+                    yield messages.Entry(key=key, value=value, deadline_ms=deadline_ms)
+                if onward is None:
+                    break
+                left -= len(rows) // 3
+                start, stop = (start, onward) if request.reverse else (onward, stop)
+
+    async def Batch(self, request: Any, context: Context) -> Any:
+        """Check and change several keys: all of it, or nothing."""
+        async with self._call(context, writes=True) as call:
+            ops = list(self._operations(request))
+            reply: Any = 1
+            if ops:
+                (reply,) = await call.ask(operations.commitif(ops, self._store.clock.wall_ms()))
+                await self._calls.settle(call, reply)
+        position = self._position(call.position or self._store.committed)
+        return messages.BatchReply(committed=bool(reply), position=position)
+
+    async def Watch(self, request: Any, context: Context) -> AsyncIterator[Any]:
+        """Changes as they are committed (K4)."""
+        async with self._call(context) as call:
+            with _as_refusal():
+                if request.after:
+                    read_place(request.after)
+            told = news(self._calls, call, request.prefix, request.after, snapshot=request.snapshot)
+            has_begun = False
+            async for answer in told:
+                if not has_begun:
+                    await context.send_initial_metadata((("x-marram-position", answer.position),))
+                    has_begun = True
+                for event in answer.events:
+                    yield _event(event)
+            raise Refused(503, "stopping", "the server is stopping")
+
+    # -- what a request holds ----------------------------------------------------------------------
+
+    def _key(self, key: bytes) -> bytes:
+        with _as_refusal():
+            return check_key(key, self._max_key_bytes)
+
+    def _put(self, request: Any) -> operations.Put:
+        with _as_refusal():
+            value = check_value(request.value, self._max_value_bytes)
+        return operations.Put(self._key(request.key), value, request.ttl_ms or None)
+
+    def _operations(self, request: Any) -> Iterator[operations.Operation]:
+        if len(request.checks) + len(request.changes) > operations.OPS_MAX:
+            raise bad_request(f"a batch has at most {operations.OPS_MAX} checks and changes")
+        for check in request.checks:
+            kind = check.WhichOneof("expected")
+            if kind is None:
+                raise bad_request("a check expects a value, or says whether the key exists")
+            is_value = kind == "value"
+            yield operations.Check(
+                self._key(check.key), check.value if is_value else None, check.exists
+            )
+        for change in request.changes:
+            kind = change.WhichOneof("change")
+            if kind is None:
+                raise bad_request("a change is a put or a delete")
+            yield (
+                self._put(change.put)
+                if kind == "put"
+                else operations.Delete(self._key(change.delete.key))
+            )
+
+    # -- how it is answered ------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _call(
+        self, context: Context, *, writes: bool = False, at_least: str = ""
+    ) -> AsyncIterator[Call]:
+        """A request that passed the checks; what is refused within ends it (K1)."""
+        given: dict[str, list[str]] = {}
+        for name, value in context.invocation_metadata() or ():
+            given.setdefault(name, []).append(value)
+        client = sys.intern(unquote(context.peer()))
+        try:
+            user = self._calls.log_in(given.get("authorization", [None])[0])
+            wanted = read_levels(lambda name: given.get(name.lower(), []), writes=writes)
+            if at_least:
+                wanted = wanted._replace(position=read_position(at_least, "at_least"))
+            await self._calls.reach(wanted)
+            where = client.partition(":")[2]
+            with self._calls.open(client, where, self._address, wanted, user) as call:
+                yield call
+        except Refused as error:
+            about = {"x-marram-error": error.code}
+            about |= {name.lower(): value for name, value in error.headers.items()}
+            status = _STATUS.get(error.code, StatusCode.UNAVAILABLE)
+            await context.abort(status, error.message, tuple(about.items()))
+
+    def _position(self, sequence: int) -> str:
+        return str(self._store.position_at(sequence))
+
+
+def _event(event: Event) -> Any:
+    kind, key, value, number, position, type_ = event
+    told = messages.Event(
+        position=position, kind=messages.Event.Kind.Value(kind.upper()), key=key,
+        deadline_ms=event.deadline_ms, expired=event.is_expired,
+    )  # fmt: skip
+    if kind == "delete_range":
+        told.stop = value or b""
+    else:
+        told.value = value or b""
+    if kind == "patch":
+        told.offset = number
+    elif kind in ("put", "edit", "delete_range"):
+        told.type = type_
+    return told
+
+
+@contextmanager
+def _as_refusal() -> Iterator[None]:
+    try:
+        yield
+    except ValueError as error:  # InvalidArgument among them
+        raise bad_request(str(error)) from None
+
+
+def _credentials(tls: Tls) -> Any:
+    """As they are for each connection."""
+
+    def current() -> Any:
+        return ssl_server_certificate_configuration(*tls.pairs())
+
+    is_asked = tls.pairs()[1] is not None
+    return dynamic_ssl_server_credentials(current(), current, is_asked)
+
+
+class _Counter(aio.ServerInterceptor):  # type: ignore[misc]
+    """Counts requests by method: of those that are there."""
+
+    def __init__(self) -> None:
+        self.counts: dict[str, int] = {}
+
+    async def intercept_service(self, continuation: Any, details: Any) -> Any:
+        """aio's interface."""
+        handler = await continuation(details)
+        if handler is not None:
+            method = details.method.lstrip("/")
+            self.counts[method] = self.counts.get(method, 0) + 1
+        return handler
+
+
+class GrpcListener:
+    """Accepts connections from start() to stop(). ready: why requests are not taken, or None."""
+
+    def __init__(
+        self, config: ServerConfig, ready: Callable[[], str | None], tls: Tls | None = None
+    ) -> None:
+        self._tls = tls
+        self._config = config
+        self._ready = ready
+        self._health = health.aio.HealthServicer()
+        self._told: int | None = None  # what the health service says
+        self._telling: asyncio.Task[None] | None = None
+        options: Sequence[tuple[str, int]] = (
+            ("grpc.so_reuseport", 0),  # else two servers share a port, and nobody notices
+            ("grpc.max_receive_message_length", config.http_max_body_bytes),
+            ("grpc.max_send_message_length", -1),
+            ("grpc.max_concurrent_streams", config.http_max_connections),  # of one connection
+        )
+        counter = _Counter()
+        self.requests: dict[str, int] = counter.counts
+        """Taken so far, by method."""
+        self._server = aio.server(
+            options=options, maximum_concurrent_rpcs=config.maxclients, interceptors=[counter]
+        )
+
+    async def start(self, calls: Calls, store: Store, address: str) -> None:
+        """Accept connections at a free address. Raises RuntimeError: it is taken."""
+        service = KeyValues(calls, store, self._config, address)
+        add_KVServicer_to_server(service, self._server)
+        health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
+        names = (SERVICE, health.SERVICE_NAME, reflection.SERVICE_NAME)
+        reflection.enable_server_reflection(names, self._server)
+        if self._tls is None:
+            self._server.add_insecure_port(address)
+        else:
+            self._server.add_secure_port(address, _credentials(self._tls))
+        self.tick()
+        await self._server.start()
+
+    def tick(self) -> None:
+        """Every second: tell the health service how things are."""
+        statuses = health_pb2.HealthCheckResponse
+        status = statuses.SERVING if self._ready() is None else statuses.NOT_SERVING
+        if status != self._told:
+            self._told = status
+            self._telling = asyncio.ensure_future(self._tell(status))
+
+    async def stop(self) -> None:
+        """Accept no more; return once running requests are answered, or took too long."""
+        await self._health.enter_graceful_shutdown()
+        await self._server.stop(self._config.shutdown_timeout_s)
+
+    async def _tell(self, status: int) -> None:
+        for service in (health.OVERALL_HEALTH, SERVICE):
+            await self._health.set(service, status)

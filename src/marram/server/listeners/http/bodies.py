@@ -1,0 +1,299 @@
+"""The JSON of the HTTP API: bodies in, checked values out, or a precise refusal; and how keys and
+values are written.
+
+Owns strictness: UTF-8 alone, no NaN, no duplicate or unknown members, strict base64; not what
+a request then does (http.py).
+
+J1  a body either becomes a value of the documented shape or raises Refused; nothing else.
+J2  depth, digits and size cost bounded time and memory; nothing in a body is ever evaluated.
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import json
+from dataclasses import dataclass
+from typing import Any, Final
+
+from marram.errors import InvalidArgument
+from marram.foundation.arguments import check_key, check_seconds, check_value
+from marram.server.listeners.operations import OPS_MAX, Check, Delete, Operation, Put
+from marram.server.listeners.refused import Refused, bad_request
+from marram.server.logs import shown
+
+ENCODINGS: Final = ("base64", "utf-8")
+
+
+@dataclass(frozen=True, slots=True)
+class Limits:
+    """What bodies may hold, bytes; and how many operations a batch."""
+
+    max_key_bytes: int
+    max_value_bytes: int
+    max_ops: int = OPS_MAX
+
+
+def read_put(body: bytes, key: bytes, limits: Limits) -> Put:
+    """The body of PUT /v1/kv/{key}. Raises Refused."""
+    fields = _object(_parse(body), "the body")
+    _only(fields, ("value", "encoding", "ttl"), "the body")
+    return _put(fields, key, limits, "")
+
+
+def read_batch(body: bytes, limits: Limits) -> list[Operation]:
+    """The body of POST /v1/batch. Raises Refused."""
+    fields = _object(_parse(body), "the body")
+    _only(fields, ("ops",), "the body")
+    ops = fields.get("ops")
+    if not isinstance(ops, list):
+        raise bad_request("'ops' must be an array of operations")
+    if len(ops) > limits.max_ops:
+        raise Refused(
+            413, "too_many_ops", f"a batch has at most {limits.max_ops} operations, not {len(ops)}"
+        )
+    return [_operation(op, limits, f"ops[{index}]") for index, op in enumerate(ops)]
+
+
+@dataclass(frozen=True, slots=True)
+class Expected:
+    """What a reading command has to reply, as JSON has it."""
+
+    command: list[bytes]
+    reply: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Commands:
+    """What POST /v1/command asks for. is_one: by "command", and is answered alike.
+
+    database: its number, as SELECT takes it.
+    """
+
+    commands: list[list[bytes]]
+    checks: list[Expected]
+    is_one: bool
+    database: int
+
+
+def read_commands(body: bytes, limits: Limits) -> Commands:
+    """The body of POST /v1/command. Raises Refused."""
+    fields = _object(_parse(body), "the body")
+    _only(fields, ("command", "commands", "checks", "database"), "the body")
+    if ("command" in fields) == ("commands" in fields):
+        raise bad_request("give 'command', or 'commands' as an array of them")
+    is_one = "command" in fields
+    given = [fields["command"]] if is_one else fields["commands"]
+    checks = fields.get("checks", [])
+    database = fields.get("database", 0)
+    if type(database) is not int:
+        raise bad_request("'database' must be an integer")
+    if not isinstance(given, list) or not isinstance(checks, list):
+        raise bad_request("'commands' and 'checks' must be arrays")
+    if len(given) + len(checks) > limits.max_ops:
+        raise Refused(413, "too_many_ops", f"a request has at most {limits.max_ops} commands")
+    expected = []
+    for at, check in enumerate(checks):
+        where = f"checks[{at}]"
+        _only(_object(check, where), ("command", "reply"), where)
+        if "reply" not in check:
+            raise bad_request(f"{where}: 'reply' is missing")
+        expected.append(Expected(_words(check.get("command"), where), check["reply"]))
+    commands = [
+        _words(words, "'command'" if is_one else f"commands[{at}]")
+        for at, words in enumerate(given)
+    ]
+    return Commands(commands, expected, is_one, database)
+
+
+def read_nothing(body: bytes) -> None:
+    """The body of a request that has no arguments: empty, or an empty object."""
+    if body.strip():
+        _only(_object(_parse(body), "the body"), (), "the body")
+
+
+def decode_base64(text: str, what: str) -> bytes:
+    """Strict base64: the standard alphabet, padded, nothing else. Raises Refused."""
+    try:
+        return base64.b64decode(text.encode("ascii"), validate=True)
+    except (binascii.Error, UnicodeEncodeError):
+        raise bad_request(f"{what} is not base64") from None
+
+
+# -- written ---------------------------------------------------------------------------------------
+
+
+def key_members(key: bytes, name: str = "key") -> dict[str, str]:
+    """A key as members of an object: by its name if it is UTF-8, else by name_base64."""
+    try:
+        return {name: key.decode("utf-8")}
+    except UnicodeDecodeError:
+        return {f"{name}_base64": base64.b64encode(key).decode()}
+
+
+def value_members(value: bytes, encoding: str, *, strict: bool = True) -> dict[str, str]:
+    """A value and its encoding. strict: refuse what is not UTF-8 where that is asked for; else it
+    is base64. Raises Refused.
+    """
+    if encoding == "utf-8":
+        try:
+            return {"value": text_of(value), "encoding": encoding}
+        except Refused:
+            if strict:
+                raise
+    return {"value": base64.b64encode(value).decode(), "encoding": "base64"}
+
+
+def text_of(value: bytes) -> str:
+    """A value as text. Raises Refused."""
+    try:
+        return value.decode("utf-8")
+    except UnicodeDecodeError:
+        raise bad_request("a value is not UTF-8; ask for encoding=base64") from None
+
+
+# -- private ---------------------------------------------------------------------------------------
+
+
+def _parse(body: bytes) -> Any:
+    if not body.strip():
+        raise bad_request("the body is empty; send JSON")
+    try:
+        text = body.decode("utf-8")
+    except UnicodeDecodeError:
+        raise bad_request("the body is not UTF-8") from None
+    try:
+        return json.loads(text, parse_constant=_no_constant, object_pairs_hook=_no_duplicates)
+    except RecursionError:
+        raise bad_request("the body is nested too deeply") from None
+    except ValueError as error:  # also numbers with more digits than int() takes
+        raise bad_request(f"the body is not JSON: {error}") from None
+
+
+def _no_constant(name: str) -> Any:
+    raise ValueError(f"{name} is not JSON")
+
+
+def _no_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    fields = dict(pairs)
+    if len(fields) != len(pairs):
+        raise ValueError("an object has a member twice")
+    return fields
+
+
+def _object(value: Any, what: str) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise bad_request(f"{what} must be a JSON object")
+    return value
+
+
+def _only(fields: dict[str, Any], known: tuple[str, ...], what: str) -> None:
+    for name in fields:
+        if name not in known:
+            which = shown(name.encode("utf-8", "surrogatepass"))
+            allowed = f" (known: {', '.join(known)})" if known else ""
+            raise bad_request(f"unknown member '{which}' in {what}{allowed}")
+
+
+def _operation(value: Any, limits: Limits, where: str) -> Operation:
+    fields = _object(value, where)
+    kind = fields.get("op")
+    if kind not in ("put", "delete", "check"):  # an unhashable kind is fine here
+        raise bad_request(f"{where}: 'op' must be put, delete or check")
+    members = {"put": ("value", "encoding", "ttl"), "check": ("value", "encoding", "exists")}
+    _only(fields, ("op", "key", "key_base64", *members.get(kind, ())), where)
+    where += ": "
+    key = _key(fields, limits, where)
+    if kind == "put":
+        return _put(fields, key, limits, where)
+    if kind == "delete":
+        return Delete(key)
+    return _check(fields, key, limits, where)
+
+
+def _key(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
+    if ("key" in fields) == ("key_base64" in fields):
+        raise bad_request(f"{where}give 'key' or 'key_base64'")
+    if "key" in fields:
+        key = _utf8(_text(fields["key"], f"{where}'key'"), f"{where}'key'")
+    else:
+        name = f"{where}'key_base64'"
+        key = decode_base64(_text(fields["key_base64"], name), name)
+    try:
+        return check_key(key, limits.max_key_bytes)
+    except InvalidArgument as error:
+        raise bad_request(f"{where}{error}") from None
+
+
+def _put(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Put:
+    if "value" not in fields:
+        raise bad_request(f"{where}'value' is missing")
+    value = _value(fields, limits, where)
+    ttl = fields.get("ttl")
+    if ttl is None:
+        return Put(key, value, None)
+    try:
+        return Put(key, value, check_seconds(ttl, "'ttl'"))
+    except InvalidArgument as error:
+        raise bad_request(f"{where}{error}") from None
+
+
+def _check(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Check:
+    if ("value" in fields) == ("exists" in fields):
+        raise bad_request(f"{where}give 'value', or 'exists' as true or false")
+    if "exists" in fields:
+        exists = fields["exists"]
+        if not isinstance(exists, bool) or "encoding" in fields:
+            raise bad_request(f"{where}'exists' must be true or false, and stand alone")
+        return Check(key, None, exists)
+    if fields["value"] is None:
+        return Check(key, None, False)
+    return Check(key, _value(fields, limits, where), True)
+
+
+def _value(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
+    text = _text(fields["value"], f"{where}'value'")
+    encoding = fields.get("encoding", "base64")
+    if encoding == "utf-8":
+        value = _utf8(text, f"{where}'value'")
+    elif encoding == "base64":
+        value = decode_base64(text, f"{where}'value'")
+    else:
+        raise bad_request(f"{where}'encoding' must be base64 or utf-8")
+    try:
+        return check_value(value, limits.max_value_bytes)
+    except InvalidArgument as error:
+        raise Refused(413, "value_too_large", f"{where}{error}") from None
+
+
+def _words(given: Any, what: str) -> list[bytes]:
+    """A command's name and arguments: text, integers, and {"base64": ...} for other bytes."""
+    if not isinstance(given, list) or not given:
+        raise bad_request(f"{what} must be an array: a command's name and its arguments")
+    words = []
+    for at, word in enumerate(given):
+        where = f"{what}: argument {at}"
+        if isinstance(word, str):
+            words.append(_utf8(word, where))
+        elif isinstance(word, int) and not isinstance(word, bool):
+            words.append(b"%d" % word)
+        elif isinstance(word, dict) and list(word) == ["base64"]:
+            words.append(decode_base64(_text(word["base64"], where), where))
+        else:
+            raise bad_request(f'{where} must be a string, an integer or {{"base64": "..."}}')
+    return words
+
+
+def _text(value: Any, what: str) -> str:
+    if not isinstance(value, str):
+        raise bad_request(f"{what} must be a string")
+    return value
+
+
+def _utf8(text: str, what: str) -> bytes:
+    try:
+        return text.encode("utf-8")
+    except UnicodeEncodeError:  # "\\ud800" is JSON, but no text
+        raise bad_request(f"{what} has an unpaired surrogate") from None

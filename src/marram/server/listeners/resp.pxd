@@ -1,0 +1,118 @@
+cimport cython
+
+from marram.foundation.native.sockets cimport pause, ready, receive, send
+from marram.foundation.protocol.resp cimport RequestParser, encode_into
+from marram.server.commit cimport Committer
+from marram.server.listeners.connection cimport Connection
+from marram.server.node.node cimport Node
+from marram.server.node.session cimport Session
+from marram.storage.store.clock cimport ask
+from marram.storage.store.commit cimport CommitQueue
+
+cdef int _READ
+cdef int _WRITE
+cdef int _BROKEN
+cdef Py_ssize_t _RECEIVE_BYTES
+cdef Py_ssize_t _FEW
+cdef Py_ssize_t _CROWD
+cdef long long _CLOSE_NS
+cdef int _GATHER_NS
+cdef int _CLOSING
+cdef Py_ssize_t _GATHER_BYTES
+cdef Py_ssize_t _OUT_HIGH_BYTES
+cdef Py_ssize_t _TURN_REQUESTS
+cdef object _NO_REPLY
+cdef object _OK
+cdef bytes _OK_WIRE
+
+
+cdef class RespConnection(Connection):
+    cdef RequestParser _parser
+    cdef bint _authenticated
+    cdef Wire _wire
+
+    @cython.locals(parser=RequestParser, committer=Committer)
+    cpdef _take(self, bytes data)
+
+    @cython.locals(
+        node=Node, session=Session, queue=CommitQueue, out=list, count=Py_ssize_t, at=Py_ssize_t,
+        expected=Py_ssize_t, position="long long", wire=Wire,
+    )
+    cpdef _run(self, list requests)
+
+    cdef answer(self)
+
+    @cython.locals(wire=Wire, out=list, size=Py_ssize_t)
+    cpdef flush(self)
+
+    cdef _look_at_parser(self)
+    cdef _reply(self, reply, long long position)
+
+
+@cython.final
+cdef class Wire:
+    cdef Wires wires
+    cdef long long _round
+    cdef object _sock
+    cdef int _fd
+    cdef RespConnection _owner
+    cdef int _watched
+    cdef bint _is_reading
+    cdef bint _is_closing
+    cdef bint _is_over
+    cdef bint _is_full
+    cdef object _unsent
+    cdef Py_ssize_t _unsent_bytes
+    cdef Py_ssize_t _high
+
+    cpdef write(self, bytes data)
+
+    @cython.locals(took=Py_ssize_t)
+    cdef write_all(self, list pieces, Py_ssize_t size)
+
+    cpdef Py_ssize_t get_write_buffer_size(self) except -1
+    cpdef bint is_closing(self) except -1
+    cpdef abort(self)
+
+    @cython.locals(data=bytes, owner=RespConnection)
+    cdef take(self, int events)
+
+    @cython.locals(took=Py_ssize_t)
+    cdef _send_more(self)
+
+    @cython.locals(wanted=int)
+    cdef watch(self)
+
+    cdef _look_at_rest(self)
+    cdef _lose(self, error)
+
+
+@cython.final
+cdef class Wires:
+    cdef readonly tuple sockets
+    cdef readonly object loop
+    cdef list answered
+    cdef object _factory
+    cdef Py_ssize_t _backlog
+    cdef Committer _committer
+    cdef dict _by_fd
+    cdef long long _round
+    cdef long long _round_ns
+    cdef Py_ssize_t _came
+    cdef bint _is_crowd
+    cdef bint _is_open
+    cdef object _set
+
+    @cython.locals(
+        by_fd=dict, committer=Committer, queue=CommitQueue, wire=Wire, answered=list, events=int,
+        now_ns="long long", connection=RespConnection,
+    )
+    cpdef turn(self)
+
+    cdef list _gather(self, long long now_ns)
+    cdef bint _is_quick(self, long long now_ns) except -1
+
+    cdef watch(self, int fd, int before, int wanted)
+    cdef forget(self, int fd)
+    cdef _close_if_unused(self)
+    cdef _report(self, wire, error)

@@ -1,0 +1,9 @@
+from libc.stdint cimport int64_t
+
+from marram.foundation.coding.batch cimport Batch
+
+
+cdef class EngineBase:
+    cpdef int64_t prepare(self, Batch batch) except -1
+
+    cpdef apply(self, Batch batch, int64_t sequence)

@@ -1,0 +1,51 @@
+# The types of engine.py.
+
+cimport cython
+from libc.stdint cimport int64_t
+
+from marram.storage.engines.lsm.memtable cimport Memtable, Tally
+from marram.storage.engines.lsm.pin cimport LsmPin
+from marram.storage.engines.lsm.space cimport LsmSpace
+from marram.storage.engines.lsm.tables cimport Tables
+from marram.storage.engines.lsm.version cimport Version
+from marram.storage.engines.lsm.recent cimport Recent
+from marram.foundation.coding.batch cimport held_by
+from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
+from marram.foundation.coding.collections cimport first_due_of
+from marram.storage.engines.engine cimport EngineBase
+
+cdef class Tree:
+    cdef readonly Memtable active
+    cdef readonly tuple frozen
+    cdef readonly Version version
+
+cdef class LsmEngine(EngineBase):
+    cdef public object base, budget, compactor, count_asked, counting, course, directory, env
+    cdef public object flushed_bytes, generation, next_table, now_ms, options, store_id
+    cdef public list spaces
+    cdef readonly dict hashes
+    cdef public Tables tables
+    cdef public Tree tree
+    cdef readonly object _edits  # tests look whether it is held
+    cdef object _kept_since_ms, _listed_spaces, _loaded, _manifest, _origin, _pinned
+    cdef object _prepared
+    cdef tuple _numbers
+
+    cpdef int64_t prepare(self, Batch batch) except -1
+    @cython.locals(put=Put, puts=Puts, rows=FramedPuts, space=LsmSpace)
+    cpdef apply(self, Batch batch, int64_t sequence)
+    @cython.locals(space=LsmSpace)
+    cdef _change(self, list changes, int64_t sequence)
+    cpdef behind(self, Tree tree, Py_ssize_t number, Py_ssize_t physical, bytes key,
+                 bint with_value=*)
+    @cython.locals(tree=Tree)
+    cpdef snapshot(self, position)
+    @cython.locals(memtable=Memtable)
+    cpdef release(self, LsmPin pin)
+    cpdef expect_fields(self, Py_ssize_t physical, bytes key, held)
+    @cython.locals(memtable=Memtable, space=Recent, tally=Tally)
+    cdef _hold(self, Py_ssize_t physical, bytes key, held, int64_t sequence)
+    @cython.locals(
+        memtable=Memtable, space=Recent, tally=Tally, before=list, at=Py_ssize_t
+    )
+    cdef _hold_many(self, Py_ssize_t physical, list keys, list values, int64_t sequence)

@@ -1,0 +1,776 @@
+"""The lsm engine: memtables in front of a tree of sorted tables, as one map.
+
+Owns the newest state and how it changes: which memtables there are, which version of the tree is
+read, applying batches. Reading tables is tables.py's, writing a generation
+generation.py's, choosing and running compactions compactor.py's, the manifest's bytes
+manifest.py's.
+
+X1  everything a reader needs hangs on one Tree, which is replaced whole: active memtable, frozen
+    ones, newest first, version. Of one key each is newer than those behind it.
+X2  a batch is applied to the active memtable alone. What EXPIRE and PATCH need of what is behind
+    was read by prepare() before the batch got a number: so a disk that cannot be read refuses a
+    batch, and never leaves it half applied.
+X3  a memtable is frozen by the begin of a generation, and leaves the tree when its tables are in
+    a manifest that `version` names.
+X4  `counting` is held while what is behind the active memtable is counted, and while it changes:
+    who counts without the store's lock, on the one thread that writes, sees tree and base together.
+X5  `_edits` is held while the manifest or the version changes: flushes and compactions take turns.
+X6  a replay finds behind the memtable what apply() found there: a row with a deadline whose value
+    an EXPIRE or a PATCH of a memtable took stays in the tables until that memtable is in them.
+X7  while a snapshot is pinned, compactions keep the deletions that came after its memtable. So what
+    was written since is found by its sequence number, tombstones included (pin.py).
+
+Threading: reading needs no lock; changes, snapshot(), release() and freezing the store's lock;
+_edits is taken before that lock, counting after it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence, Set
+from typing import Any
+
+from marram.foundation.coding.batch import (
+    DELETE,
+    EDIT,
+    EXPIRE,
+    KEYSPACES,
+    PATCH,
+    PUT,
+    SWAP,
+    Batch,
+    Change,
+    Delete,
+    FramedPuts,
+    Put,
+    Puts,
+    by_column,
+    changes_of,
+    held_by,
+)
+from marram.foundation.coding.collections import first_due_of
+from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, entry_of, patched, stored
+from marram.foundation.coding.live import THAWED, edit_bytes, edit_in_place, edited, live_in
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.foundation.options import Options
+from marram.storage.engines.contract import Home, Lock, Origin, Progress, Range
+from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
+from marram.storage.engines.lsm import counts, manifest
+from marram.storage.engines.lsm.budget import Budget
+from marram.storage.engines.lsm.compactor import Compactor
+from marram.storage.engines.lsm.generation import LsmGeneration
+from marram.storage.engines.lsm.manifest import Counts, Listing, Loaded, Manifest, Record
+from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally
+from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
+from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.replacement import LsmReplacement
+from marram.storage.engines.lsm.sampling import held_bytes
+from marram.storage.engines.lsm.space import LsmSpace
+from marram.storage.engines.lsm.stats import describe
+from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
+from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.memory.hashes import Hashes
+from marram.storage.engines.memory.keyspace import Link
+from marram.storage.engines.memory.pins import Pins
+from marram.storage.engines.sstable.block import SEQUENCE_LIMIT
+from marram.storage.engines.sstable.ranges import RangeDeletion
+from marram.storage.log.writer import GROW_MAX, GROW_MIN
+
+_RESERVE_MIN = 256 * 1024
+_ROW_BYTES = 100  # what a dict that grows takes at once for each of its keys
+
+
+class Tree:
+    """What there is to read (X1): active, frozen, version; as a tuple would have it."""
+
+    __slots__ = ("active", "frozen", "version")
+
+    def __init__(self, active: Memtable, frozen: tuple[Memtable, ...], version: Version) -> None:
+        self.active: Memtable = active
+        self.frozen: tuple[Memtable, ...] = frozen
+        self.version: Version = version
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter((self.active, self.frozen, self.version))
+
+    @property
+    def memtables(self) -> tuple[Memtable, ...]:
+        """All of them, newest first."""
+        return (self.active, *self.frozen)
+
+
+class LsmEngine(EngineBase):
+    """A tree of tables, and what was not flushed to it yet."""
+
+    __slots__ = (
+        "_edits", "_kept_since_ms", "_listed_spaces", "_loaded", "_manifest", "_numbers", "_origin",
+        "_pinned", "_prepared", "base", "budget", "compactor", "count_asked", "counting", "course",
+        "directory", "env", "flushed_bytes", "generation", "hashes", "next_table", "now_ms",
+        "options", "spaces", "store_id", "tables", "tree",
+    )  # fmt: skip
+
+    name = "lsm"
+    key_bytes = 0
+    replay_bytes = 2**26  # the more, the less sorting
+
+    def __init__(
+        self, env: Env, directory: str, store_id: bytes, options: Options, loaded: Loaded
+    ) -> None:
+        """Use load()."""
+        self.env: Env = env
+        self.directory: str = directory
+        self.store_id: bytes = store_id
+        self.options: Options = options
+        self.budget: Budget = Budget.of(options)
+        self.tables: Tables = self._no_tables(store_id)
+        self.tables.add(loaded.version, (t for n in loaded.version.levels for t in n.tables))
+        self.tree: Tree = Tree(Memtable(loaded.origin.sequence), (), loaded.version)
+        self.spaces: list[LsmSpace] = [LsmSpace(self, number) for number in loaded.spaces]
+        self._numbers: tuple[int, ...] = loaded.spaces  # of the spaces; () where not known now
+        self.base: list[Counts] = list(loaded.counts)  # what the tables hold (counts.py)
+        self.count_asked: bool = False  # since the last flush
+        self.next_table: int = loaded.next_table
+        self.generation: int = 0
+        self.course: int = 0  # how often the state of another store took the place of this one
+        self._origin = loaded.origin  # of the generation, as are:
+        self._listed_spaces = loaded.spaces
+        self.flushed_bytes: int = 0  # since it was opened
+        self.now_ms: Callable[[], int] = env.wall_ms
+        self._kept_since_ms = NEVER_MS
+        self.compactor: Compactor | None = None
+        self._loaded: Loaded | None = loaded
+        self._manifest: Manifest | None = None
+        self.counting: threading.Lock = threading.Lock()
+        self._edits = threading.Lock()
+        self._pinned: list[tuple[int, Pins]] = []  # of frozen memtables: their last batches
+        self._prepared: dict[tuple[int, bytes], Stored | None] = {}
+        self.hashes: dict[int, Hashes] = {}  # with deadlines of fields, by the space's number
+
+    # -- in the order of a life --------------------------------------------------------------------
+
+    @classmethod
+    def load(
+        cls, env: Env, directory: str, generation: int, store_id: bytes, options: Options
+    ) -> tuple[LsmEngine, Origin]:
+        """The engine as generation N begins with it; changes nothing.
+
+        Raises Corruption, UnsupportedFormat, OSError.
+        """
+        loaded = manifest.load(env, directory, generation, store_id)
+        check_files(env, directory, loaded.version)
+        engine = cls(env, directory, store_id, options, loaded)
+        engine.generation = generation
+        return engine, loaded.origin
+
+    def resume(self) -> list[str]:
+        """All was read and found good: open the manifest, remove orphans; returns their names."""
+        assert self._loaded is not None
+        # A store without tables may have lost the empty folder to a copy that leaves such out.
+        self.env.make_dir(layout.tables_path(self.directory))
+        self._manifest = Manifest.resume(self.env, self.directory, self.generation, self._loaded)
+        self._loaded = None
+        return remove_orphans(self.env, self.directory, self.tree.version)
+
+    def open(self, home: Home, fail: Callable[[BaseException], None]) -> None:
+        """Start compacting. fail: latches the store (P4)."""
+        self.now_ms = home.now_ms
+        self.compactor = Compactor(self, home, fail)
+        self.compactor.poke()
+
+    def close(self) -> None:
+        """End compactions and close all files; idempotent."""
+        if self.compactor is not None:
+            self.compactor.close()
+        with self._edits:
+            if self._manifest is not None:
+                self._manifest.close()
+            self.tables.close()
+
+    # -- changing ----------------------------------------------------------------------------------
+
+    def prepare(self, batch: Batch) -> int:
+        """Read what apply() will need of the changes' keys (X2). Raises Corruption, OSError."""
+        self._prepared = {}
+        shape = type(batch)
+        if shape is Put or shape is Puts or shape is FramedPuts or shape is Delete:
+            return 0
+        needed: dict[tuple[int, bytes], int] = {}  # by key: what one change allocates, it frees
+        spaces = self.spaces
+        for kind, keyspace, key, value, number, type_ in changes_of(batch):
+            if kind in (EXPIRE, PATCH, EDIT):
+                space = spaces[keyspace]
+                place = (space.number, key)
+                held = self._prepared[place] = space.get(key)
+                if kind != EXPIRE:
+                    assert value is not None
+                    size = self._change_bytes(place, held, value, number, type_, kind == EDIT)
+                    if size > LARGE_BYTES:
+                        needed[place] = max(size, needed.get(place, 0))
+            elif kind == SWAP:  # what comes after it means the other one
+                spaces = list(spaces)
+                spaces[keyspace], spaces[number] = spaces[number], spaces[keyspace]
+        return sum(needed.values())
+
+    def _change_bytes(
+        self,
+        place: tuple[int, bytes],
+        held: Stored | None,
+        value: bytes,
+        offset: int,
+        type_: int,
+        is_edit: bool,
+    ) -> int:
+        """About what an EDIT or a PATCH of what is held allocates at once, bytes."""
+        held_bytes = 0 if held is None else len(entry_of(held).value)
+        if not is_edit:
+            return max(held_bytes, offset + len(value))
+        live = live_in(held, type_)
+        if live is None:
+            return THAWED * held_bytes
+        memtable = self.tree.active
+        own: Recent = memtable.spaces[place[0]]
+        is_own = own.map.get(place[1]) is held  # else it is copied (_edit())
+        return edit_bytes(live, len(value), memtable.pins.newest if is_own else live.since)
+
+    def growth_bytes(self) -> int:
+        """See contract.Engine."""
+        return GROWTH_BYTES + _ROW_BYTES * max(len(space) for space in self.tree.active.spaces)
+
+    def apply(self, batch: Batch, sequence: int) -> None:
+        """Apply a batch."""
+        if type(batch) is Put:
+            put: Put = batch
+            space: LsmSpace = self.spaces[put.keyspace]
+            held = held_by(put) if put.deadline_ms else put.value
+            self._hold(space.number, put.key, held, sequence)
+        elif type(batch) is Puts:
+            puts: Puts = batch
+            space = self.spaces[puts.keyspace]
+            self._hold_many(space.number, puts.keys, puts.values, sequence)
+        elif type(batch) is FramedPuts:
+            rows: FramedPuts = batch
+            self.apply(rows.columns(Puts(rows.keyspace), 0, rows.count), sequence)
+        elif type(batch) is Delete:
+            space = self.spaces[batch.keyspace]
+            self._hold(space.number, batch.key, GONE, sequence)
+        else:
+            self._change(changes_of(batch), sequence)
+            self._prepared = {}
+
+    def replay(self, batches: list[Batch], sequence: int) -> None:
+        """See contract.Engine: keys find their places in the order by one sort."""
+        for batch in by_column(batches):
+            self.apply(batch, sequence)
+
+    def _change(self, changes: list[Change], sequence: int) -> None:
+        for kind, keyspace, key, value, number, type_ in changes:
+            space = self.spaces[keyspace]
+            physical = space.number
+            if kind == PUT:
+                assert value is not None
+                self._hold(physical, key, stored(value, number, type_), sequence)
+            elif kind == DELETE:
+                self._hold(physical, key, GONE, sequence)
+            elif kind == EXPIRE:
+                held = self._before(space, key)
+                if held is not None:
+                    entry = entry_of(held)
+                    self._hold(physical, key, stored(entry.value, number, entry.type), sequence)
+            elif kind == PATCH:
+                assert value is not None
+                after = patched(self._before(space, key), number, value)
+                self._hold(physical, key, after, sequence)
+            elif kind == EDIT:
+                assert value is not None
+                self._edit(space, key, type_, value, sequence)
+            elif kind == SWAP:
+                self.spaces[keyspace], self.spaces[number] = self.spaces[number], space
+                self._numbers = ()
+            else:
+                self._delete_range(physical, key, value, sequence)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    @property
+    def pinned(self) -> int:
+        """The newest live snapshot's position in the active memtable, or -1."""
+        return self.tree.active.pins.newest
+
+    def snapshot(self, position: int) -> LsmPin:
+        """Pin the present state, which is the state at `position`."""
+        tree = self.tree
+        tree.active.pins.add(position)
+        if not self._numbers:
+            self._numbers = tuple([space.number for space in self.spaces])
+        return LsmPin(
+            self.tables,
+            tree.active,
+            tree.frozen,
+            tree.version,
+            self._numbers,
+            position,
+            self.course,
+        )
+
+    def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
+        """Unpin; returns retired versions, which the caller may free at leisure."""
+        memtable = pin.memtable
+        spaces: Collection[Recent] = pin.spaces
+        if tuple(memtable.spaces) != spaces:  # one was cleared since
+            spaces = {*memtable.spaces, *spaces}
+        retired = memtable.pins.remove(pin.position, spaces)
+        pin.let_go()
+        keeps_less = memtable is not self.tree.active and not memtable.pins  # X7
+        if (keeps_less or self.tables.has_obsolete()) and self.compactor is not None:
+            self.compactor.poke()
+        return retired
+
+    def changed_since(
+        self,
+        pin: LsmPin,
+        keys: Sequence[tuple[int, bytes]],
+        ranges: Sequence[Range],
+        has_expired: Callable[[int, bytes], bool],
+    ) -> bool:
+        """See contract.Engine."""
+        if pin.course != self.course:
+            return bool(keys or ranges)
+        return any(
+            self.spaces[keyspace].number != pin.numbers[keyspace]
+            or (pin.key_changed(self.tree, keyspace, key) and not has_expired(keyspace, key))
+            for keyspace, key in keys
+        ) or any(
+            self.spaces[keyspace].number != pin.numbers[keyspace]
+            or any(
+                key is None or not has_expired(keyspace, key)
+                for key in pin.changed_keys(self.tree, keyspace, start, stop)
+            )
+            for keyspace, start, stop in ranges
+        )
+
+    def kept_after(self) -> int:
+        """Deletions of later batches have to stay in the tables (X7). After reading the version."""
+        return min((last for last, pins in self._pinned if pins), default=SEQUENCE_LIMIT)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def get(self, physical: int, key: bytes) -> Stored | None:
+        """The newest of a key: a value, GONE, or None for nothing. Raises Corruption, OSError."""
+        tree = self.tree
+        held = tree.active.get(physical, key)
+        return self.behind(tree, 0, physical, key) if held is None else held
+
+    def behind(
+        self, tree: Tree, number: int, physical: int, key: bytes, with_value: bool = True
+    ) -> Stored | None:
+        """The newest of a key behind memtable `number` of a tree's: value, GONE or None.
+
+        with_value: as for Tables.find().
+        """
+        for memtable in tree.frozen[number:]:
+            held = memtable.get(physical, key)
+            if held is not None:
+                return held
+        return self.tables.find(tree.version, physical, key, with_value)
+
+    def count(self, physical: int) -> tuple[int, int]:
+        """(keys, keys with a deadline) exactly. Under the lock, or on the thread that writes."""
+        self.count_asked = True
+        with self.counting:
+            tree = self.tree
+            return counts.resolve(
+                tree.memtables,
+                self.base,
+                physical,
+                lambda number, key: self.behind(tree, number, physical, key, False),
+                lambda number: count_rows(
+                    self.tables, tree.memtables[number:], tree.version, physical
+                ),
+            )
+
+    def settled_counts(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
+        """What the tables will hold once these memtables are flushed to them."""
+        with self.counting:
+            return tuple(counts.settled(frozen, self.base, n) for n in range(KEYSPACES))
+
+    def about(self, physical: int) -> tuple[int, int]:
+        """count(), about and quickly."""
+        tree = self.tree
+        found, _ = counts.provisional(tree.memtables, self.base, physical)
+        if found is not None:
+            return max(0, found[0]), max(0, found[1])
+        rows = expirable = 0
+        for level in tree.version.levels:
+            for table in level.tables:
+                if table.start[0] == physical:
+                    rows += table.rows - table.tombstones
+                    expirable += table.expirable_rows
+        for memtable in tree.memtables:
+            rows += max(0, memtable.tallies[physical].keys)
+            expirable += memtable.spaces[physical].volatile
+        return rows, expirable
+
+    # -- generations -------------------------------------------------------------------------------
+
+    def generation_bytes(self) -> int:
+        """What is in memtables, and not cleared by a newer one."""
+        found, cleared = 0, set[int]()
+        for memtable in self.tree.memtables:
+            for keyspace, space in enumerate(memtable.spaces):
+                if keyspace not in cleared:
+                    found += space.data_bytes
+            cleared |= memtable.cleared()
+        return found
+
+    def reserve_bytes(self) -> int:
+        """Room for the next log and manifest, to flush the memtables, and for a compaction."""
+        return _RESERVE_MIN + 2 * self.generation_bytes()
+
+    def generation_due(self, log_bytes: int, home: Home) -> bool:
+        """Whether the memtable should be flushed: it is full, or the disk will soon be."""
+        memtable = self.tree.active
+        limit = self.budget.memtable_bytes
+        return (
+            log_bytes >= 2 * limit
+            or memtable.memory_bytes() >= limit
+            or len(memtable.ranges.deletions) > MAX_RANGES
+            or (
+                (log_bytes >= GROW_MIN or bool(memtable.ranges))
+                and home.env.free_bytes(home.directory) < 2 * self.reserve_bytes()
+            )
+        )
+
+    def begin_generation(self, home: Home, number: int, position: int) -> LsmGeneration:
+        """Freeze the active memtable; what is frozen is what generation `number` flushes."""
+        active, frozen, version = self.tree
+        self._pinned = [pinned for pinned in self._pinned if pinned[1]]
+        if active:
+            active.last = position
+            if active.pins:
+                self._pinned.append((position, active.pins))
+            frozen = (active, *frozen)
+            self.tree = Tree(Memtable(position), frozen, version)
+        asked, self.count_asked = self.count_asked, False
+        spaces = tuple(space.number for space in self.spaces)
+        return LsmGeneration(self, home, number, position, frozen, spaces, asked)
+
+    def go_back(self, earlier: LsmEngine) -> None:
+        """Have another one's memtable in front of the same tables."""
+        with self.counting:
+            self.base[:] = earlier.base
+            self.tree = Tree(earlier.tree.active, (), self.tree.version)
+            self.spaces[:] = [LsmSpace(self, space.number) for space in earlier.spaces]
+            self._numbers = ()
+            self.course += 1
+            self._prepared = {}
+
+    def begin_replacement(self, home: Home, number: int, origin: Origin) -> LsmReplacement:
+        """Make generation `number` from the rows of another store."""
+        return LsmReplacement(self, home, number, origin)
+
+    def replace(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
+        """Go on in a generation of another store's rows; returns the old manifest, to be closed.
+
+        With held(), under the store's lock. Raises nothing: `version` was switched.
+        """
+        before, old = self.tree, self._manifest
+        version = listing.version
+        if listing.origin.store_id != self.store_id:  # it held nothing, so it had no tables
+            tables, self.tables = self.tables, self._no_tables(listing.origin.store_id)
+            self.store_id = listing.origin.store_id
+            tables.close()
+        self.tables.add(version, (table for level in version.levels for table in level.tables))
+        with self.counting:
+            self.base[:] = listing.counts
+            self.tree = Tree(Memtable(listing.origin.sequence), (), version)
+            self.spaces[:] = [LsmSpace(self, physical) for physical in listing.spaces]
+            self._numbers = ()
+            self.course += 1
+            self._prepared = {}
+            self.hashes = {}
+        self._manifest, self.generation = new, number
+        self._origin, self._listed_spaces = listing.origin, listing.spaces
+        self.tables.retire(t.number for level in before.version.levels for t in level.tables)
+        self.tables.retire(before.version.blobs)
+        return old
+
+    @contextlib.contextmanager
+    def editing(self) -> Iterator[None]:
+        """Keep the manifest and the version from changing but by the caller (X5)."""
+        with self._edits:
+            yield
+
+    def allot(self, count: int) -> int:
+        """Set `count` table numbers aside; returns the first. With editing()."""
+        first = self.next_table
+        self.next_table += count
+        return first
+
+    @contextlib.contextmanager
+    def listing(self) -> Iterator[Listing]:
+        """What a manifest would list now: the state at the last generation's position.
+
+        The tables it names stay for as long as the context.
+        """
+        with self._edits:
+            known = tuple(map(plausible, self.base))
+            version = self.tree.version
+            found = Listing(self._origin, self._listed_spaces, version, self.next_table, known)
+        del version
+        try:
+            yield found
+        finally:
+            del found
+            if self.compactor is not None:
+                self.compactor.poke()  # what was obsolete meanwhile can go
+
+    def adopt(
+        self,
+        number: int,
+        new: Manifest,
+        listing: Listing,
+        added: Sequence[TableMeta],
+        lock: Lock,
+    ) -> None:
+        """Go on in a new generation: what was frozen when it began is in its tables (X3)."""
+        version = listing.version
+        self.tables.add(version, added, is_new=True)
+        self.flushed_bytes += sum(
+            table.size_bytes + sum(ref.size_bytes for ref in table.blobs) for table in added
+        )
+        with lock, self.counting:
+            active, frozen, _ = self.tree
+            for physical in range(KEYSPACES):
+                self.base[physical] = counts.settled(frozen, self.base, physical)
+            self.tree = Tree(active, (), version)
+        old, self._manifest = self._manifest, new
+        self.generation = number
+        self._origin, self._listed_spaces = listing.origin, listing.spaces
+        if old is not None:
+            old.close()
+
+    def keep_expired(self, since_ms: int) -> None:
+        """See contract.Engine."""
+        self._kept_since_ms = since_ms
+
+    def spare_ms(self, now_ms: int) -> int:
+        """Rows with deadlines up to this may be taken out of the tables at now_ms (X6).
+
+        Any thread; nothing comes in between under the store's lock. By deadline and not by key:
+        where all keys are given new ones all the time they are many, and what expires meanwhile
+        only waits for the next flush.
+        """
+        return min(
+            now_ms,
+            self._kept_since_ms,
+            *(memtable.leaned_ms - 1 for memtable in self.tree.memtables),
+        )
+
+    def counted(self, edit: VersionEdit, gone: Sequence[bytes]) -> list[bytes]:
+        """Those of some rows in the tables that an edit removes which were the newest of their key.
+
+        With editing(). Raises Corruption, OSError: a table cannot be read.
+        """
+        inputs = {number for _, number in edit.removed}
+        return [row for row in gone if not self._is_hidden(self.tree.version, row, inputs)]
+
+    def install(self, edit: VersionEdit, newest: Sequence[bytes], lock: Lock) -> None:
+        """Make a compaction's edit durable, and read by it. With editing(). Raises OSError.
+
+        newest: counted() of those that had expired and are in its outputs no more.
+        """
+        assert self._manifest is not None
+        before = self.tree.version
+        version = before.apply(edit)
+        inputs = {number for _, number in edit.removed}
+        spaces = {row[0] for row in newest}
+        # What they come to is known when the version changes, and written down by the next flush.
+        known = tuple(None if n in spaces else held for n, held in enumerate(self.base))
+        self._manifest.append(Record(edit, self.next_table, tuple(map(plausible, known))))
+        added = [table for _, table in edit.added]
+        self.tables.add(version, added, is_new=True)
+        with lock, self.counting:
+            active, frozen, _ = self.tree
+            for row in newest:
+                counts.take_expired(self.tree.memtables, self.base, row)
+            self.tree = Tree(active, frozen, version)
+        self.tables.retire(inputs - {table.number for table in added})
+        self.tables.retire(before.blobs.keys() - version.blobs.keys())
+
+    def compact(self, where: Range | None, progress: Progress | None) -> None:
+        """Bring all rows, or those of a range, as deep as they go, without garbage."""
+        assert self.compactor is not None
+        if where is None:
+            self.compactor.compact(b"\0", None, progress)
+            return
+        keyspace, start, stop = where
+        self.compactor.compact(*bounds(self.spaces[keyspace].number, start, stop), progress)
+
+    def wait(self, timeout_s: float) -> None:
+        """Wait for compactions that run, but not longer than that."""
+        if self.compactor is not None:
+            self.compactor.wait(timeout_s)
+
+    # -- figures -----------------------------------------------------------------------------------
+
+    def data_bytes(self) -> int:
+        """Keys and values held, about, bytes: tables count whole."""
+        tree = self.tree
+        held = sum(s.data_bytes for memtable in tree.memtables for s in memtable.spaces)
+        return held + tree.version.size_bytes + tree.version.blob_bytes
+
+    def memory_bytes(self) -> int:
+        """About what it takes in memory: memtables, block cache, open tables."""
+        blocks, tables = self.tables.stats()
+        held = sum(memtable.memory_bytes() for memtable in self.tree.memtables)
+        held += self.tables.row_stats().bytes + self.tables.blob_memory_bytes
+        return held + blocks.bytes + tables.bytes
+
+    @property
+    def log_step_bytes(self) -> int:
+        """An eighth of a memtable, so that it is flushed about when it should be."""
+        return max(GROW_MIN, min(self.budget.memtable_bytes // 8, GROW_MAX))
+
+    def bounded_bytes(self) -> int:
+        """What the keys and values take on disk, about, without what is replaced or deleted."""
+        return held_bytes(self)
+
+    def is_full(self) -> bool:
+        """Whether writes must be refused: memtables that cannot be flushed fill the budget."""
+        tree = self.tree
+        return bool(tree.frozen) and (
+            sum(memtable.memory_bytes() for memtable in tree.memtables) > self.budget.total_bytes
+        )
+
+    def throttle(self) -> float:
+        """How much writers should be held back: 1.0 until a flush or a compaction has ended."""
+        tree = self.tree
+        if tree.frozen and tree.active.memory_bytes() >= self.budget.memtable_bytes:
+            return 1.0
+        return 0.0 if self.compactor is None else self.compactor.throttle()
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        """Keep tables and manifest from changing for a while."""
+        turn = contextlib.nullcontext() if self.compactor is None else self.compactor.stopped()
+        with turn, self.editing():
+            yield
+
+    def files(self) -> Set[str]:
+        """Tables and blobs that are kept for those who read an older version."""
+        return self.tables.obsolete_names()
+
+    def stats(self) -> dict[str, Any]:
+        """The tree, the caches and what compactions did, under "lsm"."""
+        return {"lsm": describe(self)}
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _no_tables(self, store_id: bytes) -> Tables:
+        """The tables of a store that has none yet."""
+        return Tables(
+            self.env,
+            self.directory,
+            store_id,
+            block_cache_bytes=self.budget.block_cache_bytes,
+            table_cache_bytes=self.budget.table_cache_bytes,
+            max_open_tables=self.options.max_open_tables,
+        )
+
+    def _before(self, space: LsmSpace, key: bytes) -> Stored | None:
+        """What a key holds, of what is behind as prepare() read it; a replay will need that."""
+        held = self.tree.active.get(space.number, key)
+        if held is not None:
+            return None if held is GONE else held
+        place = (space.number, key)
+        held = self._prepared[place] if place in self._prepared else space.get(key)
+        if held is not None:
+            self.tree.active.lean_on(held)
+        return held
+
+    def _hold(self, physical: int, key: bytes, held: Stored, sequence: int) -> None:
+        """Have the active memtable hold it."""
+        memtable = self.tree.active
+        space: Recent = memtable.spaces[physical]
+        tally: Tally = memtable.tallies[physical]
+        tally.note(key, space.put(key, held, sequence, memtable.pins.newest), held)
+        if self.hashes or type(held) is Entry:
+            self.expect_fields(physical, key, held)
+
+    def expect_fields(self, physical: int, key: bytes, held: Stored | None) -> None:
+        """Note when the first field of what a key holds now is due."""
+        first_ms = first_due_of(held.value, held.type) if type(held) is Entry else 0
+        if first_ms and physical not in self.hashes:
+            self.hashes[physical] = Hashes(LsmSpace(self, physical))
+        if physical in self.hashes:
+            self.hashes[physical].expect(key, first_ms)
+
+    def _edit(self, space: LsmSpace, key: bytes, type_: int, steps: bytes, sequence: int) -> None:
+        """Change a collection's elements: where it is if only the active memtable has it."""
+        held = self._before(space, key)
+        memtable = self.tree.active
+        own: Recent = memtable.spaces[space.number]
+        live = live_in(held, type_)
+        if live is not None and own.map.get(key) is held:
+            before_ms = first_due_of(live, type_)
+            grown = edit_in_place(live, steps, memtable.pins.newest)
+            if grown is not None:
+                own.data_bytes += grown
+                if before_ms != first_due_of(live, type_):
+                    self.expect_fields(space.number, key, held)
+                return
+        self._hold(space.number, key, edited(held, type_, steps, sequence), sequence)
+
+    def _hold_many(
+        self, physical: int, keys: list[bytes], values: list[Stored], sequence: int
+    ) -> None:
+        """_hold() of each key with the value at its place."""
+        memtable = self.tree.active
+        space: Recent = memtable.spaces[physical]
+        tally: Tally = memtable.tallies[physical]
+        before = space.put_many(keys, values, sequence, memtable.pins.newest)
+        for at in range(len(keys)):
+            held = values[at]
+            tally.note(keys[at], before[at], held)
+            if self.hashes or type(held) is Entry:
+                self.expect_fields(physical, keys[at], held)
+
+    def _delete_range(self, physical: int, start: bytes, stop: bytes | None, sequence: int) -> None:
+        if stop is not None and start >= stop:
+            return
+        memtable = self.tree.active
+        space, tally = memtable.spaces[physical], memtable.tallies[physical]
+        is_all = start == b"" and stop is None
+        memtable.ranges = memtable.ranges.with_range(RangeDeletion(physical, start, stop, sequence))
+        if is_all:
+            # Snapshots hold the old Recent itself, so clearing costs nothing.
+            memtable.spaces[physical] = space = Recent()
+            memtable.tallies[physical] = Tally(space.map, cleared=True)
+            self.hashes.pop(physical, None)
+            return
+        while keys := space.order.chunk(start, stop, 1000):
+            for key in keys:
+                if self.hashes:
+                    self.expect_fields(physical, key, GONE)
+                before = space.delete(key, sequence, memtable.pins.newest)
+                if before is not None:
+                    tally.forget(key, before)
+            start = keys[-1] + b"\0"
+        # How much of what is behind it hides, nobody knows.
+        tally.vague = tally.vague or not tally.cleared
+
+    def _is_hidden(self, version: Version, row: bytes, inputs: set[int]) -> bool:
+        """Whether a row of a compaction's inputs was not the newest in the tables."""
+        for meta in version.holding(row):
+            if meta.number in inputs:
+                return False
+            if self.tables.says(meta, row):
+                return True
+        return False
+
+
+def plausible(known: Counts) -> Counts:
+    """The numbers, or None where they cannot be."""
+    return known if known is not None and 0 <= known[1] <= known[0] else None

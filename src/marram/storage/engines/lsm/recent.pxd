@@ -1,0 +1,33 @@
+cimport cython
+from libc.stdint cimport int64_t
+
+from marram.storage.engines.lsm.order cimport KeyOrder
+from marram.storage.engines.memory.keyspace cimport Keyspace
+from marram.foundation.native.packed cimport Packed
+
+
+@cython.final
+cdef class Recent(Keyspace):
+    cdef public dict map
+    cdef public KeyOrder order
+    cdef public int64_t data_bytes
+    cdef Packed _due
+
+    @cython.locals(map_=dict, asked=int64_t, is_now=bint, kept=list, held=list, key=bytes)
+    cpdef tuple columns(self, list keys, position)
+
+    cpdef put(self, bytes key, object held, int64_t sequence, int64_t pinned)
+
+    @cython.locals(
+        before=list, map_=dict, added=list, at=Py_ssize_t, key=bytes, size=Py_ssize_t
+    )
+    cpdef list put_many(self, list keys, list values, int64_t sequence, int64_t pinned)
+
+    cpdef delete(self, bytes key, int64_t sequence, int64_t pinned)
+
+    @cython.locals(order=KeyOrder, count=Py_ssize_t, merged=list)
+    cdef _order(self, list added)
+
+    cdef _account(self, bytes key, object held)
+
+    cdef _forget(self, bytes key, object held)

@@ -1,0 +1,128 @@
+"""How much a tree holds, about, and keys drawn from it by chance: what evictions need to know.
+
+Owns these estimates; whose turn it is store/eviction.py says.
+
+    bytes    of memtables as they are. Of the tables alone it is known how many keys they hold that
+             are not replaced (counts.py), and what a row takes on average: garbage that compactions
+             have still to take away counts for nothing. So sums are as good as the average is.
+    draws    a place among the rows of all memtables and tables, each as likely; what is replaced or
+             deleted is passed over. So a key with older versions in the tables is drawn more often.
+
+Threading: under the store's lock, or on the one thread that writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from marram.foundation.coding.entry import Stored, deadline_of, entry_of
+from marram.storage.engines.contract import ANY
+from marram.storage.engines.lsm.memtable import GONE
+from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.tables import Tables
+from marram.storage.engines.lsm.version import TableMeta, Version
+
+if TYPE_CHECKING:
+    from marram.storage.engines.lsm.engine import LsmEngine, Tree
+
+_DRAWS = 8  # places looked at for each key that is wanted
+
+
+def held_bytes(engine: LsmEngine) -> int:
+    """Keys and values that are not replaced, about, bytes."""
+    engine.count_asked = True  # so that flushes keep the counts known
+    tree = engine.tree
+    found = 0
+    for space in engine.spaces:
+        in_memory = 0
+        for memtable in tree.memtables:
+            own, tally = memtable.spaces[space.number], memtable.tallies[space.number]
+            found += own.data_bytes - tally.gone_bytes
+            in_memory += len(own.map) - tally.gone
+            if tally.cleared:
+                break
+        else:
+            if engine.base[space.number] != (0, 0):
+                behind = engine.count(space.number)[0] - in_memory
+                found += max(0, behind) * row_bytes(tree.version)
+    return found
+
+
+def row_bytes(version: Version) -> int:
+    """What a row of the tables takes on average, with its value; at least 1."""
+    rows = version.rows - sum([level.tombstones for level in version.occupied])
+    if rows <= 0:
+        return 1
+    values = sum([ref.live_bytes for ref in version.blobs.values()])
+    return max(1, (version.size_bytes + values) // rows)
+
+
+def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | None:
+    """See contract.Space.weigh()."""
+    tree = engine.tree
+    held = _held(engine, tree, physical, key)
+    if held is None:
+        return None
+    if key in tree.active.spaces[physical].map:
+        return len(key) + len(entry_of(held).value), deadline_of(held)
+    return row_bytes(tree.version), deadline_of(held)
+
+
+def some(
+    engine: LsmEngine, physical: int, count: int, draw: Callable[[int], int], among: int
+) -> list[tuple[bytes, int]]:
+    """See contract.Space.some(); where few keys have a deadline, it may find none of them."""
+    tree = engine.tree
+    places = _places(tree, physical)
+    total = sum([size for size, _ in places])
+    found: dict[bytes, int] = {}
+    for at in range(total) if total <= count else _drawn(total, count, draw):
+        key = _key_at(places, engine.tables, at)
+        if key not in found:
+            held = _held(engine, tree, physical, key)
+            if held is not None and (among == ANY or deadline_of(held)):
+                found[key] = deadline_of(held)
+                if len(found) == count:
+                    break
+    return list(found.items())
+
+
+def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
+    """A key in about the place `index` among all rows, counted one source after the other."""
+    places = _places(tree, physical)
+    total = sum([size for size, _ in places])
+    return _key_at(places, tables, index % total) if total else b""
+
+
+def _drawn(total: int, count: int, draw: Callable[[int], int]) -> Sequence[int]:
+    return [draw(total) for _ in range(_DRAWS * count)]
+
+
+def _places(tree: Tree, physical: int) -> list[tuple[int, Recent | TableMeta]]:
+    """The memtables' and tables' parts of a keyspace, with how many rows each has."""
+    places: list[tuple[int, Recent | TableMeta]] = []
+    for memtable in tree.memtables:
+        space: Recent = memtable.spaces[physical]
+        places.append((len(space.order), space))
+    for level in tree.version.occupied:
+        places += [(meta.rows, meta) for meta in level.tables if meta.start[0] == physical]
+    return places
+
+
+def _key_at(places: list[tuple[int, Recent | TableMeta]], tables: Tables, at: int) -> bytes:
+    for size, place in places:
+        if at < size:
+            if isinstance(place, TableMeta):
+                return tables.get(place).key_at(at)[1:]
+            return place.order.at(at)
+        at -= size
+    raise IndexError(at)
+
+
+def _held(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored | None:
+    """What a key holds, maybe without its value; None: nothing."""
+    held = tree.active.get(physical, key)
+    if held is None:
+        held = engine.behind(tree, 0, physical, key, False)
+    return None if held is GONE else held

@@ -1,0 +1,295 @@
+"""The memory engine: sixteen keyspaces, and the snapshots that pin their older versions.
+
+Owns which keyspaces there are; not which positions are pinned (pins.py), the order of commits
+(store/commit.py) or files (engines/memory/checkpoint.py).
+
+E1  state is a function of the batches applied, in order; nothing here reads a clock.
+
+Threading: changes, snapshot() and release() under the store's lock; Snapshot.get needs none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence, Set
+from contextlib import AbstractContextManager, nullcontext
+
+from marram.compiled import state
+from marram.foundation.coding.batch import (
+    DELETE,
+    DELETE_RANGE,
+    EDIT,
+    EXPIRE,
+    KEYSPACES,
+    PATCH,
+    PUT,
+    SWAP,
+    Batch,
+    Change,
+    Delete,
+    Edit,
+    FramedPuts,
+    Put,
+    Puts,
+    held_by,
+)
+from marram.foundation.coding.entry import stored
+from marram.foundation.native.packed import KEY_BYTES
+from marram.storage.engines.contract import Home, Origin, Progress, Range
+from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
+from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
+from marram.storage.engines.memory.keyspace import Link
+from marram.storage.engines.memory.pins import Pins, Snapshot
+from marram.storage.engines.memory.space import Space
+from marram.storage.log.writer import GROW_MAX, GROW_MIN
+
+# What a dict that grows takes at once for each of its keys; compiled, an index grows by parts.
+_ROW_BYTES = 0 if state() == "compiled" else 100
+
+
+class MemoryEngine(EngineBase):
+    """The whole map in memory. pinned: the newest live snapshot's position, or -1."""
+
+    __slots__ = ("_pins", "pinned", "spaces")
+
+    name = "memory"
+    compactor = None
+    key_bytes = KEY_BYTES
+    replay_bytes = 2**18  # which a processor's own cache still holds when it is applied
+
+    def __init__(self) -> None:
+        self.spaces: list[Space] = [Space() for _ in range(KEYSPACES)]
+        self._pins = Pins()
+        self.pinned: int = -1
+
+    # -- changing --------------------------------------------------------------------------------
+
+    def prepare(self, batch: Batch) -> int:
+        """See contract.Engine."""
+        if type(batch) is Edit:
+            edited: Space = self.spaces[batch.keyspace]
+            return edited.edit_bytes(batch.key, batch.type, len(batch.value), self.pinned)
+        if type(batch) is not Batch:
+            return 0
+        needed: dict[tuple[int, bytes], int] = {}  # by key: what one change allocates, it frees
+        for kind, keyspace, key, value, number, type_ in batch.changes:
+            if kind in (PATCH, EDIT):
+                assert value is not None
+                space: Space = self.spaces[keyspace]
+                if kind == PATCH:
+                    size = space.patch_bytes(key, number + len(value), self.pinned)
+                else:
+                    size = space.edit_bytes(key, type_, len(value), self.pinned)
+                if size > LARGE_BYTES:
+                    needed[keyspace, key] = max(size, needed.get((keyspace, key), 0))
+        return sum(needed.values())
+
+    def growth_bytes(self) -> int:
+        """See contract.Engine."""
+        return GROWTH_BYTES + _ROW_BYTES * max(map(len, self.spaces))
+
+    def apply(self, batch: Batch, sequence: int) -> None:
+        """Apply a batch."""
+        if type(batch) is Put:
+            space: Space = self.spaces[batch.keyspace]
+            if self.pinned >= 0:
+                space.put(batch.key, held_by(batch), sequence, self.pinned)
+            else:  # HOT: nobody wants what was there, and there are no ghosts
+                space.map.put(batch.key, batch.value, batch.deadline_ms)
+        elif type(batch) is Puts:
+            puts: Puts = batch
+            space = self.spaces[puts.keyspace]
+            space.put_many(puts.keys, puts.values, sequence, self.pinned)
+        elif type(batch) is FramedPuts:
+            rows: FramedPuts = batch
+            space = self.spaces[rows.keyspace]
+            space.put_rows(rows, sequence, self.pinned)
+        elif type(batch) is Delete:
+            space = self.spaces[batch.keyspace]
+            space.delete(batch.key, sequence, self.pinned)
+        elif type(batch) is Edit:
+            space = self.spaces[batch.keyspace]
+            space.edit(batch.key, batch.type, batch.value, sequence, self.pinned)
+        else:
+            self._change(batch.changes, sequence)
+
+    def end_replay(self) -> None:
+        """See contract.Engine: keys are brought into their order."""
+        for space in self.spaces:
+            space.map.end_loading()
+
+    def _change(self, changes: list[Change], sequence: int) -> None:
+        pinned = self.pinned
+        for kind, keyspace, key, value, number, type_ in changes:
+            space: Space = self.spaces[keyspace]
+            if kind == PUT:
+                assert value is not None
+                space.put(key, stored(value, number, type_), sequence, pinned)
+            elif kind == DELETE:
+                space.delete(key, sequence, pinned)
+            elif kind == EXPIRE:
+                space.expire(key, number, sequence, pinned)
+            elif kind == PATCH:
+                assert value is not None
+                space.patch(key, number, value, sequence, pinned)
+            elif kind == EDIT:
+                assert value is not None
+                space.edit(key, type_, value, sequence, pinned)
+            elif kind == SWAP:
+                self.spaces[keyspace], self.spaces[number] = self.spaces[number], space
+            else:
+                assert kind == DELETE_RANGE
+                self._delete_range(keyspace, key, value, sequence)
+
+    def _delete_range(self, keyspace: int, start: bytes, stop: bytes | None, sequence: int) -> None:
+        space: Space = self.spaces[keyspace]
+        if start == b"" and stop is None:
+            # Snapshots hold the old Space itself, so clearing costs nothing.
+            self.spaces[keyspace] = Space()
+            return
+        while keys := space.keys(start, stop, 1000, False):
+            for key in keys:
+                space.delete(key, sequence, self.pinned)
+            start = keys[-1] + b"\0"
+
+    # -- snapshots -------------------------------------------------------------------------------
+
+    def snapshot(self, position: int) -> Snapshot:
+        """Pin the present state, which is the state at `position`."""
+        self._pins.add(position)
+        self.pinned = position
+        for space in self.spaces:
+            space.passed = b""
+        return Snapshot(self._pins, position, tuple(self.spaces))
+
+    def release(self, snapshot: Snapshot) -> list[dict[bytes, Link]]:
+        """Unpin; returns retired versions, which the caller may free at leisure."""
+        pins = snapshot.pins
+        spaces: Collection[Space] = snapshot.spaces
+        if pins is not self._pins:  # taken before replace()
+            return pins.remove(snapshot.position, spaces)
+        if spaces != tuple(self.spaces):
+            spaces = {*self.spaces, *spaces}
+        retired = pins.remove(snapshot.position, spaces)
+        self.pinned = pins.newest
+        return retired
+
+    def changed_since(
+        self,
+        snapshot: Snapshot,
+        keys: Sequence[tuple[int, bytes]],
+        ranges: Sequence[Range],
+        has_expired: Callable[[int, bytes], bool],
+    ) -> bool:
+        """See contract.Engine."""
+        spaces = self.spaces
+        position = snapshot.position
+        return any(
+            spaces[keyspace] is not snapshot.spaces[keyspace]
+            or (spaces[keyspace].changed_since(key, position) and not has_expired(keyspace, key))
+            for keyspace, key in keys
+        ) or any(
+            spaces[keyspace] is not snapshot.spaces[keyspace]
+            or any(
+                not has_expired(keyspace, key)
+                for key in spaces[keyspace].changed_keys(start, stop, position)
+            )
+            for keyspace, start, stop in ranges
+        )
+
+    # -- generations -----------------------------------------------------------------------------
+
+    def resume(self) -> list[str]:
+        """There is nothing to clear up."""
+        return []
+
+    def open(self, home: Home, fail: Callable[[BaseException], None]) -> None:
+        """There is no background work but generations."""
+
+    def begin_generation(self, home: Home, number: int, position: int) -> MemoryGeneration:
+        """Pin the present state, which generation `number` will start from."""
+        for space in self.spaces:
+            space.map.hide_from(position + 1)
+        return MemoryGeneration(home, number, self.snapshot(position), self.release)
+
+    def begin_replacement(self, home: Home, number: int, origin: Origin) -> MemoryReplacement:
+        """Make generation `number` from the rows of another store."""
+        into = MemoryEngine()
+        return MemoryReplacement(home, number, origin, into.spaces, lambda: self.go_back(into))
+
+    def go_back(self, earlier: MemoryEngine) -> None:
+        """Hold what another one holds, which is given up. Snapshots keep the spaces of before."""
+        self.spaces[:] = earlier.spaces
+        # Their positions are of another history: compared with new ones they mean nothing.
+        self._pins = Pins()
+        self.pinned = -1
+
+    def generation_bytes(self) -> int:
+        """All there is."""
+        return self.data_bytes()
+
+    def reserve_bytes(self) -> int:
+        """None: it writes all anew, so that would be half of the disk."""
+        return 0
+
+    def generation_due(self, log_bytes: int, home: Home) -> bool:
+        """Whether the log has outgrown both the option's bytes and its ratio to the data.
+
+        Sooner where the disk will soon have no room for a checkpoint, and that would make some.
+        """
+        options = home.options
+        minimum = options.checkpoint_log_bytes
+        data_bytes = self.data_bytes()
+        if not minimum or log_bytes < min(minimum, data_bytes + GROW_MIN):
+            return False
+        if log_bytes >= max(minimum, options.checkpoint_log_ratio * data_bytes):
+            return True
+        free_bytes = home.env.free_bytes(home.directory)
+        return log_bytes >= data_bytes + GROW_MIN and free_bytes < data_bytes + 2 * GROW_MAX
+
+    def close(self) -> None:
+        """Nothing to let go of."""
+
+    # -- figures ---------------------------------------------------------------------------------
+
+    def data_bytes(self) -> int:
+        """Keys and values held, bytes, without overhead."""
+        return sum(space.data_bytes for space in self.spaces)
+
+    def memory_bytes(self) -> int:
+        """About what the map takes, bytes."""
+        return self.data_bytes() + KEY_BYTES * sum(len(space) for space in self.spaces)
+
+    def compact(self, where: Range | None, progress: Progress | None) -> None:
+        """There is nothing but the last checkpoint."""
+
+    def wait(self, timeout_s: float) -> None:
+        """There is no background work but generations."""
+
+    @property
+    def log_step_bytes(self) -> int:
+        """As much as is cheapest for the log."""
+        return GROW_MAX
+
+    def bounded_bytes(self) -> int:
+        """About what the map takes, bytes: all data is in memory."""
+        return self.memory_bytes()
+
+    def is_full(self) -> bool:
+        """Never: there are no memtables."""
+        return False
+
+    def throttle(self) -> float:
+        """How much writers should be held back: never."""
+        return 0.0
+
+    def held(self) -> AbstractContextManager[None]:
+        """There are no files but generations'."""
+        return nullcontext()
+
+    def files(self) -> Set[str]:
+        """None."""
+        return frozenset()
+
+    def stats(self) -> dict[str, object]:
+        """What this engine alone has to tell: nothing."""
+        return {}

@@ -1,0 +1,165 @@
+"""Snapshots, the positions they pin, and when older versions may go.
+
+Owns the positions; the versions themselves are the spaces' (space.py).
+
+Threading: the caller serializes everything (the store's lock); but Snapshot.get() needs none.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from collections.abc import Collection, Iterator, Sequence
+
+from marram.foundation.coding.entry import Stored, entry_of, flat, is_expired
+from marram.storage.engines.contract import Lock, Rows
+from marram.storage.engines.memory.keyspace import Keyspace, Link
+from marram.storage.engines.memory.space import Space
+from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
+
+RowColumns = tuple[list[bytes], list[bytes], Sequence[int] | None, Sequence[int] | None]
+"""Rows of one keyspace: (keys, values, deadlines, types), the last two None where all are 0."""
+
+_TRIM_MIN = 4096  # older versions that may pile up before a release looks for garbage
+
+
+class Pins:
+    """Positions of live snapshots. newest: the newest of them, or -1."""
+
+    __slots__ = ("_positions", "_trimmed_size", "newest")
+
+    def __init__(self) -> None:
+        self._positions: list[int] = []  # ascending, with repeats
+        self._trimmed_size = 0
+        self.newest: int = -1
+
+    def __len__(self) -> int:
+        return len(self._positions)
+
+    @property
+    def oldest(self) -> int:
+        """The oldest position, or -1."""
+        return self._positions[0] if self._positions else -1
+
+    def add(self, position: int) -> None:
+        """Pin a position; none is newer."""
+        insort(self._positions, position)
+        self.newest = self._positions[-1]
+
+    def remove(self, position: int, spaces: Collection[Keyspace]) -> list[dict[bytes, Link]]:
+        """Unpin it, in all spaces that a snapshot may read; returns versions to be freed."""
+        positions = self._positions
+        positions.remove(position)
+        self.newest = positions[-1] if positions else -1
+        retired: list[dict[bytes, Link]] = []
+        size = 0
+        for space in spaces:
+            if space.history:
+                if positions:
+                    size += len(space.history)
+                else:
+                    retired.append(space.forget_history())
+        if not positions:
+            self._trimmed_size = 0
+        elif position < positions[0] and size > 2 * self._trimmed_size + _TRIM_MIN:
+            for space in spaces:
+                space.trim_history(positions[0])
+            self._trimmed_size = sum([len(space.history) for space in spaces])
+        return retired
+
+
+class Snapshot:
+    """The state at one position; release it when done (MemoryEngine.release)."""
+
+    __slots__ = ("pins", "position", "spaces")
+
+    def __init__(self, pins: Pins, position: int, spaces: tuple[Space, ...]) -> None:
+        self.pins: Pins = pins
+        self.position: int = position
+        self.spaces: tuple[Space, ...] = spaces
+
+    def __len__(self) -> int:
+        """About how many keys it shows: those there are now."""
+        return sum(len(space) for space in self.spaces)
+
+    def get(self, keyspace: int, key: bytes) -> Stored | None:
+        """What the key held at the position, expired or not; needs no lock."""
+        return self.spaces[keyspace].get_at(key, self.position)
+
+    def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
+        """get() of each, in their order."""
+        get_at, position = self.spaces[keyspace].get_at, self.position
+        return [get_at(key, position) for key in keys]
+
+    def chunk(
+        self,
+        keyspace: int,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        now_ms: int,
+        *,
+        reverse: bool = False,
+    ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
+        """One slice of a range: (rows not expired at now_ms, where the next slice goes on).
+
+        It examines `limit` keys, so a slice may hold fewer rows. The second value is None at the
+        end, else the next start (or, in reverse, the next stop). Under the store's lock.
+        """
+        space: Space = self.spaces[keyspace]
+        return space.rows_at(start, stop, limit, self.position, now_ms, reverse)
+
+    def pass_by(
+        self, keyspace: int, start: bytes, limit: int, now_ms: int
+    ) -> tuple[RowColumns, bytes | None]:
+        """chunk() from `start` on, by column: ((keys, values, deadlines, types), where to go on).
+
+        The last two are None where all are 0. Nobody reads these keys by this snapshot once more,
+        nor those before (space.py S7). Under the store's lock.
+        Hot: nearly always no key has a deadline: then no key runs interpreted code.
+        """
+        space: Space = self.spaces[keyspace]
+        keys, held, onward = space.pass_by(start, limit, self.position, len(self.pins) == 1)
+        if set(map(type, held)) <= {bytes}:
+            return (keys, held, None, None), onward  # type: ignore[return-value]
+        rows = [
+            (key, *flat(entry_of(value)))
+            for key, value in zip(keys, held, strict=True)
+            if value is not None and not is_expired(value, now_ms)
+        ]
+        if not rows:
+            return ([], [], None, None), onward
+        columns = [list(column) for column in zip(*rows, strict=True)]
+        return (columns[0], columns[1], columns[2], columns[3]), onward
+
+    def pass_copies(
+        self, keyspace: int, start: bytes, limit: int
+    ) -> tuple[FrozenRows, bytes | None] | None:
+        """pass_by() of plain rows; None: the next ones are not, and nothing was passed."""
+        found = self.spaces[keyspace].pass_copies(start, limit, self.position, len(self.pins) == 1)
+        return None if found is None else (frozen_copies(*found[:3]), found[3])
+
+    def scan(
+        self,
+        keyspace: int,
+        start: bytes,
+        stop: bytes | None,
+        now_ms: int,
+        *,
+        reverse: bool = False,
+        chunk: int,
+        lock: Lock,
+    ) -> Iterator[Rows]:
+        """The rows of a range not expired at now_ms, in order, some at a time (never none).
+
+        chunk: keys read with the lock held, so the most a list has.
+        """
+        space: Space = self.spaces[keyspace]
+        position = self.position
+        onward: bytes | None = b""
+        while onward is not None:
+            with lock:
+                rows, onward = space.rows_at(start, stop, chunk, position, now_ms, reverse)
+            if onward is not None:
+                start, stop = (start, onward) if reverse else (onward, stop)
+            if rows:
+                yield rows

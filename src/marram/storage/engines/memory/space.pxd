@@ -1,0 +1,74 @@
+cimport cython
+from libc.stdint cimport int64_t
+
+from marram.foundation.coding.batch cimport Puts, FramedPuts
+from marram.foundation.coding.collections cimport first_due_of
+from marram.foundation.coding.entry cimport entry_of, stored
+from marram.foundation.coding.live cimport edit_bytes, edit_in_place
+from marram.foundation.coding.raw cimport first_of
+from marram.storage.engines.memory.keyspace cimport Keyspace, held_at
+from marram.storage.engines.sstable.block cimport DataBlock
+from marram.foundation.native.packed cimport Packed
+
+
+@cython.final
+cdef class Space(Keyspace):
+    cdef readonly Packed map
+    cdef public bytes passed
+    cdef readonly object hashes
+
+    cpdef list keys(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse)
+
+    cpdef list rows(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse)
+
+    @cython.locals(rows=list, row=tuple, onward=bytes, size=Py_ssize_t)
+    cpdef tuple rows_at(
+        self, bytes start, bytes stop, Py_ssize_t limit, int64_t position, object now_ms, bint reverse
+    )
+
+    @cython.locals(keys=list, rows=list, key=bytes)
+    cdef tuple _rows_then(
+        self, bytes start, bytes stop, Py_ssize_t limit, int64_t position, object now_ms, bint reverse
+    )
+
+    @cython.locals(
+        keys=list, held=list, changed=list, onward=bytes, at=Py_ssize_t, link=tuple,
+    )
+    cpdef tuple pass_by(self, bytes start, Py_ssize_t limit, int64_t position, bint alone)
+
+    @cython.locals(count=Py_ssize_t, places=list, keys=list, others=dict, at=Py_ssize_t)
+    cpdef tuple pass_copies(self, bytes start, Py_ssize_t limit, int64_t position, bint alone)
+
+    cdef _await(self, bytes key, int64_t first_ms)
+
+    cdef _pass(self, list changed, bytes onward)
+
+    cdef bint _is_wanted(self, bytes key) except -1
+
+    cdef _keep(self, bytes key, int64_t sequence, int64_t pinned)
+
+    cpdef load(self, DataBlock block, Py_ssize_t start, Py_ssize_t stop)
+
+    @cython.locals(first_ms=int64_t)
+    cpdef put(self, bytes key, object held, int64_t sequence, int64_t pinned)
+
+    @cython.locals(at=Py_ssize_t, stop=Py_ssize_t)
+    cpdef put_many(self, list keys, list values, int64_t sequence, int64_t pinned)
+
+    @cython.locals(at=Py_ssize_t, one=Puts)
+    cpdef put_rows(self, FramedPuts rows, int64_t sequence, int64_t pinned)
+
+    cpdef delete(self, bytes key, int64_t sequence, int64_t pinned)
+
+    cpdef expire(self, bytes key, object deadline_ms, int64_t sequence, int64_t pinned)
+
+    cpdef patch(self, bytes key, object offset, bytes data, int64_t sequence, int64_t pinned)
+
+    cpdef int64_t patch_bytes(self, bytes key, Py_ssize_t stop, int64_t pinned) except -1
+
+    cpdef int64_t edit_bytes(
+        self, bytes key, int type_, Py_ssize_t steps_bytes, int64_t pinned
+    ) except -1
+
+    @cython.locals(before_ms=int64_t, after_ms=int64_t)
+    cpdef edit(self, bytes key, int type_, bytes steps, int64_t sequence, int64_t pinned)

@@ -1,0 +1,437 @@
+"""One keyspace of the memory engine: a packed map in order, and older versions while read.
+
+Owns the newest value of each key; not older ones (keyspace.py), nor how keys and values lie in
+memory, or which are due (native/packed.py), nor sequence numbers or snapshots (engine.py).
+
+S1  `map` holds the newest value of every key; a missing key is absent.
+S2  a deleted key that a live snapshot may still see is a ghost: `map` has its place, with None, and
+    `history` what it held. Where that goes, the ghost does.
+S6  a key that is new since the last checkpoint began has no place in `history`, but is hidden from
+    who reads the state of then (native/packed.py M3): a link for each took more than the key.
+S7  `passed`: whoever alone reads an older state goes through it once, in order, and is past all
+    keys below this one, or past all if it is None. So nobody wants to know what they held.
+
+Threading: changes under the store's lock; `get` and `get_at` need none (keyspace.py S4).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from heapq import heappop, heappush
+from itertools import repeat
+from typing import Any
+
+from marram.foundation.coding.batch import FramedPuts, Puts
+from marram.foundation.coding.collections import first_due_of
+from marram.foundation.coding.entry import (
+    TYPE_STRING,
+    Entry,
+    Stored,
+    entry_of,
+    is_expired,
+    patched,
+    stored,
+)
+from marram.foundation.coding.live import THAWED, edit_bytes, edit_in_place, edited, thawed
+from marram.foundation.native.packed import KEY_BYTES, Packed
+from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
+from marram.storage.engines.memory.hashes import Hashes
+from marram.storage.engines.memory.keyspace import Keyspace, held_at
+from marram.storage.engines.sstable.block import DataBlock
+from marram.storage.engines.sstable.frozen import LARGE_BYTES
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else it is inlined
+    from marram.foundation.coding.raw import first_of
+
+
+class Space(Keyspace):
+    """One keyspace. hashes: those whose fields have deadlines, once there was any."""
+
+    __slots__ = ("hashes", "map", "passed")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.passed: bytes | None = b""
+        self.map: Packed = Packed(Entry)
+        self.hashes: Hashes | None = None
+
+    def __len__(self) -> int:
+        return self.map.count
+
+    @property
+    def data_bytes(self) -> int:
+        """Keys and values held, without overhead."""
+        return self.map.data_bytes
+
+    @property
+    def volatile(self) -> int:
+        """Keys that have a deadline."""
+        return self.map.volatile
+
+    @property
+    def may_expire(self) -> bool:
+        """See contract.Space."""
+        return self.map.volatile > 0 or self.hashes is not None
+
+    def about(self) -> int:
+        """Keys held."""
+        return self.map.count
+
+    # -- reading ---------------------------------------------------------------------------------
+
+    def get(self, key: bytes) -> Stored | None:
+        """The newest value, expired or not."""
+        return self.map.get(key)  # type: ignore[no-any-return]
+
+    def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
+        """get() of each, in their order."""
+        return [self.map.get(key) for key in keys]
+
+    def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
+        """Up to `limit` keys of [start, stop) in order, expired ones included."""
+        return self.map.keys(start, stop, limit, reverse)
+
+    def rows(
+        self, start: bytes, stop: bytes | None, limit: int, reverse: bool
+    ) -> list[tuple[bytes, Stored]]:
+        """keys(), with what they hold."""
+        return self.map.rows(start, stop, limit, reverse)
+
+    def key_at(self, index: int) -> bytes:
+        """A key about at `index` in key order, in [0, len)."""
+        return self.map.near((index + 0.5) / max(1, self.map.count))
+
+    def some(self, count: int, draw: Callable[[int], int], among: int) -> list[tuple[bytes, int]]:
+        """See contract.Space."""
+        if among == VOLATILE:
+            size = self.map.volatile
+            places = range(size) if size <= count else [draw(size) for _ in range(count)]
+            return [self.map.volatile_at(at) for at in places]
+        if self.map.count <= count:
+            keys = self.keys(b"", None, count, False)
+        else:
+            keys = [self.map.drawn(draw) for _ in range(count)]
+        return [(key, self.map.deadline(key)) for key in keys]
+
+    def soonest(self, count: int) -> list[tuple[bytes, int]]:
+        """See contract.Space."""
+        found: list[tuple[bytes, int]] = []
+        front: list[tuple[int, int, bytes]] = []  # deadlines, and whose: one of them is the next
+        size = self.map.volatile
+        below = range(min(1, size))
+        while True:
+            for at in below:
+                key, deadline_ms = self.map.volatile_at(at)
+                heappush(front, (deadline_ms, at, key))
+            if not front or len(found) == count:
+                return found
+            deadline_ms, at, key = heappop(front)
+            found.append((key, deadline_ms))
+            below = range(4 * at + 1, min(4 * at + 5, size))
+
+    def weigh(self, key: bytes) -> tuple[int, int] | None:
+        """See contract.Space."""
+        found = self.map.weigh(key)
+        return None if found is None else (len(key) + found[0] + KEY_BYTES, found[1])
+
+    def rows_at(
+        self,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        position: int,
+        now_ms: int,
+        reverse: bool,
+    ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
+        """One slice of a range as of `position` (pinned), without what is expired at now_ms.
+
+        limit: keys, expired ones included, > 0. Returns the rows, and where to go on, or None.
+        """
+        if position < self.kept_at or self.map.hides(position):
+            return self._rows_then(start, stop, limit, position, now_ms, reverse)
+        rows = self.map.rows(start, stop, limit, reverse)
+        onward: bytes | None = None
+        size = len(rows)
+        if size == limit:
+            onward = rows[size - 1][0]
+            if not reverse:
+                onward += b"\0"
+        if self.map.volatile:
+            rows = [row for row in rows if not is_expired(row[1], now_ms)]
+        return rows, onward
+
+    def _rows_then(
+        self,
+        start: bytes,
+        stop: bytes | None,
+        limit: int,
+        position: int,
+        now_ms: int,
+        reverse: bool,
+    ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
+        keys = self.map.keys(start, stop, limit, reverse, True)
+        rows = []
+        for key in keys:
+            held = self.get_at(key, position)
+            if held is not None and not is_expired(held, now_ms):
+                rows.append((key, held))
+        if len(keys) < limit:
+            return rows, None
+        return rows, keys[-1] if reverse else keys[-1] + b"\0"
+
+    def pass_by(
+        self, start: bytes, limit: int, position: int, alone: bool
+    ) -> tuple[list[bytes], list[Stored | None], bytes | None]:
+        """rows_at() from `start` on, by column, with what is expired, and None for what was not.
+
+        alone: nobody else reads an older state, and who does goes on from there (S7).
+        """
+        keys, held, onward = self.map.columns(start, limit, position, bool(self.ghosts))
+        changed: list[bytes] = []
+        if self.history:
+            for at in range(len(keys)):
+                link = self.history.get(keys[at])
+                if link is not None:
+                    held[at] = held_at(link, held[at], position)
+                    changed.append(keys[at])
+        if alone:
+            self._pass(changed, onward)
+        return keys, held, onward
+
+    def pass_copies(
+        self, start: bytes, limit: int, position: int, alone: bool
+    ) -> tuple[Any, int, dict[int, Stored | None], bytes | None] | None:
+        """pass_by(), of copies: (what frozen_copies() takes, where to go on).
+
+        None, and nothing is passed: the next row is not plain, or one of them was not then.
+        Hot: copies take a fifth of the time that objects do.
+        """
+        strings, count, places, keys, onward = self.map.copies(start, limit, position, self.history)
+        if onward == start:
+            return None
+        others: dict[int, Stored | None] = {}
+        for at in range(len(keys)):
+            held = held_at(self.history[keys[at]], ..., position)
+            if held is ...:
+                if keys[at] not in self.ghosts:
+                    continue
+                held = None
+            elif held is not None:
+                value, _, type_ = entry_of(held)
+                if type_ != TYPE_STRING or len(value) >= LARGE_BYTES:
+                    for key in keys:  # which copies() will want to hear of once more
+                        self.map.keep(key)
+                    return None
+            others[places[at]] = held
+        if alone:
+            self._pass(keys, onward)
+        return strings, count, others, onward
+
+    def get_at(self, key: bytes, position: int) -> Stored | None:
+        """See Keyspace. Needs no lock either: a mark stays while anybody reads what it is for."""
+        held = Keyspace.get_at(self, key, position)
+        if held is None or not self.map.hides(position):
+            return held
+        return None if self.map.hidden_since(key) > position else held
+
+    def changed_since(self, key: bytes, position: int) -> bool:
+        """See Keyspace."""
+        return self.map.hidden_since(key) > position or Keyspace.changed_since(self, key, position)
+
+    def changed_keys(self, start: bytes, stop: bytes | None, position: int) -> Iterator[bytes]:
+        """See Keyspace."""
+        yield from Keyspace.changed_keys(self, start, stop, position)
+        while self.map.hides(position):
+            keys = self.map.keys(start, stop, SLICE_KEYS, False, True)
+            for key in keys:
+                if self.map.hidden_since(key):
+                    yield key
+            if len(keys) < SLICE_KEYS:
+                break
+            start = keys[-1] + b"\0"
+
+    # -- changing --------------------------------------------------------------------------------
+
+    def load(self, block: DataBlock, start: int, stop: int) -> None:
+        """Add the rows [start, stop), start < stop, of a table's block; for recovery.
+
+        Raises ValueError: their keys do not ascend beyond those held.
+        """
+        if not block.has_types:
+            self.map.append_rows(
+                block.keys, block.key_ends, block.values, block.value_ends,
+                block.deadlines, block.has_deadlines, start, stop,
+            )  # fmt: skip
+            return
+        keys, values, deadlines, types = block.columns(start, stop)
+        # Not strict: a column may be missing, and then is endless zeros.
+        held = list(map(stored, values, deadlines or repeat(0), types or repeat(0)))
+        self.map.append_many(keys, held)
+        for key, value, type_ in zip(keys, values, types or (), strict=False):
+            first_ms = first_due_of(value, type_)
+            if first_ms:
+                self._await(key, first_ms)
+
+    def put(self, key: bytes, held: Stored, sequence: int, pinned: int) -> None:
+        """Store a value.
+
+        sequence: of the batch; pinned: the newest live snapshot's position, or -1.
+        """
+        if pinned < 0 or not self._is_wanted(key) or Keyspace.changed_since(self, key, pinned):
+            self.map.put(key, held)  # nobody asks what it held, or that is kept already
+        elif not self.map.put_hidden(key, held, pinned):
+            self._keep(key, sequence, pinned)
+            self.map.put(key, held)
+            self.map.keep(key)
+        if self.ghosts:
+            self.ghosts.discard(key)
+        first_ms = 0 if isinstance(held, bytes) else first_due_of(held.value, held.type)
+        if first_ms or self.hashes is not None:
+            self._await(key, first_ms)
+
+    def put_many(self, keys: list[bytes], values: list[Stored], sequence: int, pinned: int) -> None:
+        """put() of each key with the value at its place."""
+        at, stop = 0, len(keys)
+        while at < stop:
+            if pinned < 0 or (self.passed is None and not self.ghosts):
+                at = self.map.put_many(keys, values, at)
+            if at < stop:
+                self.put(keys[at], values[at], sequence, pinned)
+                at += 1
+
+    def put_rows(self, rows: FramedPuts, sequence: int, pinned: int) -> None:
+        """put() of each of them; their order may be late (Packed.put_rows)."""
+        for at in range(rows.count):
+            if pinned < 0 or (self.passed is None and not self.ghosts):
+                self.map.put_rows(first_of(rows.data), rows.places, at, rows.count)
+                break
+            one = rows.columns(Puts(rows.keyspace), at, at + 1)
+            self.put(one.keys[0], one.values[0], sequence, pinned)
+
+    def delete(self, key: bytes, sequence: int, pinned: int) -> None:
+        """Remove a key, if it is there."""
+        if pinned >= 0 and self.map.deadline(key) < 0:
+            return  # it is missing, or a ghost already
+        if pinned >= 0 and self._is_wanted(key):
+            self._keep(key, sequence, pinned)
+            self.ghosts.add(key)
+            self.map.put(key, None)
+            self.map.keep(key)
+        else:
+            self.map.remove(key)
+        if self.hashes is not None:
+            self.hashes.expect(key, 0)
+
+    def expire(self, key: bytes, deadline_ms: int, sequence: int, pinned: int) -> None:
+        """Set or drop (0) a deadline; a missing key stays missing."""
+        held = self.map.get(key)
+        if isinstance(held, bytes):
+            self.put(key, stored(held, deadline_ms, TYPE_STRING), sequence, pinned)
+        elif held is not None:
+            self.put(key, stored(held.value, deadline_ms, held.type), sequence, pinned)
+
+    def patch(self, key: bytes, offset: int, data: bytes, sequence: int, pinned: int) -> None:
+        """Overwrite a string from `offset` on, zero-filling a gap."""
+        if (pinned < 0 or not self._is_wanted(key)) and self.map.overwrite(key, offset, data):
+            return
+        self.put(key, patched(self.map.get(key), offset, data), sequence, pinned)
+
+    def patch_bytes(self, key: bytes, stop: int, pinned: int) -> int:
+        """About what patch() of a string up to `stop` allocates at once, bytes."""
+        if (pinned < 0 or not self._is_wanted(key)) and self.map.overwrites(key, stop):
+            return 0
+        found = self.map.weigh(key)
+        return stop if found is None else max(stop, found[0])
+
+    def edit_bytes(self, key: bytes, type_: int, steps_bytes: int, pinned: int) -> int:
+        """About what edit() allocates at once beside the steps, bytes."""
+        live = self.map.live(key, type_, 0)
+        if live is not None:
+            return edit_bytes(live, steps_bytes, pinned)
+        found = self.map.weigh(key)
+        return 0 if found is None else THAWED * found[0]
+
+    def edit(self, key: bytes, type_: int, steps: bytes, sequence: int, pinned: int) -> None:
+        """Change a collection's elements."""
+        live = self.map.live(key, type_, 0)  # whatever its deadline
+        if pinned >= 0 and not self._is_wanted(key):
+            pinned = -1
+        before_ms = 0 if live is None else first_due_of(live, type_)
+        grown = None if live is None else edit_in_place(live, steps, pinned)
+        if grown is None:
+            held = self.map.get(key)
+            self.put(key, edited(held, type_, steps, sequence), sequence, pinned)
+            return
+        if grown:
+            self.map.grow(key, grown)
+        after_ms = first_due_of(live, type_)
+        if before_ms != after_ms:
+            self._await(key, after_ms)
+
+    def thaw(self, key: bytes) -> Stored | None:
+        """What a key holds; a collection is a live one from now on."""
+        held = self.map.get(key)
+        if type(held) is Entry and held.type != TYPE_STRING and type(held.value) is bytes:
+            held = held._replace(value=thawed(held, held.type, 0))  # type: ignore[arg-type]
+            self.map.put(key, held)
+        return held  # type: ignore[no-any-return]
+
+    def due(self, now_ms: int, limit: int) -> list[bytes]:
+        """See contract.Space."""
+        return self.map.due(now_ms, limit)
+
+    def expired_count(self, now_ms: int) -> int:
+        """See contract.Space."""
+        return self.map.due_count(now_ms)
+
+    def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
+        """See contract.Space."""
+        return [] if self.hashes is None else self.hashes.due_fields(now_ms, limit)
+
+    # -- private ---------------------------------------------------------------------------------
+
+    def _await(self, key: bytes, first_ms: int) -> None:
+        """See Hashes.expect()."""
+        if self.hashes is None:
+            self.hashes = Hashes(self.map)  # not self: the two would keep each other
+        self.hashes.expect(key, first_ms)
+
+    def _is_wanted(self, key: bytes) -> bool:
+        """Whether any snapshot may still ask what a key holds now."""
+        return self.passed is not None and key >= self.passed
+
+    def _pass(self, changed: list[bytes], onward: bytes | None) -> None:
+        """Whoever alone reads an older state goes on there (S7). changed: keys it has just read."""
+        for key in changed:
+            del self.history[key]
+            if key in self.ghosts:
+                self.ghosts.discard(key)
+                self.map.remove(key)
+        self.passed = onward
+
+    def _keep(self, key: bytes, sequence: int, pinned: int) -> None:
+        """_remember(), which does not know that a key is hidden (S6)."""
+        since = self.map.hidden_since(key)
+        if since and key not in self.history:
+            self.history[key] = (since, None, None)
+        self._remember(key, sequence, pinned)
+
+    def _vanish(self, ghost: bytes) -> None:
+        self.map.remove(ghost)
+
+    def _check(self) -> None:
+        """Verify S2, S3 and the counters; tests call it after every step."""
+        keys = self.map.keys(b"", None, 2**40, False)
+        places = self.map.keys(b"", None, 2**40, False, True)
+        assert places == sorted({*keys, *self.ghosts}), "S2"
+        assert len(places) == len(keys) + len(self.ghosts), "S2: a ghost is deleted"
+        assert self.ghosts <= self.history.keys(), "S2: nobody wants to see a ghost any more"
+        held = {key: entry_of(self.map.get(key) or b"") for key in keys}
+        self._check_history()
+        assert self.volatile == sum(entry.deadline_ms > 0 for entry in held.values())
+        assert self.data_bytes == sum(len(key) + len(entry.value) for key, entry in held.items())

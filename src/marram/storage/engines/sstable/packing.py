@@ -1,0 +1,367 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True
+"""Frozen rows as data blocks, in loops over what is there, with no object a row; for compiled code.
+
+Owns the bytes of such blocks, which are those that block.encode_rows() and format.seal_block()
+make of the same rows, and where such a block ends, which the writer does not do otherwise: its
+rules, with the rows read where they are. Not what is known of a table besides (writer.py).
+
+Whole blocks are made next to each other, to be written at once: some megabytes in one go, without
+the interpreter's lock. A thread that needs it back may wait for five milliseconds,
+so a lock a block would make a flush slow beside a busy writer, however little it takes.
+
+Interpreted this is slow, and nothing uses it but the tests.
+
+Threading: one thread's.
+"""
+
+from __future__ import annotations
+
+from array import array
+
+from marram.errors import InvalidArgument
+from marram.foundation.coding.checksum import crc32, number_seed
+from marram.storage.engines.sstable.block import ENDS_SIZE, MAX_ROW_OVERHEAD, SEQUENCE_LIMIT
+from marram.storage.engines.sstable.format import BLOCK_OVERHEAD, DATA, MAX_PAYLOAD
+from marram.storage.engines.sstable.frozen import FrozenRows
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are inlined, or C
+    from marram.foundation.coding.raw import bytes_at, order, put_u32, put_u64, put_view, size_at
+
+    number_run = number_seed
+
+    def crc32_run(data: bytes | bytearray, at: int, stop: int, seed: int) -> int:
+        """As checksum.py has it, compiled."""
+        made: int = crc32(data[at:stop], seed)
+        return made
+
+
+KEY_RATIO = 16
+"""Two neighbouring blocks hold more than this many times the last key of the first: it is what
+bounds the index where keys are long (writer.py W2)."""
+
+MAX_ROW_BYTES = MAX_PAYLOAD - MAX_ROW_OVERHEAD
+"""What a row may add to a block, bytes."""
+
+# What is made at once. Less would be more waits for the lock.
+_ROOM_BYTES = 2 * 1024 * 1024
+_MOST_BLOCKS = 8192
+
+_KEY_RATIO = KEY_RATIO
+_LONG_BLOCK = MAX_ROW_BYTES // 2  # no more rows join for a long key's sake
+_ENDS = ENDS_SIZE
+_NUMBER = 8  # bytes of a sequence number
+_SEQUENCE_LIMIT = SEQUENCE_LIMIT
+# Before the columns: rows u32, then keyspace, flags and a zero, which are a u32 together.
+_COLUMNS_AT = 8
+_HAS_DEADLINES = 2 << 8
+_HAS_SEQUENCES = 4 << 8
+# Before the payload: kind and compression u8, stored bytes and raw bytes u32; behind it a u32.
+_PAYLOAD_AT = BLOCK_OVERHEAD - 4
+_OVERHEAD = BLOCK_OVERHEAD
+_KIND = DATA
+
+
+class Packing:
+    """Room for blocks, and what the last fill() put there.
+
+    used: bytes; key_bytes, value_bytes: of the rows in it. expirable_rows, expirable_bytes: of
+    those with a deadline; earliest_ms, latest_ms: their deadlines, 0 if there is none.
+    lowest_sequence, highest_sequence: of the rows, where there are any.
+    """
+
+    __slots__ = (
+        "_block_rows", "_block_sizes", "_checksums", "_count", "_data", "_next", "_room",
+        "_room_bytes", "_size", "earliest_ms", "expirable_bytes", "expirable_rows",
+        "highest_sequence", "key_bytes", "latest_ms", "lowest_sequence", "used", "value_bytes",
+    )  # fmt: skip
+
+    earliest_ms: int
+    expirable_bytes: int
+    expirable_rows: int
+    highest_sequence: int
+    key_bytes: int
+    latest_ms: int
+    lowest_sequence: int
+    used: int
+    value_bytes: int
+
+    def __init__(self) -> None:
+        self.used = self.key_bytes = self.value_bytes = 0
+        self.expirable_rows = self.expirable_bytes = self.earliest_ms = self.latest_ms = 0
+        self.lowest_sequence = self.highest_sequence = 0
+        self._count = self._next = self._size = 0
+        self._block_rows = memoryview(array("Q", bytes(8 * _MOST_BLOCKS)))
+        self._block_sizes = memoryview(array("Q", bytes(8 * _MOST_BLOCKS)))
+        self._make_room(_ROOM_BYTES)
+
+    @property
+    def data(self) -> memoryview:
+        """The blocks; good until the next fill()."""
+        return memoryview(self._data)[: self.used]
+
+    @property
+    def blocks(self) -> list[tuple[int, int]]:
+        """Of each block: how many rows it has, and how many bytes."""
+        return [(self._block_rows[at], self._block_sizes[at]) for at in range(self._count)]
+
+    @property
+    def checksums(self) -> memoryview:
+        """Of each row's key, u32, as filter.py has them; good until the next fill()."""
+        return memoryview(self._checksums)[: sum(rows for rows, _ in self.blocks)]
+
+    def stop_of(
+        self, rows: FrozenRows, start: int, stop: int, size: int, last_size: int, block_bytes: int
+    ) -> int:
+        """The first of the rows [start, stop) that does not join a block of `size` bytes, or stop.
+
+        They are plain. size: of the rows in the block, > 0; last_size: of the last one's key.
+        """
+        return self._stop_of(
+            rows.keys, rows.values, rows.places, start, stop, size, last_size, block_bytes
+        )
+
+    def fill(
+        self,
+        rows: FrozenRows,
+        keyspace: int,
+        start: int,
+        stop: int,
+        block_bytes: int,
+        offset: int,
+        seed: int,
+    ) -> int:
+        """Make blocks of the rows [start, n), all of them whole: row n <= stop - 1 joins none.
+
+        Returns n; it is `start` where all of [start, stop) may belong to one block. The rows are
+        plain. offset: of the first block in the file; seed: its place_start(). Raises
+        InvalidArgument: they are not in order, which takes a map that changed.
+        """
+        assert 0 <= start < stop <= rows.count
+        keys, values, places = rows.keys, rows.values, rows.places
+        deadlines, has_deadlines = rows.deadlines, rows.has_deadlines
+        sequences, has_sequences = rows.sequences, rows.has_sequences
+        while True:
+            with cython.nogil:
+                wanted = self._fill(
+                    keys, values, deadlines, has_deadlines, sequences, has_sequences, places,
+                    keyspace, start, stop, block_bytes, offset, seed,
+                )  # fmt: skip
+            if wanted < 0:
+                raise InvalidArgument("the rows are not in order")
+            if not wanted:
+                return self._next
+            self._make_room(wanted)
+
+    def _make_room(self, size: int) -> None:
+        self._data = bytearray(size)
+        self._room = self._data
+        self._room_bytes = size
+        self._checksums = memoryview(array("I", bytes(4 * (size // _ENDS))))
+
+    def _fill(
+        self,
+        keys: memoryview,
+        values: memoryview,
+        deadlines: memoryview,
+        has_deadlines: bool,
+        sequences: memoryview,
+        has_sequences: int,
+        places: memoryview,
+        keyspace: int,
+        start: int,
+        stop: int,
+        block_bytes: int,
+        offset: int,
+        seed: int,
+    ) -> int:
+        """fill() as far as there is room: 0; how much the first block wants, bytes; or -1."""
+        self.used = self._count = self.key_bytes = self.value_bytes = 0
+        self.expirable_rows = self.expirable_bytes = self.earliest_ms = self.latest_ms = 0
+        self.lowest_sequence, self.highest_sequence = _SEQUENCE_LIMIT, 0
+        self._next = start
+        while self._count < _MOST_BLOCKS:
+            first, key_bytes, value_bytes = self._next, self.key_bytes, self.value_bytes
+            end = self._stop_of(keys, values, places, first, stop, 0, 0, block_bytes)
+            size = _COLUMNS_AT + self._size
+            is_numbered = _any_of(sequences, places, has_sequences, first, end)
+            if is_numbered:
+                size += _NUMBER * (end - first)
+            is_late = has_deadlines and _any_of(deadlines, places, 1, first, end)
+            if is_late:
+                size += _NUMBER * (end - first)
+            if end == stop or self.used + size + _OVERHEAD > self._room_bytes:
+                self.key_bytes, self.value_bytes = key_bytes, value_bytes
+                return size + _OVERHEAD if end < stop and not self._count else 0
+            at = self.used
+            self._put_columns(
+                keys, values, places, keyspace, first, end, is_late, is_numbered, key_bytes
+            )
+            if is_numbered:
+                self._put_sequences(sequences, has_sequences, places, first, end, is_late)
+            else:
+                self.lowest_sequence = 0
+            if is_late:
+                self._put_deadlines(keys, values, deadlines, places, first, end)
+            if not self._note_keys(keys, places, keyspace, start, first, end):
+                return -1
+            self._room[at], self._room[at + 1] = _KIND, 0
+            put_u32(self._room, at + 2, size)
+            put_u32(self._room, at + 6, size)
+            stop_at = at + _PAYLOAD_AT + size
+            checksum = crc32_run(self._room, at, stop_at, number_run(offset + at, seed))
+            put_u32(self._room, stop_at, checksum)
+            self.used = at + size + _OVERHEAD
+            self._block_rows[self._count] = end - first
+            self._block_sizes[self._count] = size + _OVERHEAD
+            self._count += 1
+            self._next = end
+        return 0
+
+    def _stop_of(
+        self,
+        keys: memoryview,
+        values: memoryview,
+        places: memoryview,
+        start: int,
+        stop: int,
+        size: int,
+        last_size: int,
+        block_bytes: int,
+    ) -> int:
+        """stop_of(); of a new block, size 0, the first row is one in any case.
+
+        Adds to key_bytes and value_bytes those of the rows up to there; _size: of the block then.
+        """
+        for at in range(start, stop):
+            place = places[at]
+            key_size, value_size = size_at(keys[place]), size_at(values[place])
+            total = size + key_size + value_size + _ENDS
+            # A long last key weighs in the index: let more rows share its block.
+            if (
+                size
+                and total > block_bytes
+                and (total >= _KEY_RATIO * last_size or total >= _LONG_BLOCK)
+            ):
+                self._size = size
+                return at
+            self.key_bytes += key_size
+            self.value_bytes += value_size
+            size, last_size = total, key_size
+        self._size = size
+        return stop
+
+    def _put_columns(
+        self,
+        keys: memoryview,
+        values: memoryview,
+        places: memoryview,
+        keyspace: int,
+        start: int,
+        stop: int,
+        is_late: bool,
+        is_numbered: bool,
+        key_bytes: int,
+    ) -> None:
+        """Write the payload of the next block, but neither deadlines nor sequence numbers.
+
+        is_late, is_numbered: whether it has some. key_bytes: of all blocks before it.
+        """
+        room = self._room
+        count = stop - start
+        at = self.used + _PAYLOAD_AT
+        put_u32(room, at, count)
+        flags = (_HAS_DEADLINES if is_late else 0) | (_HAS_SEQUENCES if is_numbered else 0)
+        put_u32(room, at + 4, keyspace | flags)
+        key_end_at = at + _COLUMNS_AT
+        value_end_at = key_end_at + 4 * count
+        key_at = value_end_at + 4 * count + _NUMBER * count * (is_late + is_numbered)
+        value_at = key_at + self.key_bytes - key_bytes
+        key_end = value_end = 0
+        for row in range(start, stop):
+            place = places[row]
+            key, value = keys[place], values[place]
+            key_size, value_size = size_at(key), size_at(value)
+            put_view(room, key_at + key_end, bytes_at(key), key_size)
+            put_view(room, value_at + value_end, bytes_at(value), value_size)
+            key_end += key_size
+            value_end += value_size
+            put_u32(room, key_end_at + 4 * (row - start), key_end)
+            put_u32(room, value_end_at + 4 * (row - start), value_end)
+
+    def _put_sequences(
+        self,
+        sequences: memoryview,
+        has_sequences: int,
+        places: memoryview,
+        start: int,
+        stop: int,
+        is_late: bool,
+    ) -> None:
+        """Write the next block's column of sequence numbers, and note their extent."""
+        at = self.used + _PAYLOAD_AT + _COLUMNS_AT
+        at += (_ENDS + _NUMBER * is_late) * (stop - start)
+        for row in range(start, stop):
+            number = sequences[places[row] * has_sequences]
+            self.lowest_sequence = min(self.lowest_sequence, number)
+            self.highest_sequence = max(self.highest_sequence, number)
+            put_u64(self._room, at + _NUMBER * (row - start), number)
+
+    def _put_deadlines(
+        self,
+        keys: memoryview,
+        values: memoryview,
+        deadlines: memoryview,
+        places: memoryview,
+        start: int,
+        stop: int,
+    ) -> None:
+        """Write the next block's column of deadlines, and count its rows that have one."""
+        at = self.used + _PAYLOAD_AT + _COLUMNS_AT + _ENDS * (stop - start)
+        for row in range(start, stop):
+            place = places[row]
+            deadline_ms = deadlines[place]
+            put_u64(self._room, at + _NUMBER * (row - start), deadline_ms)
+            if deadline_ms:
+                self.expirable_rows += 1
+                self.expirable_bytes += size_at(keys[place]) + size_at(values[place])
+                self.latest_ms = max(self.latest_ms, deadline_ms)
+                if not self.earliest_ms or deadline_ms < self.earliest_ms:
+                    self.earliest_ms = deadline_ms
+
+    def _note_keys(
+        self,
+        keys: memoryview,
+        places: memoryview,
+        keyspace: int,
+        first: int,
+        start: int,
+        stop: int,
+    ) -> bool:
+        """Note the checksums of the rows [start, stop); False where one is not in order.
+
+        first: the row whose checksum is the first one.
+        """
+        for row in range(start, stop):
+            key = keys[places[row]]
+            if row > first:
+                last = keys[places[row - 1]]
+                if order(bytes_at(last), size_at(last), bytes_at(key), size_at(key)) >= 0:
+                    return False
+            self._checksums[row - first] = crc32_run(bytes_at(key), 0, size_at(key), keyspace)
+        return True
+
+
+def _any_of(numbers: memoryview, places: memoryview, step: int, start: int, stop: int) -> bool:
+    """Whether any of the rows [start, stop) has another number than 0.
+
+    step: 1; or 0 if all have the first number.
+    """
+    found = 0
+    for row in range(start, stop):
+        found |= numbers[places[row] * step]
+    return found != 0

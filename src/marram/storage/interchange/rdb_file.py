@@ -1,0 +1,199 @@
+"""RDB files: many keys with their deadlines, and libraries of functions, as Redis saves them.
+
+Owns what is around the values, whose bytes are rdb.py's; not where the rows come from or go.
+
+    file        "REDIS" and four digits, then parts, then ff and the CRC-64 of all before it
+    part        fe database | fb two counts | fa name value | f5 text of a library | key
+    key         [fc deadline, ms since 1970, u64] form, key, value
+
+E1  a file is written and read in pieces: memory holds one of them, and one value.
+E2  what is read is checked before it is given, but for the checksum, which comes last.
+
+Threading: pure functions.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from typing import BinaryIO, Final, NamedTuple
+
+from marram.errors import InvalidArgument
+from marram.foundation.coding.checksum import crc64
+from marram.storage.interchange.dump import Row
+from marram.storage.interchange.rdb import (
+    VERSION,
+    Reader,
+    form_of,
+    length_of,
+    pieces_of,
+    read_value,
+    string_of,
+)
+
+PIECE_BYTES: Final = 64 << 10
+"""What a piece has at least, but for the last one."""
+
+_HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)[0-9]{3,4}")
+_HEAD_BYTES: Final = 9
+_READ_BYTES: Final = 1 << 20
+_LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
+    0xF5, 0xFA, 0xFB, 0xFC, 0xFD, 0xFE, 0xFF,
+)  # fmt: skip
+_MODULE: Final = 7
+
+
+def pieces_of_file(libraries: Iterable[bytes], rows: Iterable[Row]) -> Iterator[bytes]:
+    """A file's bytes, in pieces. rows: in the order of their databases."""
+    checksum, waiting, size = 0, [b"REDIS%04d" % VERSION], 0
+    for part in _parts(libraries, rows):
+        waiting.append(part)
+        size += len(part)
+        if size >= PIECE_BYTES:
+            piece = b"".join(waiting)
+            checksum, waiting, size = crc64(piece, checksum), [], 0
+            yield piece
+    piece = b"".join((*waiting, bytes((_END,))))
+    yield piece + struct.pack("<Q", crc64(piece, checksum))
+
+
+def _parts(libraries: Iterable[bytes], rows: Iterable[Row]) -> Iterator[bytes]:
+    yield b"\xfa" + string_of(b"redis-ver") + string_of(b"7.0.15")
+    for text in libraries:
+        yield bytes((_LIBRARY,)) + length_of(len(text)) + text
+    selected = -1
+    for database, key, value, deadline_ms, type_ in rows:
+        if database != selected:
+            selected = database
+            yield bytes((_DATABASE,)) + length_of(database)
+        if deadline_ms:
+            yield struct.pack("<BQ", _UNTIL_MS, deadline_ms)
+        yield form_of(type_, value) + string_of(key)
+        yield from pieces_of(type_, value)
+
+
+# -- reading ---------------------------------------------------------------------------------------
+
+
+class Library(NamedTuple):
+    """A library of functions."""
+
+    text: bytes
+
+
+class Foreign(NamedTuple):
+    """A key whose value is of a module's type."""
+
+    database: int
+    key: bytes
+
+
+class _FileReader(Reader):
+    """A Reader of a stream; `checksum` is of what was taken before the piece that it has."""
+
+    def __init__(self, stream: BinaryIO) -> None:
+        super().__init__(b"")
+        self._stream = stream
+        self._before = 0
+        self._checksum = 0
+
+    @property
+    def place(self) -> int:
+        """How many bytes were taken."""
+        return self._before + self._at
+
+    def checksum(self) -> int:
+        """Of all that was taken."""
+        return crc64(self._data[: self._at], self._checksum)
+
+    def take(self, size: int) -> bytes:
+        """The next bytes."""
+        if size > len(self._data) - self._at:
+            self._fill(size)
+        return super().take(size)
+
+    def _fill(self, size: int) -> None:
+        """Have that many, if the stream does: no more are kept than came (E1)."""
+        self._checksum, self._before = self.checksum(), self.place
+        parts = [self._data[self._at :]]
+        missing = size - len(parts[0])
+        while missing > 0 and (more := self._stream.read(_READ_BYTES)):
+            parts.append(more)
+            missing -= len(more)
+        self._data, self._at = b"".join(parts), 0
+
+
+def read_file(stream: BinaryIO) -> Iterator[Row | Library | Foreign]:
+    """What a file has, in its order.
+
+    Raises InvalidArgument: it is no RDB file, damaged, or has what is not known here; with the
+    place. What was given before is as the file says (E2).
+    """
+    reader = _FileReader(stream)
+    try:
+        head = reader.take(_HEAD_BYTES)
+    except ValueError:
+        head = b""
+    if not _HEAD.fullmatch(head):
+        raise InvalidArgument("it is no RDB file: it does not begin with REDIS and a version")
+    try:
+        yield from _read(reader)
+    except (ValueError, struct.error) as error:
+        raise InvalidArgument(f"the file is damaged at byte {reader.place}: {error}") from error
+
+
+def _skip_module(reader: Reader) -> None:
+    """Pass over a module's id and its numbers, fractions and strings."""
+    reader.length()
+    while (kind := reader.length()) != 0:
+        if kind not in _MODULE_PARTS:
+            raise ValueError("no module's value")
+        _MODULE_PARTS[kind](reader)
+
+
+_MODULE_PARTS: Final[dict[int, Callable[[Reader], object]]] = {
+    1: Reader.length,
+    2: Reader.length,
+    3: lambda reader: reader.take(4),
+    4: lambda reader: reader.take(8),
+    5: Reader.string,
+}
+
+_SKIPPED: Final[dict[int, Callable[[Reader], object]]] = {
+    0xF4: lambda reader: [reader.length() for _ in range(3)],  # sizes of a slot
+    0xF7: _skip_module,  # what a module keeps beside the keys
+    0xF8: Reader.length,  # since when a key was not used
+    0xF9: lambda reader: reader.take(1),  # how often it was
+    _AUX: lambda reader: (reader.string(), reader.string()),
+    _COUNTS: lambda reader: (reader.length(), reader.length()),
+}
+"""By its first byte: what passes over a part that says nothing of the data."""
+
+
+def _read(reader: _FileReader) -> Iterator[Row | Library | Foreign]:
+    database = deadline_ms = 0
+    while (code := reader.take(1)[0]) != _END:
+        if code == _DATABASE:
+            database = reader.length()
+        elif code == _UNTIL_MS:
+            deadline_ms = int.from_bytes(reader.take(8), "little")
+        elif code == _UNTIL_S:
+            deadline_ms = 1000 * int.from_bytes(reader.take(4), "little")
+        elif code == _LIBRARY:
+            yield Library(reader.string())
+        elif code in _SKIPPED:
+            _SKIPPED[code](reader)
+        else:
+            key = reader.string()
+            if code == _MODULE:
+                _skip_module(reader)
+                yield Foreign(database, key)
+            else:
+                type_, value = read_value(code, reader)
+                yield database, key, value, deadline_ms, type_
+            deadline_ms = 0
+    computed = reader.checksum()
+    stated = int.from_bytes(reader.take(8), "little")
+    if stated not in (0, computed):  # 0: whoever wrote it was told to leave it out
+        raise ValueError("the checksum is wrong")

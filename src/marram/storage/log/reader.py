@@ -1,0 +1,432 @@
+"""Reading a log back: every whole frame in order, then the verdict on how it ends.
+
+Owns frame validation and the verdict (FrameReader: a manifest is read by it as well), and taking
+the log's frames apart; not what is done about a verdict (store/recovery.py).
+
+R1  a batch is returned only if both checksums of its frame match and it continues the sequence.
+R2  bytes that some promise says were synced are never taken for a torn tail: a promise is a later
+    frame's `synced`, the next log's `previous_end`, or the clean close noted in LOCK. Damage there
+    is Corruption with file and offset.
+R3  memory is bounded by the largest intact frame; a length is believed only after its checksum.
+R4  a mark's checksum is what all batches before it come to: where they differ, that is Corruption.
+
+Source of R2: Pebble's sync chunks. Without a promise a bad last frame is a torn tail, so damage
+to the very last group before a crash is the one case that cannot be told apart.
+
+Threading: one reader, of a file nobody writes (or of its prefix below `limit`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from marram.errors import Corruption, UnsupportedFormat
+from marram.foundation.coding.batch import Batch, Change, Gatherer, batch_end, by_column, decode
+from marram.foundation.coding.checksum import (
+    KIND_CRC32,
+    crc32,
+    crc32_short,
+    number_seed,
+    place_seed,
+    place_start,
+)
+from marram.foundation.env.api import File
+from marram.storage.log.format import (
+    FILE_HEADER_SIZE,
+    FRAME_CHECKED,
+    FRAME_HEADER_SIZE,
+    FRAME_MAGIC,
+    KIND_MARK,
+    LOG,
+    FileKind,
+    FrameHeader,
+    LogHeader,
+    place_of,
+    unpack_frame_header,
+    unpack_header,
+)
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are inlined
+    from marram.foundation.coding.checksum import crc32_run
+    from marram.foundation.coding.raw import first_of, u32s, u64s
+
+_READ_SIZE = 1024 * 1024
+
+# What _next() needs of the format, in names whose types are known to C (reader.pxd).
+_HEADER_SIZE = FRAME_HEADER_SIZE
+_CHECKED = FRAME_CHECKED
+_MAGIC = int.from_bytes(FRAME_MAGIC, "little")
+_CRC32, _MARK = KIND_CRC32, KIND_MARK
+_SEQUENCE_LIMIT = 2**63  # sequence numbers are below it
+
+
+class Logged(NamedTuple):
+    """One batch out of the log."""
+
+    sequence: int
+    epoch: int
+    time_ms: int
+    changes: list[Change]
+
+
+def read_header(file: File, kind: FileKind = LOG) -> LogHeader | None:
+    """The header of a framed file, or None for one that was never finished: it is all zeros.
+
+    Raises Corruption: a damaged header over frames; UnsupportedFormat: a newer version.
+    """
+    try:
+        header = unpack_header(file.read(FILE_HEADER_SIZE, 0), kind)
+    except UnsupportedFormat as error:
+        raise UnsupportedFormat(f"{file.path}: {error}") from None
+    if header is None:
+        # The header is durable before the first frame is written: so a file without one holds
+        # nothing unless it was damaged.
+        if _all_zero(file, FILE_HEADER_SIZE):
+            return None
+        raise Corruption(f"the {kind.name}'s header is damaged", file.path, 0)
+    return header
+
+
+class FrameReader:
+    """A file's frames; then `end` and `tail` tell how it ended, `chain` what the payloads come to.
+
+    promised: the offset some promise from outside says was synced, bytes.
+    limit: read no further than this (a file still being written), bytes.
+    """
+
+    def __init__(
+        self,
+        file: File,
+        kind: FileKind,
+        header: LogHeader,
+        promised: int = 0,
+        limit: int | None = None,
+    ) -> None:
+        self._file = file
+        self._kind = kind
+        self._kinds = sum(1 << number for number in kind.frames)  # a bit for each
+        self._size = file.size() if limit is None else limit
+        self._number, self._owner = place_of(header, kind)
+        self._place = place_start(self._number, self._owner)
+        self._promised = promised
+        self._window = b""
+        self._window_at = 0
+        self.end: int = FILE_HEADER_SIZE  # the end of the last whole frame
+        self.tail: int = 0  # bytes that are not zero after it: what a cut takes away
+        self.chain: int = header.chain  # the checksum of the payload before `end`
+        # The frame at `end`, once _next() has found one: its fields, and where its payload is in
+        # the window.
+        self._frame_kind = 0
+        self._count = 0
+        self._first = 0
+        self._frame_epoch = 0
+        self._frame_ms = 0
+        self._synced = 0
+        self._checksum = 0
+        self._start = 0
+        self._stop = 0
+
+    def frames(self) -> Iterator[tuple[FrameHeader, bytes]]:
+        """Whole frames in order, each with its payload, then the verdict. Raises Corruption.
+
+        While a frame is out, `end` is where it starts.
+        """
+        while self._next():
+            size = self._stop - self._start
+            header = FrameHeader(
+                size, self._frame_kind, self._count, self._first, self._frame_epoch,
+                self._frame_ms, self._synced, self._checksum,
+            )  # fmt: skip
+            yield header, self._window[self._start : self._stop]
+            self._pass()
+        self._judge_tail()
+
+    # -- how it ends -----------------------------------------------------------------------------
+
+    def _judge_tail(self) -> None:
+        """Decide what the first bad frame is (R2). Raises Corruption."""
+        if self._promised > self.end:
+            raise Corruption(
+                f"a frame is damaged or missing; the {self._kind.name} was synced "
+                f"up to {self._promised}",
+                self._file.path,
+                self.end,
+            )
+        at = self.end
+        last_nonzero = at
+        while at < self._size:
+            # Overlap the reads by a header, so that none is missed at a seam.
+            data = self._file.read(min(_READ_SIZE, self._size - at) + FRAME_HEADER_SIZE, at)
+            stripped = data.rstrip(b"\0")
+            if stripped:
+                last_nonzero = at + len(stripped)
+                self._search_promise(stripped + b"\0" * FRAME_HEADER_SIZE, at)
+            at += _READ_SIZE
+        self.tail = max(0, min(last_nonzero, self._size) - self.end)
+
+    def _search_promise(self, data: bytes, base: int) -> None:
+        found = data.find(FRAME_MAGIC)
+        while found >= 0:
+            offset = base + found
+            seed = place_seed(self._number, offset, self._owner)
+            header = unpack_frame_header(data, found, offset, seed, self._kind.frames)
+            if header is not None and header.synced > self.end:
+                raise Corruption(
+                    f"a frame is damaged; the frame at {offset} says the {self._kind.name} was "
+                    f"synced up to {header.synced}",
+                    self._file.path,
+                    self.end,
+                )
+            found = data.find(FRAME_MAGIC, found + 1)
+
+    # -- bytes -----------------------------------------------------------------------------------
+
+    def _next(self) -> bool:
+        """Take the frame at `end` into the fields; False where none is whole.
+
+        Hot: 0.1 us a frame, where an object for each of its parts took 2.5.
+        """
+        start = self.end
+        left = self._size - start - _HEADER_SIZE
+        if left < 0:
+            return False
+        at = self._reach(start, _HEADER_SIZE)
+        seed = number_seed(start, self._place)
+        if not self._take_header(at, start, seed):
+            return False
+        size = self._stop  # of the payload, so far
+        if size > left:
+            return False
+        self._start = self._reach(start + _HEADER_SIZE, size)
+        self._stop = self._start + size
+        if self._stop > len(self._window):
+            return False  # the file ended sooner than it said
+        if crc32_short(self._window, self._start, self._stop, self.chain) == self._checksum:
+            return True
+        if size:
+            return False
+        raise Corruption(
+            "what came before this frame is not what was written", self._file.path, start
+        )
+
+    def _pass(self) -> None:
+        """Go on behind the present frame."""
+        self.end += _HEADER_SIZE + self._stop - self._start
+        self.chain = self._checksum
+
+    def _take_header(self, at: int, start: int, seed: int) -> bool:
+        """Take the fields of the frame header at window[at:]; False where none is intact.
+
+        `_stop` is the payload's size then. seed: of its place. What an intact one is says
+        format.unpack_frame_header(); compiled, the same is read in place.
+        """
+        window = self._window
+        if not cython.compiled:
+            header = unpack_frame_header(window, at, start, seed, self._kind.frames)
+            if header is None:
+                return False
+            (
+                self._stop, self._frame_kind, self._count, self._first, self._frame_epoch,
+                self._frame_ms, self._synced, self._checksum,
+            ) = header  # fmt: skip
+            return True
+        if at < 0 or len(window) - at < _HEADER_SIZE:
+            return False
+        where = first_of(window)
+        if u32s(where, at, 1)[0] != _MAGIC:
+            return False
+        if crc32_run(where, at, at + _CHECKED, seed) != u32s(where, at + _CHECKED, 1)[0]:
+            return False
+        numbers = u32s(where, at + 8, 1)[0]  # kind, checksum kind, and 16 bits of zeros
+        kind = numbers & 0xFF
+        self._frame_kind = kind
+        self._stop = u32s(where, at + 4, 1)[0]
+        self._count = u32s(where, at + 12, 1)[0]
+        self._first = u64s(where, at + 16, 1)[0]
+        self._frame_epoch = u64s(where, at + 24, 1)[0]
+        self._frame_ms = u64s(where, at + 32, 1)[0]
+        self._synced = u64s(where, at + 40, 1)[0]
+        self._checksum = u32s(where, at + 48, 1)[0]
+        if numbers >> 8 != _CRC32 or kind >= 32 or not self._kinds >> kind & 1:
+            return False
+        if self._synced > start:
+            return False
+        return kind != _MARK or (self._stop == 0 and self._count == 0)
+
+    def _reach(self, offset: int, size: int) -> int:
+        """Have [offset, offset + size) in the window, where the file does; where it is there."""
+        at = offset - self._window_at
+        if at < 0 or at + size > len(self._window):
+            self._window = self._file.read(max(size, _READ_SIZE), offset)
+            self._window_at = offset
+            at = 0
+        return at
+
+
+class LogReader(FrameReader):
+    """Iterate a log's batches, or replay() them; then `end` and `tail` tell how it ended.
+
+    promised, limit: as FrameReader has them. chain_at: the history checksum after that batch is
+    wanted as well, in `noted_chain`; None there where the log has not got it. Raises Corruption:
+    the header's sequence number is beyond all.
+    """
+
+    def __init__(
+        self,
+        file: File,
+        header: LogHeader,
+        promised: int = 0,
+        limit: int | None = None,
+        chain_at: int = -1,
+    ) -> None:
+        super().__init__(file, LOG, header, promised, limit)
+        if header.base_sequence >= _SEQUENCE_LIMIT:
+            raise Corruption(f"sequence number {header.base_sequence}", file.path, 0)
+        self.last_sequence: int = header.base_sequence
+        self.epoch: int = header.epoch
+        self.time_ms: int = header.time_ms
+        self.batch_epoch: int = header.batch_epoch  # of the last batch
+        self._chain_at = chain_at
+        self.noted_chain: int | None = self.chain if chain_at == header.base_sequence else None
+
+    def __iter__(self) -> Iterator[Logged]:
+        """The batches in order. Raises Corruption."""
+        while self._next():
+            if self._enter():
+                found: list[Logged] = []
+                self._take_apart(None, 0, found)
+                yield from found
+            self._pass()
+        self._judge_tail()
+
+    def replay(
+        self, apply: Callable[[list[Batch], int], object], after: int, step_bytes: int
+    ) -> int:
+        """Hand what comes after sequence number `after` to `apply`, in order, in few batches.
+
+        apply(batches, sequence): of the last one. step_bytes: how much of the log is gathered
+        before it is applied. Returns how many batches there were in the log. Raises Corruption, and
+        what `apply` raises.
+        """
+        count = 0
+        gatherer, window = Gatherer(), self._window
+        while self._next():
+            if window is not self._window and step_bytes > _READ_SIZE:
+                gatherer.batches = by_column(gatherer.batches)  # which keep no window
+            window = self._window
+            if self._enter():
+                count += self._take_apart(gatherer, after, None)
+            self._pass()
+            if gatherer.size_bytes > step_bytes:
+                apply(gatherer.batches, self.last_sequence)
+                gatherer = Gatherer()
+        self._judge_tail()
+        apply(gatherer.batches, self.last_sequence)
+        return count
+
+    def _enter(self) -> bool:
+        """Note what the present frame says; whether there are batches in it."""
+        self.time_ms = max(self.time_ms, self._frame_ms)
+        # A replica's frames have their own epoch, and may follow a mark of a higher one.
+        self.epoch = max(self.epoch, self._frame_epoch)
+        if self._first != self.last_sequence + 1:
+            raise Corruption(
+                f"batch {self._first} follows {self.last_sequence}", self._file.path, self.end
+            )
+        if not self._count:
+            return False
+        self.batch_epoch = self._frame_epoch
+        wanted = self._chain_at - self._first + 1
+        if 0 < wanted <= self._count:
+            payload = self._window[self._start : self._stop]
+            with suppress(ValueError):  # what is wrong is told where the frame is taken apart
+                self.noted_chain = crc32(payload[: end_of(payload, wanted)], self.chain)
+        return True
+
+    def _take_apart(self, gatherer: Gatherer | None, after: int, found: list[Logged] | None) -> int:
+        """Add a frame's batches to one of the two; returns how many came after `after`.
+
+        Its checksums match, so anything odd in it is Corruption.
+        """
+        sequence = self.last_sequence
+        window, at, stop = self._window, self._start, self._stop
+        handed = 0
+        for _ in range(self._count):
+            try:
+                end = batch_end(window, at, stop)
+                if gatherer is not None and sequence >= after:
+                    gatherer.take(window, at, end)
+                    handed += 1
+                else:
+                    changes = decode(window, at, end)
+                    if found is not None:
+                        found.append(
+                            Logged(sequence + 1, self._frame_epoch, self._frame_ms, changes)
+                        )
+            except ValueError as error:
+                where = self.end + _HEADER_SIZE + at - self._start
+                if isinstance(error, UnsupportedFormat):
+                    raise UnsupportedFormat(f"{self._file.path} @ {where}: {error}") from None
+                raise Corruption(str(error), self._file.path, where) from None
+            at = end
+            sequence += 1
+            self.last_sequence = sequence
+        if at != stop:
+            raise Corruption("bytes after the last batch", self._file.path, self.end)
+        return handed
+
+
+def ends_before(file: File, header: LogHeader, following: LogHeader) -> bool:
+    """Whether a log, by its last frame, ends where `following` says that it begins.
+
+    Reads that frame only, but for a log whose end was taken back (storage/store/rollback.py).
+    Raises Corruption, OSError.
+    """
+    end = following.previous_end
+    mark = mark_before(file, header, end)
+    if mark is not None:
+        sequence, chain = mark.first_sequence, mark.payload_checksum
+    else:
+        reader, sequence = FrameReader(file, LOG, header, limit=end), header.base_sequence + 1
+        for frame, _ in reader.frames():
+            sequence = frame.first_sequence + frame.batch_count
+        if reader.end != end:
+            return False
+        chain = reader.chain
+    return (header.store_id, sequence, chain) == (
+        following.store_id, following.base_sequence + 1, following.chain
+    )  # fmt: skip
+
+
+def mark_before(file: File, header: LogHeader, end: int) -> FrameHeader | None:
+    """The mark that ends at offset `end` of a log; None where there is none. Raises OSError."""
+    offset = end - FRAME_HEADER_SIZE
+    if offset < FILE_HEADER_SIZE:
+        return None
+    data = file.read(FRAME_HEADER_SIZE, offset)
+    number, owner = place_of(header, LOG)
+    seed = place_seed(number, offset, owner)
+    return unpack_frame_header(data, 0, offset, seed, (KIND_MARK,))
+
+
+def end_of(payload: bytes, count: int) -> int:
+    """Where the first `count` batches of a frame's payload end. Raises ValueError: it has less."""
+    at = 0
+    for _ in range(count):
+        at = batch_end(payload, at, len(payload))
+    return at
+
+
+def _all_zero(file: File, start: int) -> bool:
+    size = file.size()
+    for at in range(start, size, _READ_SIZE):
+        if file.read(_READ_SIZE, at).strip(b"\0"):
+            return False
+    return True

@@ -1,0 +1,410 @@
+"""The log being written: preallocated space, frames, syncs.
+
+Owns one open file of frames, where its next frame goes and up to where it is synced (FrameWriter:
+a manifest is written by it as well), and the log's space; not the order of commits
+(store/commit.py), and not when to start the next log.
+
+W1  space is reserved before a frame is written, so a full disk refuses a write and never tears it.
+W2  after sync() every frame written before it is durable; `synced` says up to where.
+W3  after an OSError from write() or sync() the log is in doubt: the caller must stop (P4).
+W4  `end`, `chain` and `batch_epoch` change once a frame's bytes are stored, and not before: what
+    was interrupted is written again, to the same place.
+W5  a window (env/api.py) lies within reserved space and behind `end`, and is given up before the
+    file is cut or closed: memory whose file has ended is death by SIGBUS. `_memory` is the same
+    window for compiled code, where it is a machine's: a view of it, so that it cannot be given up
+    while that is there.
+W6  if somebody removed, moved or replaced the file, or its directory, a write fails, within
+    LOOK_MS of the frames' time: nobody would find what is written there.
+W7  what adds data leaves room behind it, in the space reserved: RESERVE bytes, and an eighth of the
+    log. On a full disk deletions may use that, but for LAST_RESERVE, and clearing a keyspace all.
+
+Threading: write() by one thread at a time; reserve() by another at the same time; sync() by any.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable
+
+from marram.foundation.coding.checksum import (
+    KIND_CRC32,
+    crc32,
+    crc32_short,
+    number_seed,
+    place_start,
+)
+from marram.foundation.env.api import Env, File, Window
+from marram.foundation.env.layout import log_path
+from marram.foundation.native.gate import Mutex
+from marram.storage.log.figures import Figures
+from marram.storage.log.format import (
+    FILE_HEADER_SIZE,
+    FRAME,
+    FRAME_CHECKED,
+    FRAME_HEADER_SIZE,
+    FRAME_MAGIC,
+    KIND_BATCHES,
+    KIND_MARK,
+    LOG,
+    FileKind,
+    LogHeader,
+    pack_header,
+    place_of,
+)
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
+
+if not cython.compiled:  # else they are C's
+    from marram.foundation.coding.checksum import crc32_run
+    from marram.foundation.coding.raw import blank, place, put_bytes, put_u32, put_u64
+
+LOOK_MS = 1000  # how often W6 is looked after
+
+GROW_MIN = 64 * 1024
+GROW_MAX = 16 * 1024 * 1024
+RESERVE = 64 * 1024
+LAST_RESERVE = 24 * 1024  # enough for the checkpoint that follows, too
+
+# Beside batches: two frames' headers, of the group being written and the open one, and a mark.
+_SPARE = 3 * FRAME_HEADER_SIZE
+_BLOCK = 4096
+
+# Again, as compiled code has them without a look-up by name.
+_FRAME_SIZE, _CHECKED = FRAME_HEADER_SIZE, FRAME_CHECKED
+_MAGIC = int.from_bytes(FRAME_MAGIC, "little")
+_CHECKSUM_KIND = KIND_CRC32
+_SIZE_MAX = 0xFFFFFFFF
+_RESERVE, _GROW_MAX = RESERVE, GROW_MAX
+
+# Hot: a record of 192 bytes is stored through a window in 0.1 us, by pwrite() in 1.5, which lets go
+# of the interpreter as well: beside a busy thread it gets that back a time slice later.
+_WINDOW = 1024 * 1024
+_WINDOW_MIN = 8 * 1024
+_STORED_MAX = 64 * 1024  # no thread of the interpreter runs while a frame is stored
+_LAST_BUCKET = len(Figures.BOUNDS_US)
+
+
+class FrameWriter:
+    """A file of frames, open for appending. chain: of its last payload (format.py F3)."""
+
+    __slots__ = (
+        "_is_lost", "_look_ms", "_memory", "_place", "_syncing", "_window", "_window_start",
+        "_window_stop", "chain", "end", "file", "header", "synced",
+    )  # fmt: skip
+
+    def __init__(self, file: File, kind: FileKind, header: LogHeader, end: int, chain: int) -> None:
+        """Continue `file` at `end`; everything before it is durable."""
+        self.file: File = file
+        self.header: LogHeader = header
+        self.end: int = end
+        self.chain: int = chain
+        self.synced: int = end
+        self._place = place_start(*place_of(header, kind))
+        self._window: Window | None = None
+        self._memory: memoryview | None = None
+        self._look_ms = 0  # when to look next whether the file is in its place
+        self._window_start = 0  # where it is in the file, bytes
+        self._window_stop = 0
+        self._syncing = Mutex()
+        self._is_lost = False  # what it was to sync may not be on the disk
+
+    def write_frame(
+        self,
+        payload: bytes,
+        kind: int,
+        count: int,
+        first: int,
+        epoch: int,
+        time_ms: int,
+        chain: int = -1,
+    ) -> None:
+        """Append one frame. Raises OSError (W3).
+
+        kind: of frame; count: of what is in it, first: the number of the first of them. chain: the
+        payload's checksum, where somebody has compared the two; -1 where nobody has.
+        """
+        if time_ms >= self._look_ms:
+            self._look(time_ms)
+        size = len(payload)
+        if size > _SIZE_MAX:
+            raise OverflowError(f"a frame of {size} bytes")
+        if chain < 0:
+            chain = (
+                crc32_short(payload, 0, size, self.chain)
+                if cython.compiled
+                else crc32(payload, self.chain)
+            )
+        end = self.end
+        stop = end + _FRAME_SIZE + size
+        if cython.compiled:
+            if self._memory is not None and stop <= self._window_stop and size <= _STORED_MAX:
+                at = end - self._window_start
+                assert at >= 0 and stop - self._window_start <= len(self._memory), "W5"
+                memory = place(self._memory, at)
+                self._put_head(memory, size, kind, count, first, epoch, time_ms, chain)
+                put_bytes(memory, _FRAME_SIZE, payload)
+            else:
+                frame = blank(_FRAME_SIZE + size)
+                self._put_head(frame, size, kind, count, first, epoch, time_ms, chain)
+                put_bytes(frame, _FRAME_SIZE, payload)
+                self._store(frame)
+        else:
+            head = FRAME.pack(
+                FRAME_MAGIC, size, kind, KIND_CRC32, 0, count, first, epoch, time_ms, self.synced,
+                chain, 0,
+            )[:FRAME_CHECKED]  # fmt: skip
+            seed = crc32(end.to_bytes(8, "little"), self._place)  # number_seed(), without a call
+            self._store(b"".join((head, crc32(head, seed).to_bytes(4, "little"), payload)))
+        self.end = stop
+        self.chain = chain
+
+    def _put_head(
+        self,
+        memory: memoryview,
+        size: int,
+        kind: int,
+        count: int,
+        first: int,
+        epoch: int,
+        time_ms: int,
+        chain: int,
+    ) -> None:
+        """Write the header of the next frame into memory that has room for it.
+
+        Only ever compiled: a struct takes 0.4 us, eleven boxed numbers included, and this 0.01.
+        """
+        put_u32(memory, 0, _MAGIC)
+        put_u32(memory, 4, size)
+        put_u32(memory, 8, kind | _CHECKSUM_KIND << 8)
+        put_u32(memory, 12, count)
+        put_u64(memory, 16, first)
+        put_u64(memory, 24, epoch)
+        put_u64(memory, 32, time_ms)
+        put_u64(memory, 40, self.synced)
+        put_u32(memory, 48, chain)
+        seed = number_seed(self.end, self._place)
+        put_u32(memory, 52, crc32_run(memory, 0, _CHECKED, seed))
+
+    def _look(self, time_ms: int) -> None:
+        """Check that the file is in its place (W6). Raises OSError."""
+        if not self.file.is_in_place():
+            why = "this file, or its directory, was removed, moved or replaced"
+            raise FileNotFoundError(errno.ENOENT, why, self.file.path)
+        self._look_ms = time_ms + LOOK_MS
+
+    def sync(self) -> None:
+        """Make what was written durable (W2). Raises OSError (W3)."""
+        end = self.end
+        self._sync_data()
+        self.synced = max(self.synced, end)
+
+    def sync_counted(self, figures: Figures, monotonic_ns: Callable[[], int]) -> int:
+        """sync(), and count how long it took; returns when it began, ns."""
+        began_ns, end = monotonic_ns(), self.end
+        self._sync_data()
+        self.synced = max(self.synced, end)
+        elapsed_ns = monotonic_ns() - began_ns
+        figures.sync_counts[min(max(0, elapsed_ns // 32_001).bit_length(), _LAST_BUCKET)] += 1
+        figures.syncs += 1
+        figures.sync_sum_ns += elapsed_ns
+        figures.sync_max_ns = max(figures.sync_max_ns, elapsed_ns)
+        figures.recent_sync_ns += (elapsed_ns - figures.recent_sync_ns) // 8
+        return began_ns
+
+    def _sync_data(self) -> None:
+        """Sync the file. Raises OSError (W3), and from then on always.
+
+        By one at a time: of what it could not write the system tells one caller, and no other.
+        """
+        self._syncing.enter()
+        try:
+            if self._is_lost:
+                raise OSError(errno.EIO, "an earlier sync failed", self.file.path)
+            self.file.sync_data()
+        except OSError:
+            self._is_lost = True
+            raise
+        finally:
+            self._syncing.leave()
+
+    def close(self) -> None:
+        """Close the file; what was not synced is not made durable."""
+        self._leave_window()
+        self.file.close()
+
+    def _store(self, frame: bytes) -> None:
+        """Have a frame's bytes in the file, behind those before. Raises OSError (W3)."""
+        self.file.write(frame, self.end)
+
+    def _leave_window(self) -> None:
+        window, self._window = self._window, None
+        self._memory = None
+        self._window_start = self._window_stop = 0
+        if window is not None:
+            window.release()
+
+
+class LogWriter(FrameWriter):
+    """One log file, open for appending. batch_epoch: of the last batch."""
+
+    __slots__ = (
+        "_allocated", "batch_epoch", "check_growth", "is_mapped", "max_step", "number",
+        "roomy_until",
+    )  # fmt: skip
+
+    synced: int
+
+    def __init__(
+        self, file: File, header: LogHeader, end: int, allocated: int, batch_epoch: int, chain: int
+    ) -> None:
+        """Continue `file` at `end`; everything before it is durable.
+
+        batch_epoch, chain: of the last batch before, and the history checksum there.
+        """
+        super().__init__(file, LOG, header, end, chain)
+        self.number: int = header.number
+        self.batch_epoch: int = batch_epoch
+        self.max_step: int = GROW_MAX  # it grows by no more at a time, bytes
+        self.check_growth: Callable[[int, int], None] | None = None
+        """Called before it grows by so many bytes, with what reserve() was told to spare; raises
+        OSError where it must not. Not called where that is 0.
+        """
+        self.is_mapped: bool = (
+            False  # write through windows, where the file can be; set it at any time
+        )
+        self._allocated = allocated
+        self.roomy_until: int = 0
+        """Batches that end before that need no reserve(): it would do nothing."""
+
+    @classmethod
+    def create(
+        cls, env: Env, directory: str, header: LogHeader, reserve: int, spare: int = RESERVE
+    ) -> LogWriter:
+        """Make the log of that number, durable with its name. Raises OSError; leaves a stray then.
+
+        reserve: bytes of frames that must fit without growing it; spare: as reserve() has it.
+        """
+        path = log_path(directory, header.number)
+        return cls.create_at(env, directory, path, header, reserve, spare)
+
+    @classmethod
+    def create_at(
+        cls,
+        env: Env,
+        directory: str,
+        path: str,
+        header: LogHeader,
+        reserve: int,
+        spare: int = RESERVE,
+    ) -> LogWriter:
+        """create(), of a log with another name in the directory."""
+        file = env.open(path, write=True, create=True, exclusive=True)
+        try:
+            room = max(GROW_MIN, reserve) + spare if spare else reserve + _SPARE
+            allocated = FILE_HEADER_SIZE + room
+            file.allocate(0, allocated)
+            file.write(pack_header(header), 0)
+            file.sync()
+            env.sync_dir(directory)
+        except BaseException:
+            file.close()
+            raise
+        return cls(file, header, FILE_HEADER_SIZE, allocated, header.batch_epoch, header.chain)
+
+    def reserve(self, pending: int, spare: int = RESERVE) -> bool:
+        """Make room for `pending` bytes of batches beyond `end` (W1); returns whether it grew.
+
+        spare: what they have to leave behind them (W7): RESERVE, LAST_RESERVE or 0.
+        Raises OSError (ENOSPC and the like) with nothing changed: the log goes on as it is.
+        """
+        if spare >= _RESERVE:
+            spare += min(self.end >> 3, _GROW_MAX)
+        wanted = self.end + pending + _SPARE + spare
+        if wanted <= self._allocated:
+            # What is kept free behind it grows with the log: W7.
+            free = self._allocated - _SPARE - _RESERVE
+            self.roomy_until = max(free - _GROW_MAX, free * 8 // 9)
+            return False
+        grow = min(max(GROW_MIN, self._allocated), self.max_step)
+        least = -(-(wanted - self._allocated) // _BLOCK) * _BLOCK
+        size = max(least, grow)
+        try:
+            self._grow(size, spare)
+        except OSError:
+            if size == least:
+                raise
+            self._grow(least, spare)  # the last of the disk
+        return True
+
+    def _grow(self, size: int, spare: int) -> None:
+        if spare and self.check_growth is not None:
+            self.check_growth(size, spare)
+        self.file.allocate(self._allocated, size)
+        self._allocated += size
+
+    def give_back(self, pending: int) -> None:
+        """Keep no more room than for `pending` bytes of batches. Raises OSError (W3)."""
+        self._leave_window()
+        self._allocated = min(self._allocated, self.end + pending + _SPARE)
+        self.roomy_until = 0
+        self.file.truncate(self._allocated)
+
+    def write(
+        self, payload: bytes, count: int, first: int, epoch: int, time_ms: int, chain: int = -1
+    ) -> None:
+        """Write one frame of `count` batches, one after another in `payload`. Raises OSError (W3).
+
+        first: the sequence number of the first. chain: as write_frame() has it.
+        """
+        self.write_frame(payload, KIND_BATCHES, count, first, epoch, time_ms, chain)
+        self.batch_epoch = epoch
+
+    def mark(self, last_sequence: int, epoch: int, time_ms: int) -> None:
+        """Write a frame without batches that promises everything before it. Raises OSError (W3)."""
+        self._look(time_ms)  # another file may follow, and would be missed first (W6)
+        self.write_frame(b"", KIND_MARK, 0, last_sequence + 1, epoch, time_ms, self.chain)
+
+    def trim(self) -> None:
+        """Give the unused reservation back; for a log that ends here. Raises OSError (W3)."""
+        self._leave_window()
+        self.file.truncate(self.end)
+        self.file.sync()
+        self._allocated = self.synced = self.end
+        self.roomy_until = 0
+
+    def fits(self, size_bytes: int, time_ms: int) -> bool:
+        """Whether a frame of one batch is written by storing it in memory alone.
+
+        That never blocks, and no signal handler runs in the middle of it. time_ms: the frame's.
+        """
+        stop = self.end + _FRAME_SIZE + size_bytes
+        return size_bytes <= _STORED_MAX and stop <= self._window_stop and time_ms < self._look_ms
+
+    def _store(self, frame: bytes) -> None:
+        size = len(frame)
+        is_stored = self.is_mapped and size <= _FRAME_SIZE + _STORED_MAX
+        if is_stored and self.end + size > self._window_stop:
+            self._move_window()
+        if is_stored and self._window is not None and self.end + size <= self._window_stop:
+            at = self.end - self._window_start
+            self._window[at : at + size] = frame
+        else:
+            self.file.write(frame, self.end)
+
+    def _move_window(self) -> None:
+        """Have a window from `end` on, where there is room for one. Raises OSError (W3)."""
+        self._leave_window()
+        size = min(_WINDOW, self._allocated - self.end)
+        if size < _WINDOW_MIN:
+            return  # the log is about to grow
+        self._window = self.file.window(self.end, size)
+        if self._window is None:
+            self.is_mapped = False
+            return
+        self._window_start = self.end
+        self._window_stop = self.end + size
+        if cython.compiled and type(self._window) is memoryview:
+            self._memory = self._window

@@ -1,0 +1,366 @@
+"""What marram 0.1 wrote, read as today's formats: its logs, manifests, tables and blobs.
+
+Owns all that is known of those formats; not which files are read through it (upgrade.py). They
+differ from today's (docs/formats/) in these points:
+
+* Every checksum that depends on the place of its bytes has the offset as decimal text in its seed.
+  Tables and blobs differ in nothing else, so each byte stays where it was.
+* Headers of logs and manifests have 64 bytes. What a log of format 2 continues from stands in a
+  frame behind the header (kind 5), which it also has where there are marks today. Format 1 has
+  neither, and its history checksum begins with 0. A manifest's header has its history checksum
+  where a log's has the length of the previous log.
+* A frame's checksum is that of its payload alone, and not of all payloads up to there.
+
+X1  damage is Corruption with the file, and the offset in that file.
+X2  what follows the last whole frame is a torn tail or damage by the rules of log/reader.py. A torn
+    tail is passed on as it is, so that recovery finds and reports it.
+X3  memory is bounded by the largest frame or record, whatever the file's size.
+
+Threading: one reader of each file.
+"""
+
+from __future__ import annotations
+
+import struct
+from array import array
+from bisect import bisect_right
+from collections.abc import Iterator
+from itertools import chain as joined
+from itertools import pairwise
+from typing import Any, Final, NamedTuple, cast
+
+from marram.errors import Corruption
+from marram.foundation.coding.checksum import KIND_CRC32, crc32, number_seed, place_start
+from marram.foundation.env.api import File
+from marram.storage.log.format import (
+    FILE_HEADER_SIZE,
+    FRAME,
+    FRAME_CHECKED,
+    FRAME_HEADER_SIZE,
+    FRAME_MAGIC,
+    KIND_MARK,
+    LOG,
+    FileKind,
+    LogHeader,
+    pack_header,
+)
+
+# magic, version u16, checksum kind u8, zero u8, store id, file number u64, end of the previous log
+# u64, last sequence number before u64, epoch u64, checksum u32
+_HEADER: Final = struct.Struct("<8sHBB16sQQQQI")
+_KIND_HISTORY: Final = 5
+_HISTORY: Final = struct.Struct("<QI")  # epoch of the last batch before, history checksum there
+
+# magic, version u16, checksum kind u8, zero u8, store id, file number u64, checksum u32
+_TABLE_HEADER: Final = struct.Struct("<8sHBB16sQI")
+_FOOTER_BYTES: Final = {b"marramST": 60, b"marramBL": 72}
+_BLOCK_HEADER_BYTES: Final = 10
+_STORED: Final = slice(2, 6)  # in it: how many bytes follow it, before the block's checksum
+_CHECKSUM_BYTES: Final = 4
+
+_READ_BYTES: Final = 1024 * 1024
+
+
+class _Header(NamedTuple):
+    """The start of a log or manifest. previous_end: of a manifest, its history checksum."""
+
+    version: int
+    store_id: bytes
+    number: int
+    previous_end: int
+    sequence: int
+    epoch: int
+
+
+class _Frame(NamedTuple):
+    """A whole frame, at `offset` of the file, with so many batches."""
+
+    offset: int
+    kind: int
+    batches: int
+    first: int
+    epoch: int
+    time_ms: int
+    synced: int
+    payload: bytes
+
+
+def previous_end(file: File) -> int | None:
+    """What a log's header says of the log before it; None where 0.1 did not write that file.
+
+    Raises Corruption, OSError.
+    """
+    header = _header_of(file, LOG)
+    return None if header is None else header.previous_end
+
+
+def translated(file: File, kind: FileKind, promised: int = 0, previous: int = 0) -> Frames | None:
+    """A log or manifest as it would be written today; None where 0.1 did not write the file.
+
+    promised: up to where something else says that it was synced, bytes. previous: the length of the
+    log before it, translated. Raises Corruption, OSError.
+    """
+    header = _header_of(file, kind)
+    return None if header is None else Frames(file, kind, header, promised, previous)
+
+
+def resealed(file: File) -> File | None:
+    """A table or blob with today's checksums; None where a later release wrote it.
+
+    Raises Corruption: it is neither, or its header, footer or the size of a block is damaged;
+    OSError.
+    """
+    data = file.read(_TABLE_HEADER.size, 0)
+    footer_bytes = _FOOTER_BYTES.get(data[:8])
+    footer_at = file.size() - (footer_bytes or 0)
+    if footer_bytes is None or footer_at < _TABLE_HEADER.size:
+        raise Corruption("neither a table nor a blob", file.path, 0)
+    _, version, _, _, store_id, number, checksum = _TABLE_HEADER.unpack(data)
+    if crc32(data[:-_CHECKSUM_BYTES]) != checksum:
+        raise Corruption("wrong checksum of the file header", file.path, 0)
+    place = place_start(number, store_id)
+    footer = file.read(footer_bytes, footer_at)
+    body, checksum = footer[:-_CHECKSUM_BYTES], _u32(footer[-_CHECKSUM_BYTES:])
+    if version > 1 or crc32(body, number_seed(footer_at, place)) == checksum:
+        return None
+    if crc32(body, _seed(footer_at, place)) != checksum:
+        raise Corruption("no intact footer at the end of the file", file.path, footer_at)
+    return cast(File, _Blocks(file, place, footer_at))
+
+
+def _header_of(file: File, kind: FileKind) -> _Header | None:
+    data = file.read(_HEADER.size, 0)
+    if len(data) < _HEADER.size:
+        return None
+    magic, version, _, _, *fields, checksum = _HEADER.unpack(data)
+    header = _Header(version, *fields)
+    checked = kind.magic + data[len(magic) : -_CHECKSUM_BYTES]
+    if crc32(checked, header.number & 0xFFFFFFFF) != checksum:
+        return None
+    if magic != kind.magic:
+        raise Corruption(f"the {kind.name}'s header is damaged", file.path, 0)
+    return header
+
+
+def _seed(offset: int, place: int) -> int:
+    """checksum.number_seed(), as it was."""
+    seed: int = crc32(b"%d" % offset, place)
+    return seed
+
+
+def _u32(data: bytes) -> int:
+    return int.from_bytes(data, "little")
+
+
+class _Translated:
+    """An open file that is read as another one; all but reading it is the file's own."""
+
+    def __init__(self, file: File) -> None:
+        self._file = file
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+    def expect(self, size: int, offset: int) -> bytes:
+        """As File.expect(); the caller waits."""
+        found: bytes = self.read(size, offset)
+        return found
+
+
+class Frames(_Translated):
+    """A log or manifest, translated as far as it is read; again where a read goes back."""
+
+    def __init__(
+        self, file: File, kind: FileKind, header: _Header, promised: int, previous: int
+    ) -> None:
+        """Use translated()."""
+        super().__init__(file)
+        self._kind = kind
+        self._header = header
+        self._promised = promised
+        self._previous = previous
+        self._place = place_start(header.number, header.store_id + kind.scope)
+        self._pieces = self._translate()
+        self._data = bytearray()  # what was translated last
+        self._start = 0  # where that begins in the result
+
+    def size(self) -> int:
+        """At least that of all there is; zeros follow it."""
+        return self._file.size() + FILE_HEADER_SIZE - _HEADER.size
+
+    def read(self, size: int, offset: int) -> bytes:
+        """As File.read(). Raises Corruption as well."""
+        size = max(0, min(size, self.size() - offset))
+        if offset < self._start:
+            self._pieces, self._start = self._translate(), 0
+            self._data.clear()
+        while self._start + len(self._data) < offset + size:
+            piece = next(self._pieces, None)
+            if piece is None:
+                break
+            if self._start + len(self._data) <= offset:  # nothing of it is asked for
+                self._start += len(self._data)
+                self._data.clear()
+            self._data += piece
+        at = offset - self._start
+        found = bytes(self._data[at : at + size])
+        if at <= len(self._data):
+            del self._data[:at]
+            self._start = offset
+        return found.ljust(size, b"\0")
+
+    def end(self) -> int:
+        """Where its last whole frame ends, translated, bytes. Raises Corruption, OSError."""
+        return sum(map(len, self._translate(with_tail=False)))
+
+    def _translate(self, *, with_tail: bool = True) -> Iterator[bytes]:
+        """The file's new bytes, in order."""
+        frames = self._whole_frames()
+        first = next(frames, None)
+        header = self._new_header(first)
+        if header is None:
+            return
+        yield pack_header(header, self._kind)
+        stop = _HEADER.size  # of what was translated
+        at, chain = FILE_HEADER_SIZE, header.chain
+        for frame in frames if first is None else joined((first,), frames):
+            offset, kind, count, sequence, epoch, time_ms, synced, payload = frame
+            stop = offset + FRAME_HEADER_SIZE + len(payload)
+            if kind == _KIND_HISTORY:
+                if _HISTORY.unpack(payload)[1] != chain:
+                    why = "what came before this frame is not what was written"
+                    raise Corruption(why, self._file.path, offset)
+                if offset == _HEADER.size:
+                    continue  # the header has it
+                kind, payload = KIND_MARK, b""
+            chain = crc32(payload, chain)
+            head = FRAME.pack(
+                FRAME_MAGIC, len(payload), kind, KIND_CRC32, 0, count, sequence, epoch, time_ms,
+                at if synced else 0, chain, 0,
+            )[:FRAME_CHECKED]  # fmt: skip
+            checksum = crc32(head, number_seed(at, self._place))
+            yield b"".join((head, checksum.to_bytes(_CHECKSUM_BYTES, "little"), payload))
+            at += FRAME_HEADER_SIZE + len(payload)
+        while with_tail and (piece := self._file.read(_READ_BYTES, stop)):
+            yield piece  # X2
+            stop += len(piece)
+
+    def _new_header(self, first: _Frame | None) -> LogHeader | None:
+        """first: frame. None: a crash came before the file was used. Raises Corruption."""
+        version, store_id, number, end, sequence, epoch = self._header
+        if self._kind is not LOG:
+            time_ms = 0 if first is None else first.time_ms
+            return LogHeader(store_id, number, 0, sequence, epoch, epoch, time_ms, end)
+        if version == 1:
+            batch_epoch = epoch if sequence else 0
+            return LogHeader(store_id, number, self._previous, sequence, epoch, batch_epoch)
+        if first is not None and first.kind == _KIND_HISTORY:
+            batch_epoch, chain = _HISTORY.unpack(first.payload)
+            return LogHeader(
+                store_id, number, self._previous, sequence, epoch, batch_epoch, first.time_ms, chain
+            )
+        if first is not None or self._file.read(_READ_BYTES, _HEADER.size).strip(b"\0"):
+            raise Corruption("the log's first frame is damaged", self._file.path, _HEADER.size)
+        return None
+
+    def _whole_frames(self) -> Iterator[_Frame]:
+        """The frames up to the first that is not whole. Raises Corruption: that one was synced."""
+        offset = base = _HEADER.size
+        window = b""
+        while True:
+            at = offset - base
+            if at + FRAME_HEADER_SIZE > len(window):
+                window, base, at = self._file.read(_READ_BYTES, offset), offset, 0
+            fields = self._fields(window, at, offset)
+            if fields is None:
+                break
+            start, stop = at + FRAME_HEADER_SIZE, at + FRAME_HEADER_SIZE + fields[1]
+            if stop > len(window):
+                window = self._file.read(max(stop - at, _READ_BYTES), offset)
+                base, start, stop = offset, start - at, stop - at
+            payload = window[start:stop]
+            if crc32(payload, _seed(offset, self._place)) != fields[10] or stop > len(window):
+                break
+            _, size, kind, _, _, count, first, epoch, time_ms, synced, _, _ = fields
+            yield _Frame(offset, kind, count, first, epoch, time_ms, synced, payload)
+            offset += FRAME_HEADER_SIZE + size
+        self._judge_tail(offset)
+
+    def _fields(self, data: bytes, at: int, offset: int) -> tuple[Any, ...] | None:
+        """Of the frame header at data[at:], which lies at `offset`; None where none is intact."""
+        if len(data) - at < FRAME_HEADER_SIZE or not data.startswith(FRAME_MAGIC, at):
+            return None
+        checksum = crc32(data[at : at + FRAME_CHECKED], _seed(offset, self._place))
+        fields = FRAME.unpack_from(data, at)
+        return fields if checksum == fields[11] and fields[9] <= offset else None
+
+    def _judge_tail(self, end: int) -> None:
+        """Decide what follows the last whole frame (X2). Raises Corruption."""
+        promised, at = self._promised, end
+        while promised <= end and (data := self._file.read(_READ_BYTES + FRAME_HEADER_SIZE, at)):
+            found = data.find(FRAME_MAGIC)
+            while found >= 0:
+                fields = self._fields(data, found, at + found)
+                promised = max(promised, 0 if fields is None else fields[9])
+                found = data.find(FRAME_MAGIC, found + 1)
+            at += _READ_BYTES
+        if promised > end:
+            raise Corruption(
+                f"a frame is damaged or missing; the {self._kind.name} was synced up to {promised}",
+                self._file.path, end,
+            )  # fmt: skip
+
+
+class _Blocks(_Translated):
+    """A table or blob: blocks and a footer that touch each other, each with its checksum."""
+
+    def __init__(self, file: File, place: int, footer_at: int) -> None:
+        """Use resealed()."""
+        super().__init__(file)
+        self._place = place
+        self._starts = array("Q")  # of the blocks and the footer, and the end of the file
+        at = _TABLE_HEADER.size
+        while at < footer_at:
+            self._starts.append(at)
+            header = file.read(_BLOCK_HEADER_BYTES, at)
+            if not header[0]:  # no block is of that kind
+                break
+            at += _BLOCK_HEADER_BYTES + _u32(header[_STORED]) + _CHECKSUM_BYTES
+        if at != footer_at:
+            self._find_damage()
+        self._starts.extend((footer_at, file.size()))
+
+    def read(self, size: int, offset: int) -> bytes:
+        """As File.read(). Raises Corruption: a block that ends there is damaged."""
+        data = self._file.read(size, offset)
+        stop = offset + len(data)
+        block = max(0, bisect_right(self._starts, offset) - 1)
+        parts, done = [], offset
+        while block + 1 < len(self._starts) and done < stop:
+            end = self._starts[block + 1]
+            checksum_at = end - _CHECKSUM_BYTES
+            if checksum_at >= stop:
+                break
+            start = self._starts[block]
+            body = data[start - offset : checksum_at - offset] if start >= offset else b""
+            checksum = self._checksum(start, checksum_at, body)
+            parts.append(data[done - offset : max(0, checksum_at - offset)])
+            parts.append(checksum[max(0, offset - checksum_at) : stop - checksum_at])
+            done = min(end, stop)
+            block += 1
+        parts.append(data[done - offset :])
+        return b"".join(parts)
+
+    def _checksum(self, start: int, stop: int, body: bytes) -> bytes:
+        """Today's, of the block in [start, stop); body: its bytes, or b"" to read them."""
+        body = body or self._file.read(stop - start, start)
+        if crc32(body, _seed(start, self._place)) != _u32(self._file.read(_CHECKSUM_BYTES, stop)):
+            raise Corruption("wrong checksum of a block", self._file.path, start)
+        checksum: int = crc32(body, number_seed(start, self._place))
+        return checksum.to_bytes(_CHECKSUM_BYTES, "little")
+
+    def _find_damage(self) -> None:
+        """Raises Corruption: a block's size is wrong, so they do not end at the footer."""
+        for start, stop in pairwise(self._starts):
+            self._checksum(start, stop - _CHECKSUM_BYTES, b"")
+        raise Corruption("a block of a wrong size", self._file.path, self._starts[-1])

@@ -1,0 +1,49 @@
+# The types of uses.py.
+
+cimport cython
+
+from marram.foundation.coding.raw cimport doubled, let_go, zeros
+from marram.storage.store.random_numbers cimport Chance
+
+
+cdef unsigned long long _NEW
+
+
+@cython.final
+cdef class Uses:
+    cdef readonly bint by_frequency
+    cdef public unsigned long long log_factor, decay_minutes
+    cdef long long _start_ms
+    cdef unsigned long long _now
+    cdef Chance _chance
+    cdef Py_ssize_t _count
+    cdef unsigned long long* _slots
+
+    cpdef fit(self, Py_ssize_t keys)
+
+    @cython.locals(passed_ms="long long", now="unsigned long long")
+    cpdef tell_time(self, long long now_ms)
+
+    @cython.locals(place=Py_ssize_t, worth="unsigned long long")
+    cpdef touch(self, bytes key)
+
+    @cython.locals(place=Py_ssize_t)
+    cpdef write(self, bytes key)
+
+    @cython.locals(place=Py_ssize_t, worth="unsigned long long")
+    cpdef unsigned long long worth(self, bytes key) except? 1
+
+    @cython.locals(
+        slots="unsigned long long*", first=Py_ssize_t, place=Py_ssize_t, least=Py_ssize_t,
+        tag="unsigned long long"
+    )
+    cdef Py_ssize_t _find(self, bytes key) noexcept
+
+    @cython.locals(counter="unsigned long long", lost="unsigned long long")
+    cdef unsigned long long _decayed(self, unsigned long long worth) noexcept
+
+    @cython.locals(counter="unsigned long long", above="unsigned long long")
+    cdef unsigned long long _counted(self, unsigned long long worth) noexcept
+
+
+cdef unsigned long long _tag(bytes key) noexcept

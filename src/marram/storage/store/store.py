@@ -1,0 +1,651 @@
+"""The store: one directory, one owner, one order of batches.
+
+Owns opening, snapshots and closing; everything above (db.py, the node) changes and reads data
+through it only. Writing is commit.py's, checkpoints are generations.py's.
+
+O1  after close() every use of the store, or of anything it gave out, raises Closed.
+O2  a store that nobody refers to any more is closed, with a ResourceWarning.
+
+Threading: every public method may be called from any thread; `lock` guards the engine and the
+writing side. write_frame(), follow() and lead() by one thread at a time: who follows the primary.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import sys
+import warnings
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, NoReturn, Protocol
+
+from marram.errors import Closed, Forked, OutOfMemory, StoreFailed, StoreFull
+from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, bury
+from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
+from marram.foundation.coding.live import is_gone
+from marram.foundation.coding.position import Position
+from marram.foundation.env.api import Env
+from marram.foundation.env.key_versions import touch_all
+from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.env.uninterrupted import shielded_if_plain
+from marram.foundation.native.guard import Guard
+from marram.foundation.options import Options
+from marram.storage.engines.contract import Engine, Origin, Pin, Progress, Range, rows_of
+from marram.storage.engines.memory.engine import MemoryEngine
+from marram.storage.engines.sstable.block import Row
+from marram.storage.log.tail import Frame
+from marram.storage.store import recovery
+from marram.storage.store.clock import StoreClock, watch_clocks
+from marram.storage.store.commit import CommitQueue
+from marram.storage.store.directory import prepare_directory
+from marram.storage.store.eviction import Eviction, Rules, rules_of
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.generations import Generations
+from marram.storage.store.history import History, Mark, mark_of
+from marram.storage.store.invalidation import touching_for
+from marram.storage.store.random_numbers import Chance
+from marram.storage.store.upgrade import readable, upgrade
+from marram.storage.store.view import View
+
+ARRIVES_KEY: Final = b"arrives"
+"""The row of the own keyspace that says since when keys of others arrive: see Store.serve()."""
+
+_logger = logging.getLogger("marram.store")
+
+
+class Arrival(Protocol):
+    """The state of another store that is being taken over (install.py)."""
+
+    def files(self) -> frozenset[str]:
+        """Names, in the folder of the tables, of what was written so far."""
+        ...
+
+    def abort(self) -> None:
+        """Give it up; idempotent."""
+        ...
+
+
+class Store:
+    """An open store."""
+
+    def __init__(
+        self,
+        directory: str,
+        env: Env,
+        options: Options,
+        lock: DirectoryLock,
+        recovered: recovery.Recovered,
+    ) -> None:
+        """Use Store.open()."""
+        self.directory = directory
+        self.env = self._env = env
+        self.options = options
+        self.store_id: bytes = recovered.store_id
+        self.clock: StoreClock = StoreClock(env, recovered.time_ms, recovered.ahead_ms)
+        self.now_ms: Callable[[], int] = self.clock.now_ms
+        self.commit: CommitQueue = CommitQueue(
+            env,
+            recovered.engine,
+            recovered.log,
+            recovered.last_sequence,
+            recovered.epoch,
+            self.clock,
+            sync_each=options.durability == "sync",
+            sync_within_ns=options.sync_within_ns,
+        )
+        self.lock: Guard = self.commit.lock
+        self.recovered = recovered
+        self.history: History = History(env, directory, options, self.commit, recovered.kept)
+        self.generations: Generations = Generations(
+            env, directory, options, recovered.engine, self.commit, self.clock, self.history,
+            recovered,
+        )  # fmt: skip
+        # Hot: the queue's own methods, without a call in between.
+        self.write: Callable[[Batch], int] = self.commit.write
+        self.check_open: Callable[[], None] = self.commit.check_open
+        self.watch_clocks: partial[None] = partial(watch_clocks, env, directory, self.clock)
+        self.expiry: Expiry = self.commit.expiry
+        self.expiry.watch_clocks = self.watch_clocks
+        self.eviction: Eviction = self.commit.eviction
+        self.limit(rules_of(options, recovered.engine.name))
+        self.installation: Arrival | None = None
+        self.served: bytes | None = None
+        """The slots whose keys are shown (Slots.flags); None: there are no others."""
+        self._directory_lock = lock
+
+    def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
+        """Show the keys of these slots alone; None: all.
+
+        arrives_since_ms: when the keys of others began to come here, or 0. What expires after that
+        stays: a later change may be under way that takes its deadline away. The row of ARRIVES_KEY
+        says so from the opening on.
+        """
+        with self.lock:
+            self.served = self.commit.eviction.served = slots
+            self.expiry.until_ms = arrives_since_ms or NEVER_MS
+            self.engine.keep_expired(arrives_since_ms or NEVER_MS)
+
+    # -- opening ---------------------------------------------------------------------------------
+
+    @classmethod
+    def open(cls, directory: str, env: Env, options: Options) -> Store:
+        """Open the store in `directory`, an absolute path, making it where options say so.
+
+        Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
+        """
+        prepare_directory(env, directory, options)
+        writes = not options.read_only
+        lock = DirectoryLock.acquire(env, directory, write=writes, alone=writes)
+        env = lock.env  # from here on: no other directory at that path is touched
+        try:
+            if writes:
+                touch_all(env, directory)
+            note = lock.read_note()
+            if not recovery.is_store(env, directory):
+                if note is not None:  # of a store that somebody removed
+                    lock.forget_note()
+                    note = None
+                recovery.create_store(env, directory, options)
+            elif writes:
+                note = upgrade(lock, directory, options, note)
+            else:
+                env, note = readable(env, directory, note)
+            recovered = recovery.recover(env, directory, note, options)
+            if not options.read_only:
+                lock.write_owner()
+        except BaseException as error:
+            lock.release()
+            if type(error) is MemoryError:
+                why = f"not enough memory to open {directory}; its files are as they were"
+                raise OutOfMemory(why) from error
+            raise
+        store = cls(directory, env, options, lock, recovered)
+        _open_stores.add(store)
+        if options.read_only:
+            with store.lock:
+                store.commit.refuse(f"{directory} was opened for reading")
+            return store
+        since = store.engine.spaces[OWN_KEYSPACE].get(ARRIVES_KEY)
+        if since is not None:  # before anything is compacted
+            store.serve(None, int(entry_of(since).value))
+        store.watch_clocks()
+        store.generations.open()
+        store.engine.open(store.generations.home, store.commit.fail)
+        return store
+
+    def set_address(self, address: str) -> None:
+        """Note in LOCK where this store is served, for those who find it locked."""
+        with contextlib.suppress(OSError):  # a courtesy: the lock itself does not depend on it
+            self._directory_lock.write_owner(address)
+
+    def tell_touches(self) -> None:
+        """Let processes that share the directory see which keys change, from now on.
+
+        For a store that one thread reads and writes (touching.py). Raises OSError.
+        """
+        self.commit.touching = touching_for(self.env, self.directory, self.engine)
+
+    @property
+    def engine(self) -> Engine:
+        """Where the map lives; after close() something that raises Closed."""
+        return self.commit.engine
+
+    @property
+    def closed(self) -> Closed | None:
+        """What every use of it raises, Closed or Forked; None while it is open."""
+        return self.commit.closed
+
+    @property
+    def read_only(self) -> str:
+        """Why only write_frame() and an installation change it; "" where it takes writes."""
+        return self.commit.read_only
+
+    # -- positions -------------------------------------------------------------------------------
+
+    @property
+    def last(self) -> int:
+        """The sequence number of the newest batch applied."""
+        return self.commit.last
+
+    @property
+    def committed(self) -> int:
+        """The sequence number up to which batches are as durable as the options ask."""
+        return self.commit.committed
+
+    @property
+    def epoch(self) -> int:
+        """The epoch new batches are written in."""
+        return self.commit.epoch
+
+    @property
+    def position(self) -> Position:
+        """The newest committed position."""
+        return self.position_at(self.commit.committed)
+
+    def position_at(self, sequence: int) -> Position:
+        """The position of a batch that is here.
+
+        Its epoch is that of the newest batch, not the store's: that one may have been heard of
+        before anything of its history came.
+        """
+        return Position(self.commit.newest_epoch, sequence)
+
+    @property
+    def failure(self) -> BaseException | None:
+        """What made the store fail (P4), or None."""
+        return self.commit.failure
+
+    @property
+    def unsettled(self) -> bool:
+        """Whether any position is not committed yet."""
+        return self.commit.committed != self.commit.last
+
+    def settles_at(self, key: bytes) -> int:
+        """The position that settles the key's newest value, or 0 where it is settled."""
+        return self.commit.settles_at(key)
+
+    @shielded_if_plain
+    def wait(self, sequence: int, timeout_s: float | None = None) -> None:
+        """Block until `sequence` is committed. Raises OutcomeUnknown, also past the timeout."""
+        if self.commit.committed < sequence:
+            self.commit.wait(sequence, timeout_s)
+
+    def wait_durable(self, sequence: int) -> None:
+        """Block until `sequence` is durable here, whatever replicas have. Raises OutcomeUnknown."""
+        self.commit.wait(sequence, None, True)
+
+    # -- reading ---------------------------------------------------------------------------------
+
+    def view(self, keyspace: int) -> View:
+        """A view of a keyspace's newest state; begin() it for every command."""
+        chance = Chance(int.from_bytes(self.env.random_bytes(8), "little"))
+        return View(self.engine, self.commit, keyspace, chance)
+
+    @shielded_if_plain
+    def snapshot(self) -> Pin:
+        """Pin the newest state. What it shows may be told once its position is committed.
+
+        Raises Reentered.
+        """
+        self.commit.check_outermost()
+        with self.lock:
+            self.check_open()
+            self.commit.release_dropped()
+            pin: Pin = self.engine.snapshot(self.commit.last)
+            return pin
+
+    def marked_snapshot(self) -> tuple[Pin, Mark]:
+        """snapshot(), and what the history up to it comes to; returns once that is durable here.
+
+        Raises OutcomeUnknown.
+        """
+        with self.lock:
+            self.check_open()
+            self.commit.release_dropped()
+            pin: Pin = self.engine.snapshot(self.commit.last)
+            unwritten = self.commit.unwritten()
+        try:
+            self.commit.wait(pin.position, None, True)
+            return pin, mark_of(unwritten, pin.position)
+        except BaseException:
+            self.release(pin)
+            raise
+
+    def rows(self, pin: Pin, now_ms: int, progress: Progress | None = None) -> Iterator[list[Row]]:
+        """A snapshot's rows not expired at now_ms, in table order, some at a time.
+
+        Raises Closed.
+        """
+        return rows_of(pin, now_ms, self.lock, self.check_open, progress)
+
+    @shielded_if_plain
+    def release(self, snapshot: Pin) -> None:
+        """Unpin a snapshot; never blocks, also in the middle of what holds the lock.
+
+        The garbage collector may do that in the middle of anything, even of a section that holds
+        the lock. So where the lock is taken, the next writer unpins it.
+        """
+        if self.closed is not None:
+            return  # everything it pinned is gone
+        lock = self.lock
+        self.commit.dropped.append(snapshot)
+        if lock.is_mine():
+            return
+        try:
+            if lock.acquire(blocking=False):
+                self.commit.release_dropped()
+        finally:
+            if lock.is_mine():
+                lock.release()
+
+    def changed_since(
+        self,
+        snapshot: Pin,
+        keys: Sequence[tuple[int, bytes]],
+        ranges: Sequence[Range],
+    ) -> bool:
+        """Whether any of the keys, or any key in the ranges, was written after the snapshot.
+
+        That a key is gone whose deadline has passed is no change: whoever was shown the key knows
+        the deadline. Under the lock, or on the one thread that writes.
+        """
+        has_expired = partial(self._has_expired, snapshot)
+        return self.engine.changed_since(snapshot, keys, ranges, has_expired)
+
+    def _has_expired(self, snapshot: Pin, keyspace: int, key: bytes) -> bool:
+        """Whether a key is gone that was past its deadline without being deleted."""
+        now_ms = self.now_ms()
+        then, held = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
+        return then is not None and is_expired(then, now_ms) and held is None
+
+    # -- writing ---------------------------------------------------------------------------------
+
+    def limit(self, rules: Rules) -> None:
+        """Hold so much at most from now on, and evict by these rules."""
+        with self.lock:
+            self.eviction.follow(rules)
+            self.commit.refuse(self.read_only)
+
+    def evict(self) -> bool:
+        """Delete some keys if the store holds more than it may; whether it still does, and there
+        are others to go. Raises StoreFull, StoreFailed.
+        """
+        with self.lock:
+            self.eviction.keep_up(self.engine)
+            return not self.read_only and self.eviction.shrink(self.commit)
+
+    def why_full(self, size_bytes: int) -> str:
+        """Why a batch of that size would find no room in the log now; "" if it would find some."""
+        with self.lock:
+            try:
+                if self.closed is None and self.failure is None:
+                    self.commit._reserve(size_bytes, None)
+            except (StoreFull, StoreFailed) as error:
+                return str(error)
+        return ""
+
+    def expire_due(self, limit: int) -> int:
+        """Delete up to `limit` keys whose deadlines passed, in one batch; returns how many.
+
+        Raises StoreFull, StoreFailed.
+        """
+        with self.lock:
+            return self.expiry.delete_due(self.commit, limit)
+
+    @shielded_if_plain
+    def expire_key(self, keyspace: int, key: bytes) -> int:
+        """Delete a key found past its deadline; returns the position to wait for, or 0.
+
+        Raises Reentered.
+        """
+        self.commit.check_outermost()
+        with self.lock:
+            held = self.engine.spaces[keyspace].get(key)
+            if held is None or not is_gone(held, self.now_ms()) or self.read_only:
+                return 0
+            sequence = self.write(Batch(None, [bury(keyspace, key)]))
+            self.expiry.count += 1
+            return sequence
+
+    # -- replication -------------------------------------------------------------------------------
+
+    def follow(self) -> None:
+        """Be a replica from now on: write_frame() and installations alone change it (ReadOnly).
+
+        Its clock stands still, but for what it hears of the primary's. A store that failed is none
+        that writes, either. Raises Closed.
+        """
+        with self.lock:
+            if self.failure is None:
+                self.check_open()
+            if not self.read_only:
+                # What a replica was told before counts, not what the clock here says.
+                is_untouched = self.commit.last == self.recovered.last_sequence
+                now_ms = self.now_ms()
+                self.clock.follow(self.recovered.time_ms if is_untouched else now_ms)
+                if not is_untouched:
+                    self.clock.hear_now(now_ms)
+                self.commit.refuse("the store follows another one, whose writes alone change it")
+
+    def lead(self) -> None:
+        """Take writes from now on; the clock runs. Raise the epoch first.
+
+        The first batch of the new epoch is appended here, and changes nothing: by it this history
+        is preferred to what others have of earlier epochs, whoever writes next. An empty store has
+        no history, and begins none. Raises OutcomeUnknown, StoreFull.
+        """
+        self.wait_durable(self.last)
+        with self.lock:
+            self.check_open()
+            if self.read_only:
+                self.commit.refuse("")
+                self.clock.lead()
+                self.watch_clocks()
+            if self.last and self.commit.newest_epoch < self.epoch:
+                self.write(Batch(None, []))
+
+    def hear_clock(self, time_ms: int, ahead_ms: int) -> None:
+        """The primary's clock says that, and is so far ahead of its wall clock."""
+        self.clock.hear_now(time_ms)
+        self.clock.ahead_ms = ahead_ms
+        self.watch_clocks()
+
+    def write_frame(self, frame: Frame) -> int:
+        """Write batches as a primary wrote them (commit.py); the clock hears of their time."""
+        sequence = self.commit.write_frame(frame)
+        self.clock.hear(frame.time_ms)
+        return sequence
+
+    def raise_epoch(self, epoch: int) -> None:
+        """Write in a higher epoch from now on; durable when this returns.
+
+        Raises InvalidArgument: it is not higher; StoreFull, StoreFailed, Closed.
+        """
+        self.check_open()
+        self.generations.raise_epoch(epoch)
+
+    @contextlib.contextmanager
+    def refusing(self, reason: str) -> Iterator[None]:
+        """Refuse all writes for a while (ReadOnly); for an installation."""
+        with self.lock:
+            before = self.read_only
+            self.commit.refuse(reason)
+        try:
+            yield
+        finally:
+            with self.lock:
+                self.commit.refuse(before)
+
+    def taken_over(self, origin: Origin) -> None:
+        """An installation switched the store to the state of `origin`."""
+        self.store_id = origin.store_id
+        self.recovered.last_sequence = origin.sequence
+        if self.clock.is_led:
+            self.clock.follow(origin.time_ms)  # also back: what was told before is of no account
+        else:
+            self.clock.hear(origin.time_ms)
+
+    def arriving_files(self) -> frozenset[str]:
+        """Names of tables that an installation has written so far."""
+        installation = self.installation
+        return frozenset() if installation is None else installation.files()
+
+    # -- generations -------------------------------------------------------------------------------
+
+    def checkpoint_due(self) -> bool:
+        """Whether the log has outgrown both the option's bytes and its ratio to the data."""
+        return self.generations.due()
+
+    def start_checkpoint(self) -> bool:
+        """Checkpoint in the background; False where one is under way already."""
+        if self.closed is not None:
+            return False
+        return self.generations.start()
+
+    def checkpoint(self, progress: Progress | None = None) -> None:
+        """Start a new generation from the present state. Blocks the caller, not the writers.
+
+        Raises StoreFull: no room for it, the old generation goes on; StoreFailed; Closed.
+        """
+        self.generations.checkpoint(progress, self.check_open)
+
+    def compact(self, where: Range | None = None, progress: Progress | None = None) -> None:
+        """Flush, and take out of the files what is of no use any more; where: only in that range.
+
+        Blocks the caller, not the writers. Raises StoreFull, StoreFailed, Corruption, Closed.
+        """
+        self.checkpoint()
+        self.engine.compact(where, progress)
+
+    # -- closing -----------------------------------------------------------------------------------
+
+    def sync(self) -> None:
+        """Make everything written so far durable, whatever the durability. Raises StoreFailed."""
+        self.check_open()
+        self.commit.wait(self.commit.last, None, True)
+        try:
+            self.generations.sync_log()
+        except OSError:
+            self.commit.check()
+
+    def close(self) -> None:
+        """Sync, leave a closing note, give the directory up; idempotent."""
+        with self.lock:
+            if self.closed is not None:
+                return
+            self.watch_clocks()
+            self.commit.closed = Closed("the store is closed")
+            self.commit.sleepers.ring()
+            self.commit.sleepers.ring()
+        if self.installation is not None:
+            self.installation.abort()
+        try:
+            note = self.generations.close()
+            if note is not None:
+                self._leave_note(note)
+        finally:
+            self.engine.close()
+            self.commit.engine = _ClosedEngine(Closed("the store is closed"))
+            if self.commit.touching is not None:
+                self.commit.touching.close()
+            self._directory_lock.release()
+
+    def forget_note(self) -> None:
+        """Remove what the last clean close promised, for the log gets shorter. Raises OSError."""
+        self._directory_lock.forget_note()
+
+    def _leave_note(self, note: CloseNote) -> None:
+        try:
+            self._directory_lock.write_note(note)
+        except OSError as error:
+            self.commit.fail(error)
+            self.commit.check()
+
+    def after_fork(self) -> None:
+        """In a forked child: every use raises, and the parent's lock and files are left alone."""
+        error = Forked(
+            "the store was opened before fork(), and one process owns a directory: open it with "
+            "shared=True, which works in all of them, or after the fork in one of them"
+        )
+        self.commit.after_fork(error)
+        self.commit.engine = _ClosedEngine(error)
+        # These have locks of their own, which threads may have held that are not in this process.
+        self.generations = self.history = _Absent(error)  # type: ignore[assignment]
+
+    def __del__(self) -> None:
+        # Nothing that runs in the background refers to the store itself, so a handle that nobody
+        # has any more ends here, also in the middle of a checkpoint.
+        commit = getattr(self, "commit", None)
+        if commit is None or commit.closed is not None:
+            return
+        if not sys.is_finalizing():  # else the process gives it up in a moment
+            self._directory_lock.leave(self.close)
+        message = f"{self.directory} was not closed"
+        warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
+
+    # -- figures -----------------------------------------------------------------------------------
+
+    def stats(self) -> dict[str, Any]:
+        """Figures about the store, nested, plain values, units in the names."""
+        commit, spaces = self.commit, self.engine.spaces
+        with self.lock:
+            eviction = self.eviction.stats(self.engine)
+        figures = commit.figures
+        return {
+            "engine": self.engine.name,
+            "durability": self.options.durability,
+            "directory": self.directory,
+            "num_keys": sum(space.about() for space in spaces[:DATABASES]),
+            "data_bytes": self.engine.data_bytes(),
+            "position": self.position._asdict(),
+            "unsettled_batches": commit.last - commit.committed,
+            "durable_sequence": commit.durable,
+            "read_only": self.read_only,
+            "keyspaces": {
+                str(number): {
+                    "keys": space.about(),
+                    "volatile_keys": space.volatile,
+                    "data_bytes": space.data_bytes,
+                }
+                for number, space in enumerate(spaces)
+                if space.about()
+            },
+            "expired_keys": self.expiry.count,
+            "eviction": eviction,
+            "generation": self.generations.number,
+            "log": {
+                "number": commit.log.number,
+                "bytes": self.generations.log_bytes(),
+                "groups": self.commit.groups,
+                "batches": commit.committed - self.recovered.last_sequence,
+            },
+            "history": self.history.stats(),
+            "stalls": {"count": figures.stalls, "ms": figures.stall_ns // 1_000_000},
+            "sync": {
+                "count": figures.syncs,
+                "mean_us": figures.sync_sum_ns // max(1, figures.syncs) // 1000,
+                "max_us": figures.sync_max_ns // 1000,
+            },
+            "checkpoint": self.generations.stats(),
+            "recovery": {
+                "replayed_batches": self.recovered.replayed_batches,
+                "cut_bytes": self.recovered.cut_bytes,
+            },
+            "failure": None if commit.failure is None else str(commit.failure),
+            **self.engine.stats(),
+        }
+
+
+_open_stores: weakref.WeakSet[Store] = weakref.WeakSet()
+
+
+def _after_fork_in_child() -> None:
+    for store in list(_open_stores):
+        store.after_fork()
+
+
+os.register_at_fork(after_in_child=_after_fork_in_child)
+
+
+class _Absent:
+    """Stands where a part of the store was, in a forked child: each use raises, before any lock."""
+
+    def __init__(self, error: Forked) -> None:
+        self._error = error
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise Forked(str(self._error))
+
+
+class _ClosedEngine(MemoryEngine):
+    """Stands where the map was, so that a late reader gets an error and not an answer."""
+
+    def __init__(self, error: Closed) -> None:
+        self._error = error
+
+    @property
+    def spaces(self) -> Any:  # type: ignore[override]
+        raise self._error

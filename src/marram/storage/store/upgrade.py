@@ -1,0 +1,234 @@
+"""Stores of earlier releases: read as today's, and upgraded when they are first opened.
+
+Owns when that happens and its steps; not what the formats were (formats_0_1.py).
+
+An upgrade translates every file of the store to a file of the same name in the folder `upgrade`.
+Once all are durable there, the file `upgrade/ready` says so, and they take the places of the old
+ones. A crash before `ready` leaves the old store: the next opening removes the folder and begins
+again. A crash after it leaves the new store: the next opening moves the files that are still there.
+
+U1  nothing is changed before the whole store was read as recovery reads it, and found good.
+U2  what only reads a store (read_only, verify, convert, restore) changes nothing: it reads earlier
+    files, and what a crash left of an upgrade, through readable().
+U3  the note of the last clean close is about the old log, and is removed before `ready` is there.
+
+Threading: runs alone, under the directory's lock.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from errno import ENOSPC
+from typing import Any, Final, cast
+
+from marram.errors import Corruption
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env, File
+from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.options import Options
+from marram.storage.engines import choice as engines
+from marram.storage.log.format import LOG
+from marram.storage.store import formats_0_1, recovery
+
+_logger = logging.getLogger("marram.recovery")
+
+_READY: Final = "ready"
+_SPARE_BYTES: Final = 1024 * 1024  # for what a file system needs beside the files
+
+
+def readable(
+    env: Env, directory: str, note: CloseNote | None = None
+) -> tuple[Env, CloseNote | None]:
+    """What to read a store's files by, and what its closing note promises of them then (U2).
+
+    That is `env` itself, unless an earlier release wrote the store. Raises OSError.
+    """
+    if not (_is_ready(env, directory) or _is_earlier(env, directory)):
+        return env, note
+    through = cast(Env, EarlierFiles(env, directory, note))
+    return through, None if note is None else note._replace(end=0)
+
+
+def upgrade(
+    lock: DirectoryLock, directory: str, options: Options, note: CloseNote | None
+) -> CloseNote | None:
+    """Upgrade a store that an earlier release wrote; returns what its closing note is then.
+
+    It takes the time of two openings and a copy, and meanwhile as much of the disk as the store.
+    Raises Corruption, UnsupportedFormat, InvalidArgument, OSError: the store is as it was, or the
+    next opening continues.
+    """
+    env, folder = lock.env, f"{directory}/{layout.UPGRADE}"
+    if not _is_ready(env, directory):
+        if env.exists(folder):
+            layout.remove_folder(env, folder)
+        if not _is_earlier(env, directory):
+            return note
+        try:
+            _translate(env, directory, options, note)
+        except BaseException:
+            with suppress(OSError):  # else the next opening does
+                layout.remove_folder(env, folder)
+            raise
+        lock.forget_note()  # U3
+        layout.write_new(env, f"{folder}/{_READY}", lambda file: b"")
+        env.sync_dir(folder)
+    _put_in_place(env, directory)
+    return None
+
+
+def _is_ready(env: Env, directory: str) -> bool:
+    """Whether all files are translated, and some may not be in their places yet."""
+    return env.exists(f"{directory}/{layout.UPGRADE}/{_READY}")
+
+
+def _is_earlier(env: Env, directory: str) -> bool:
+    """Whether an earlier release wrote the log of the present generation. Raises Corruption."""
+    try:
+        path = layout.log_path(directory, layout.read_version(env, directory))
+    except (FileNotFoundError, Corruption):  # recovery, or verify, says so
+        return False
+    return env.exists(path) and _length_before(env, path) is not None
+
+
+def _length_before(env: Env, path: str) -> int | None:
+    """How long the log before this one is, by its header; None where 0.1 did not write this one."""
+    file = env.open(path)
+    try:
+        return formats_0_1.previous_end(file)
+    finally:
+        file.close()
+
+
+def _translate(env: Env, directory: str, options: Options, note: CloseNote | None) -> None:
+    """Write the whole store in today's formats to the folder, durably but for its name."""
+    folder = f"{directory}/{layout.UPGRADE}"
+    through, note = readable(env, directory, note)
+    found = recovery.recover(through, directory, note, replace(options, read_only=True))  # U1
+    found.log.close()
+    found.engine.close()
+    generation, logs = found.generation, [header.number for header in found.kept]
+    _, tables = engines.state_of(through, directory, generation, found.store_id)
+    del found  # the map may take much memory
+    paths = [layout.checkpoint_path(directory, generation)]
+    paths += [layout.log_path(directory, number) for number in logs]
+    paths += [f"{layout.tables_path(directory)}/{name}" for name in tables or ()]
+    size_bytes = sum(layout.size_of(env, path) for path in paths)
+    free_bytes = env.free_bytes(directory)
+    if free_bytes < size_bytes + _SPARE_BYTES:
+        why = f"an upgrade needs room for a copy, {size_bytes} bytes: there are {free_bytes}"
+        raise OSError(ENOSPC, why, directory)
+    _logger.warning(
+        "upgrading %s from marram 0.1, which cannot open it afterwards: %d bytes",
+        directory, size_bytes,
+    )  # fmt: skip
+    env.make_dir(folder)
+    for path in paths:
+        layout.copy_file(through, path, f"{folder}/{path.rpartition('/')[2]}")
+    for name in filter(layout.is_diverged, env.list_dir(directory)):
+        try:
+            layout.copy_file(through, f"{directory}/{name}", f"{folder}/{name}")
+        except Corruption as error:  # no store needs it
+            _logger.warning("a file of diverged batches stays as it is: %s", error)
+            env.remove(f"{folder}/{name}")
+    env.sync_dir(folder)
+    env.sync_dir(directory)
+
+
+def _put_in_place(env: Env, directory: str) -> None:
+    """Have the translated files take the places of the old ones, durably."""
+    folder, tables = f"{directory}/{layout.UPGRADE}", layout.tables_path(directory)
+    for name in env.list_dir(folder):
+        if layout.table_number(name) is not None or layout.blob_number(name) is not None:
+            env.rename(f"{folder}/{name}", f"{tables}/{name}")
+        elif name != _READY:
+            env.rename(f"{folder}/{name}", f"{directory}/{name}")
+    if env.exists(tables):
+        env.sync_dir(tables)
+    for number in layout.numbered(env.list_dir(directory))["logfile"]:
+        path = layout.log_path(directory, number)
+        try:
+            is_earlier = _length_before(env, path) is not None
+        except Corruption:
+            is_earlier = True
+        if is_earlier:  # recovery left it out, and would remove it
+            env.remove(path)
+    env.sync_dir(directory)
+    env.remove(f"{folder}/{_READY}")
+    env.sync_dir(folder)
+    env.remove_dir(folder)
+
+
+class EarlierFiles:
+    """An env that opens files of earlier releases for reading as if today's had written them."""
+
+    def __init__(self, env: Env, directory: str, note: CloseNote | None = None) -> None:
+        """note: what a clean close promised of the store in `directory`."""
+        self._env = env
+        self._folder = f"{directory}/{layout.UPGRADE}" if _is_ready(env, directory) else None
+        self._note = note
+        self._ends: dict[str, int] = {}  # of logs, translated, by path
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._env, name)
+
+    def open(
+        self, path: str, *, write: bool = False, create: bool = False, exclusive: bool = False
+    ) -> File:
+        """As Env.open(). Raises Corruption as well."""
+        if write or create:
+            return self._env.open(path, write=write, create=create, exclusive=exclusive)
+        if self._folder is not None:
+            moved = f"{self._folder}/{path.rpartition('/')[2]}"
+            path = moved if self._env.exists(moved) else path
+        file = self._env.open(path)
+        try:
+            return self._translated(file) or file
+        except BaseException:
+            file.close()
+            raise
+
+    def _translated(self, file: File) -> File | None:
+        name = file.path.rpartition("/")[2]
+        if layout.numbered([name])["logfile"] or layout.is_diverged(name):
+            return self._log(file)
+        if layout.table_number(name) is None and layout.blob_number(name) is None:
+            if not layout.numbered([name])["checkpoint"]:
+                return None
+            from marram.storage.engines.lsm.manifest import MAGIC, MANIFEST  # loads much
+
+            if file.read(len(MAGIC), 0) == MAGIC:
+                return cast("File | None", formats_0_1.translated(file, MANIFEST))
+        return formats_0_1.resealed(file)
+
+    def _log(self, file: File) -> File | None:
+        """A log, with what its neighbours and the closing note promise of it."""
+        before = formats_0_1.previous_end(file)
+        directory, _, name = file.path.rpartition("/")
+        numbers = layout.numbered([name])["logfile"]
+        if before is None or not numbers:
+            return cast("File | None", formats_0_1.translated(file, LOG))
+        number, promised = numbers[0], 0
+        if self._note is not None and self._note.log_number == number:
+            promised = self._note.end
+        following = layout.log_path(directory, number + 1)
+        if self._env.exists(following):
+            promised = max(promised, _length_before(self._env, following) or 0)
+        if before:
+            before = self._end(layout.log_path(directory, number - 1), before)
+        return cast("File | None", formats_0_1.translated(file, LOG, promised, before))
+
+    def _end(self, path: str, end: int) -> int:
+        """Where a log ends, translated, that ended at `end`."""
+        if path not in self._ends:
+            self._ends[path] = end
+            with suppress(FileNotFoundError, Corruption):  # who reads that log is told
+                file = self._env.open(path)
+                try:
+                    log = formats_0_1.translated(file, LOG, end)
+                    self._ends[path] = end if log is None else log.end()
+                finally:
+                    file.close()
+        return self._ends[path]

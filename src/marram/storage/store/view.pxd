@@ -1,0 +1,60 @@
+cimport cython
+
+from marram.foundation.coding.collections cimport Hash, remaining
+from marram.foundation.coding.entry cimport entry_of, is_expired
+from marram.storage.store.random_numbers cimport Chance
+from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.key_usage cimport Uses
+from marram.storage.engines.memory.engine cimport MemoryEngine
+from marram.storage.engines.memory.space cimport Space
+
+
+cdef int _HASH
+
+
+cdef class View:
+    cdef object _engine
+    cdef object _settling
+    cdef CommitQueue _commit
+    cdef MemoryEngine _memory
+    cdef public Py_ssize_t keyspace
+    cdef public long long now_ms
+    cdef public long long ahead_ms
+    cdef public long long reads_at
+    cdef public list expired
+    cdef public bytes served
+    cdef dict _live
+    cdef Py_ssize_t _live_bytes
+    cdef Chance _chance
+
+    cpdef begin(self, long long now_ms)
+    cdef bint _is_unsettled(self) except -1
+    @cython.locals(space=Space)
+    cdef _held(self, bytes key)
+    @cython.locals(space=Space)
+    cpdef Py_ssize_t expect(self, list requests, Py_ssize_t at) except -1
+    @cython.locals(uses=Uses, space=Space)
+    cpdef string(self, key)
+    @cython.locals(uses=Uses)
+    cpdef stored(self, key)
+    cdef _stored(self, key)
+    cdef bint _is_gone(self, key, held) except -1
+    @cython.locals(space=Space, memory=MemoryEngine)
+    cdef _live_of(self, key, held)
+    cpdef peek(self, key)
+    cpdef entry(self, key)
+    @cython.locals(space=Space, fields=Hash)
+    cpdef collection(self, bytes key, int type_)
+    @cython.locals(shown=Hash)
+    cdef Hash _remaining(self, bytes key, Hash held)
+    @cython.locals(space=Space, deadline_ms="long long")
+    cpdef bint exists(self, key)
+    cpdef View at(self, Py_ssize_t keyspace)
+    @cython.locals(commit=CommitQueue, position="long long")
+    cdef _note(self, key)
+    cdef _note_all(self)
+    cpdef Py_ssize_t draw(self, Py_ssize_t count) except -1
+
+
+cdef class _Sibling(View):
+    cdef View _origin

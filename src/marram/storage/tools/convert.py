@@ -1,0 +1,133 @@
+"""Convert: a consistent copy of a store with another engine.
+
+Owns reading a store that nobody has open without changing it, and writing its rows anew; not what
+the engines' files look like.
+
+E1  the source is read, and not written: neither its torn tail is cut nor anything removed.
+E2  the copy holds what the source's next opening would hold: the same keys, values, deadlines,
+    types and keyspaces, at the same position and time.
+E3  the target becomes a store in the last step only, and nothing that exists is overwritten.
+E4  the copy is another store: it has an id of its own.
+
+Why E4, where a backup keeps the id: a backup is there to take the place of a store that was lost.
+Here the source is still there and works, so both may be written from now on, and would then have
+different batches at the same positions. With one id nothing could tell them apart: the one could
+be taken for a replica of the other. The price is that a replica cannot go over to the copy by its
+position; it has to start from a full copy. Positions go on from the source's, so that those that
+programs have kept still compare rightly.
+
+Threading: runs alone, under the source's lock.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import NamedTuple
+
+from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.foundation.coding.batch import DATABASES
+from marram.foundation.coding.position import Position
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.foundation.env.lock import CloseNote, DirectoryLock
+from marram.foundation.options import Options
+from marram.storage.engines import choice as engines
+from marram.storage.engines.contract import Engine, Origin, Progress, rows_of
+from marram.storage.engines.sstable.block import Row
+from marram.storage.store import recovery
+from marram.storage.store.clock import StoreClock, read_ahead, write_ahead
+from marram.storage.store.directory import new_directory
+from marram.storage.store.upgrade import readable
+
+_NO_LOCK = contextlib.nullcontext()
+
+
+class Converted(NamedTuple):
+    """What the copy holds. keys: how many, in all keyspaces but the server's own."""
+
+    position: Position
+    keys: int
+
+
+def convert(
+    env: Env, source: str, target: str, engine: str, progress: Progress | None = None
+) -> Converted:
+    """Copy the store in `source` to the new or empty directory `target`, with engine `engine`.
+
+    Both are absolute paths. Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError;
+    InvalidArgument: the source is of that engine, or the target is not empty.
+    """
+    options = Options(engine=engine)
+    if not env.exists(source):
+        raise NotAStore(f"{source} does not exist")
+    if not recovery.is_store(env, source):
+        raise NotAStore(f"{source} holds no store")
+    lock = DirectoryLock.acquire(env, source, write=False)
+    try:
+        reading, note = readable(lock.env, source, lock.read_note())
+        found, origin, epoch = _read(reading, source, note, engine)
+        try:
+            with new_directory(lock.env, target) as both:
+                write_ahead(both, target, read_ahead(both, source))
+                return _write(both, target, options, found, origin, epoch, progress)
+        finally:
+            found.close()
+    finally:
+        lock.release()
+
+
+def _read(
+    env: Env, directory: str, note: CloseNote | None, other: str
+) -> tuple[Engine, Origin, int]:
+    """The state of a store, as of when, and its epoch, as recovery would find it (E1)."""
+    generation = layout.read_version(env, directory)
+    held = engines.engine_of(env, directory, generation)
+    if held == other:
+        raise InvalidArgument(
+            f"{directory} is of engine {held!r} already; `marram backup` makes a plain copy"
+        )
+    numbers = layout.numbered(env.list_dir(directory))["logfile"]
+    logs = [number for number in numbers if number >= generation]
+    if not logs or logs[0] != generation:
+        raise Corruption("the file is missing", layout.log_path(directory, generation))
+    headers, _ = recovery.log_headers(env, directory, logs)
+    store_id = headers[0].store_id
+    with recovery.uncollected():
+        engine, origin = engines.load(env, directory, generation, store_id, Options())
+        try:
+            replay = recovery.replay_logs(env, directory, engine, origin, headers, note)
+        except BaseException:
+            engine.close()
+            raise
+    now_ms = StoreClock(env, replay.time_ms, read_ahead(env, directory)).now_ms()
+    origin = Origin(store_id, replay.batch_epoch, replay.sequence, now_ms, replay.chain)
+    return engine, origin, replay.epoch
+
+
+def _write(
+    env: Env,
+    target: str,
+    options: Options,
+    engine: Engine,
+    origin: Origin,
+    epoch: int,
+    progress: Progress | None,
+) -> Converted:
+    pin = engine.snapshot(origin.sequence)
+    keys = 0
+
+    def check() -> None:
+        """Nobody closes what nobody has open."""
+
+    def counted(rows: list[Row]) -> list[Row]:
+        nonlocal keys
+        keys += sum(row[0] < DATABASES for row in rows)
+        return rows
+
+    try:
+        slices = rows_of(pin, origin.time_ms, _NO_LOCK, check, progress)
+        own = origin._replace(store_id=env.random_bytes(16))  # E4
+        recovery.write_first_generation(env, target, options, own, map(counted, slices), epoch)
+    finally:
+        engine.release(pin)
+    return Converted(Position(origin.epoch, origin.sequence), keys)

@@ -1,0 +1,113 @@
+"""What a store depends on that is not its own: the machine, and who else can read its files.
+
+Owns reading it, from files that the system keeps; not what is wrong with it (cli/doctor.py). What
+the system does not tell is left out.
+
+Threading: pure reading; any thread.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from base64 import b64decode
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from marram import compiled
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+
+_READ_BYTES: Final = 64 * 1024
+_VALIDITY = re.compile(rb"\x17\x0d(\d{12})Z|\x18\x0f(\d{14})Z")
+"""A certificate's times, as DER has them: its beginning and its end come before any others."""
+
+
+def memory_bytes() -> int:
+    """How much memory the machine has."""
+    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+
+
+def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
+    """Plain values, units in the names; of this process where they are about one.
+
+    certificate: a PEM file, or "" for none.
+    """
+    found: dict[str, Any] = {"disk_free_bytes": env.free_bytes(directory)}
+    open_files, limit = files(env)
+    if limit:
+        found |= {"files_open": open_files, "files_limit": limit}
+    status = _sizes(_text(env, "/proc/self/status"))
+    memory = _sizes(_text(env, "/proc/meminfo"))
+    if "VmSwap" in status:
+        found["swapped_bytes"] = status["VmSwap"]
+    if "MemAvailable" in memory:
+        found["memory_free_bytes"] = memory["MemAvailable"]
+    if "VmRSS" in status:
+        found["resident_bytes"] = status["VmRSS"]
+    most = _text(env, "/sys/fs/cgroup/memory.max").strip()
+    if most.isdigit():
+        found["memory_limit_bytes"] = int(most)
+    pages = re.search(r"\[(\w+)\]", _text(env, "/sys/kernel/mm/transparent_hugepage/enabled"))
+    if pages is not None:
+        found["huge_pages"] = pages[1]
+    found["code"] = compiled.state()
+    found["outdated_modules"] = len(compiled.outdated())
+    names = env.list_dir(directory)
+    found["files_set_aside"] = sum(map(layout.is_diverged, names))
+    found["exposed_file"] = exposed_file(directory)
+    expires_s = expiry_of(_text(env, certificate)) if certificate else 0
+    return found | ({"certificate_expires": expires_s} if expires_s else {})
+
+
+def files(env: Env) -> tuple[int, int]:
+    """(this process's descriptors, how many it may have); zeros where the system does not tell."""
+    limit = re.search(r"^Max open files +(\d+)", _text(env, "/proc/self/limits"), re.MULTILINE)
+    return (0, 0) if limit is None else (len(env.list_dir("/proc/self/fd")), int(limit[1]))
+
+
+def exposed_file(directory: str) -> str:
+    """A file of the store that other users of this machine can read; "" for none."""
+    with suppress(OSError):
+        if not os.stat(directory).st_mode & stat.S_IXOTH:
+            return ""  # nobody else gets to the files
+        for name in os.listdir(directory):
+            mode = os.stat(f"{directory}/{name}").st_mode
+            if stat.S_ISREG(mode) and mode & stat.S_IROTH:
+                return name
+    return ""
+
+
+def expiry_of(certificate: str) -> int:
+    """When a certificate (PEM) expires, seconds since 1970; 0 where that cannot be told."""
+    match = re.search(r"-BEGIN CERTIFICATE-+([^-]+)-", certificate)
+    if match is None:
+        return 0
+    times = _VALIDITY.findall(b64decode(match[1]))
+    if len(times) < 2:
+        return 0
+    short, full = (text.decode() for text in times[1])
+    century = "19" if short[:2] >= "50" else "20"  # RFC 5280, 4.1.2.5.1
+    moment = datetime.strptime(full or century + short, "%Y%m%d%H%M%S")
+    return int(moment.replace(tzinfo=UTC).timestamp())
+
+
+def _sizes(text: str) -> dict[str, int]:
+    """ "Name:  12 kB" lines as bytes."""
+    found = re.findall(r"^(\w+):\s+(\d+) kB$", text, re.MULTILINE)
+    return {name: int(size) * 1024 for name, size in found}
+
+
+def _text(env: Env, path: str) -> str:
+    try:
+        file = env.open(path)
+    except OSError:
+        return ""
+    try:
+        return file.read(_READ_BYTES, 0).decode("utf-8", "replace")
+    except OSError:
+        return ""
+    finally:
+        file.close()

@@ -1,0 +1,260 @@
+"""Restore: from a backup to a store, as of its end or of any moment that it holds.
+
+Owns what counts of the backup's log, and the copy. A backup is a store (backup.py), so a store that
+nobody has open can be restored from as well, to any moment since its last checkpoint.
+
+N1  the source is checked first, every byte of it, and not changed.
+N2  the target becomes a store in its last step only: an interrupted restore is not one.
+N3  as of a time: all that was acknowledged before it is there, and nothing that was begun after it.
+    The log knows times to the millisecond, by the clock of the store that wrote it (clock.py T4);
+    what was under way at that time may be there or not.
+N4  what the restored store writes is of a later epoch than all that the first one has written: so a
+    position of one is not taken for the other's, by whoever watched or backs it up.
+
+Threading: both directories are had alone.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from marram.errors import Corruption, InvalidArgument, NotAStore
+from marram.foundation.env import layout
+from marram.foundation.env.api import Env
+from marram.foundation.env.lock import DirectoryLock
+from marram.storage.engines import choice as engines
+from marram.storage.engines.contract import Progress
+from marram.storage.log.format import LOG, FrameHeader, LogHeader
+from marram.storage.log.reader import FrameReader, end_of
+from marram.storage.log.tail import Frame
+from marram.storage.log.writer import LogWriter
+from marram.storage.store.clock import read_ahead, store_time, wall_time
+from marram.storage.store.directory import new_directory
+from marram.storage.store.recovery import log_headers
+from marram.storage.store.upgrade import readable
+from marram.storage.tools.backup import end_of_log, make_folder
+from marram.storage.tools.verify import verify_locked
+
+_POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
+
+LATER: Final = 1000
+"""So many epochs are left out: the first store may have begun some since the backup (N4)."""
+
+
+class Moment(NamedTuple):
+    """What to restore to: a time, ms since 1970 UTC, or a position; epoch: 0 for any."""
+
+    time_ms: int = 0
+    epoch: int = 0
+    sequence: int = 0
+
+    def __str__(self) -> str:
+        return time_text(self.time_ms) if self.time_ms else f"position {self.sequence}"
+
+
+def moment_of(text: str) -> Moment:
+    """What a person wrote: 2026-12-20T07:30:00, or a position such as 3-1234, or 1234.
+
+    A time without an offset is this machine's. Raises InvalidArgument.
+    """
+    match = _POSITION.match(text)
+    if match is not None:
+        return Moment(0, int(match[1] or 0), int(match[2]))
+    try:
+        time_ms = round(datetime.fromisoformat(text).timestamp() * 1000)
+    except (ValueError, OverflowError, OSError):
+        time_ms = 0
+    if time_ms <= 0:
+        raise InvalidArgument(
+            f"{text!r} is neither a time, such as 2026-12-20T07:30:00 or 2026-12-20T07:30:00Z, nor "
+            "a position, such as 3-1234"
+        )
+    return Moment(time_ms)
+
+
+def time_text(time_ms: int) -> str:
+    """A time as moment_of() takes it, in UTC."""
+    text = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
+    return text.replace("+00:00", "Z")
+
+
+def restore(
+    env: Env,
+    source: str,
+    target: str,
+    progress: Progress | None = None,
+    to: Moment | None = None,
+) -> None:
+    """Copy the backup in `source` into the new or empty directory `target`, checked first.
+
+    to: what it is to hold; None: all. Raises NotAStore, Corruption: the backup is damaged;
+    InvalidArgument: the target is not empty, or the backup does not hold that moment; Locked,
+    OSError.
+    """
+    if not env.exists(f"{source}/{layout.VERSION}"):
+        raise NotAStore(f"{source} holds no store")
+    lock = DirectoryLock.acquire(env, source, write=False)
+    try:
+        report = verify_locked(lock, source)
+        if report.problems:
+            raise Corruption(f"the backup is damaged: {report.problems[0]}")
+        with new_directory(lock.env, target) as both:
+            _copy_store(readable(both, source)[0], source, target, progress, to)
+    finally:
+        lock.release()
+
+
+def check_held(env: Env, source: str, to: Moment) -> None:
+    """Look for a moment in a backup's log, as restore() does.
+
+    Raises InvalidArgument: it does not hold that; Corruption, OSError.
+    """
+    generation = layout.read_version(env, source)
+    headers = _headers(env, source, generation)
+    origin, _ = engines.state_of(env, source, generation, headers[0].store_id)
+    _find_cut(env, source, headers, origin.sequence, to)
+
+
+def _headers(env: Env, source: str, generation: int) -> list[LogHeader]:
+    numbers = layout.numbered(env.list_dir(source))["logfile"]
+    headers, _ = log_headers(env, source, [n for n in numbers if n >= generation])
+    return headers
+
+
+class _Cut(NamedTuple):
+    """Where a store's logs are to end: at that offset of that log, bytes, after a batch.
+
+    rest: of a frame that begins there, the batches that count, too.
+    """
+
+    header: LogHeader
+    offset: int
+    epoch: int
+    chain: int
+    rest: Frame | None
+
+
+def _copy_store(
+    env: Env, source: str, target: str, progress: Progress | None, to: Moment | None
+) -> None:
+    generation = layout.read_version(env, source)
+    headers = _headers(env, source, generation)
+    epoch = headers[-1].epoch + LATER
+    origin, tables = engines.state_of(env, source, generation, headers[0].store_id)
+    cut = None if to is None else _find_cut(env, source, headers, origin.sequence, to)
+    if cut is not None:
+        headers = headers[: headers.index(cut.header) + 1]
+    names = [f"checkpoint.{generation}", *[f"logfile.{header.number}" for header in headers]]
+    names += [layout.CLOCK] if env.exists(f"{source}/{layout.CLOCK}") else []
+    if tables is not None:
+        make_folder(env, layout.tables_path(target), target)
+        names += [f"{layout.TABLES}/{name}" for name in tables]
+    total, done = sum(layout.size_of(env, f"{source}/{name}") for name in names), 0
+
+    def told(size: int) -> None:
+        nonlocal done
+        done += size
+        if progress is not None:
+            progress(done, total)
+
+    for name in names:
+        is_cut = cut is not None and name == f"logfile.{cut.header.number}"
+        stop = cut.offset if cut is not None and is_cut else None
+        layout.copy_file(env, f"{source}/{name}", f"{target}/{name}", stop, told)
+    if cut is not None and cut.rest is not None:
+        _write_rest(env, target, cut, cut.rest)
+    _begin_epoch(env, target, headers[-1], epoch)
+    if tables is not None:
+        env.sync_dir(layout.tables_path(target))
+    env.sync_dir(target)
+    layout.write_version(env, target, generation)
+    layout.switch_version(env, target)
+
+
+def _find_cut(
+    env: Env, source: str, headers: list[LogHeader], base: int, to: Moment
+) -> _Cut | None:
+    """Where the logs are to end for that moment; None: where they do.
+
+    base: the last batch in the state that they go over. Raises InvalidArgument: the moment is
+    before that, or after their end.
+    """
+    ahead_ms = read_ahead(env, source)
+    time_ms = store_time(to.time_ms, ahead_ms)
+    first = headers[0]
+    sequence, epoch, last_ms = first.base_sequence, first.batch_epoch, first.time_ms
+    if time_ms < last_ms if time_ms else to.sequence < base:
+        raise _not_held(source, to, "begins", base, wall_time(last_ms, ahead_ms))
+    for header, following in zip(headers, [*headers[1:], None], strict=True):
+        limit = None if following is None else following.previous_end
+        file = env.open(layout.log_path(source, header.number))
+        try:
+            reader = FrameReader(file, LOG, header, limit or 0, limit)
+            for frame, payload in reader.frames():
+                last = frame.first_sequence + frame.batch_count - 1
+                if frame.time_ms > time_ms if time_ms else last > to.sequence:
+                    if sequence < base:  # the state has later batches already
+                        raise _not_held(source, to, "begins", base, wall_time(last_ms, ahead_ms))
+                    rest = None
+                    if not time_ms and frame.first_sequence <= to.sequence:
+                        rest = _part_of(frame, payload, to.sequence)
+                    _check_epoch(source, to, epoch if rest is None else rest.epoch, frame.epoch)
+                    return _Cut(header, reader.end, epoch, reader.chain, rest)
+                sequence, last_ms = last, frame.time_ms
+                epoch = frame.epoch if frame.batch_count else epoch
+        finally:
+            file.close()
+    if time_ms > last_ms or to.sequence > sequence:
+        raise _not_held(source, to, "ends", sequence, wall_time(last_ms, ahead_ms))
+    _check_epoch(source, to, epoch, to.epoch)
+    return None
+
+
+def _not_held(source: str, to: Moment, what: str, sequence: int, time_ms: int) -> InvalidArgument:
+    where = f"at position {sequence}, {time_text(time_ms)}"
+    return InvalidArgument(f"{source} does not hold {to}: it {what} {where}")
+
+
+def _check_epoch(source: str, to: Moment, epoch: int, following: int) -> None:
+    """Raises InvalidArgument: the position is of another history.
+
+    epoch: of the batch there; following: of what comes next.
+    """
+    if to.epoch and not epoch <= to.epoch <= following:
+        raise InvalidArgument(
+            f"{source} holds another history: its batch {to.sequence} is of epoch {epoch}"
+        )
+
+
+def _part_of(frame: FrameHeader, payload: bytes, sequence: int) -> Frame:
+    """The batches of a frame up to that one, which is in it."""
+    count = sequence - frame.first_sequence + 1
+    part = payload[: end_of(payload, count)]
+    return Frame(frame.first_sequence, count, frame.epoch, frame.time_ms, part)
+
+
+def _write_rest(env: Env, directory: str, cut: _Cut, rest: Frame) -> None:
+    """Write the batches that count of the frame at the cut."""
+    file = env.open(layout.log_path(directory, cut.header.number), write=True)
+    log = LogWriter(file, cut.header, cut.offset, cut.offset, cut.epoch, cut.chain)
+    try:
+        log.reserve(len(rest.payload), 0)
+        log.write(rest.payload, rest.count, rest.first_sequence, rest.epoch, rest.time_ms)
+        log.trim()
+    finally:
+        log.close()
+
+
+def _begin_epoch(env: Env, directory: str, header: LogHeader, epoch: int) -> None:
+    """Have the store go on in that epoch (N4). header: of its last log."""
+    file = env.open(layout.log_path(directory, header.number), write=True)
+    end = end_of_log(file, header)
+    log = LogWriter(file, header, end.offset, end.offset, header.batch_epoch, end.chain)
+    try:
+        log.reserve(0, 0)
+        log.mark(end.sequence, epoch, end.time_ms)
+        log.trim()
+    finally:
+        log.close()

@@ -1,0 +1,239 @@
+"""The faces of the API behind one: what a test does to one it can do to all.
+
+The synchronous ones are used as they are; the asynchronous ones run on a loop in a thread, and
+every call waits for its result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import threading
+import time
+from collections.abc import Awaitable, Coroutine, Iterator
+from pathlib import Path
+from typing import Any
+
+import marram
+from marram.api.client.foreign.aio import AsyncForeignDB
+from marram.api.client.foreign.url import Place
+from marram.api.client.sync import RemoteDB
+from marram.api.handles.element_methods import Keyed
+from marram.api.handles.opening import Keys, Rows
+from tests.api.client.dict_engine import DictEngine
+from tests.api.client.etcd_server import shared_url
+from tests.api.client.spread import two_groups
+from tests.server.serving import DEADLINE_S, Running, config_for
+
+LINGER_S = 0.1
+"""How long the owner of a shared directory stays after its last client."""
+
+FACES = ("DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB")
+"""marram's own."""
+
+# Every method of a blocking client is that of the asynchronous one, waited for (client/sync.py), so
+# that one of the two is enough for these.
+FOREIGN = ("EtcdDB", "DictDB")
+"""The same API over etcd, and over the smallest engine that there can be."""
+SHARED = "SharedDB"
+"""marram's own, in a directory that many processes have open."""
+APART = "GroupsDB"
+"""marram's own over two groups that share the keys."""
+
+
+class LoopThread:
+    """An event loop in a thread."""
+
+    def __init__(self) -> None:
+        self.loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self.loop.run_forever, name="loop under test")
+        self._thread.start()
+
+    def run(self, awaitable: Awaitable[Any]) -> Any:
+        """The result of an awaitable, within the deadline."""
+
+        async def waited() -> Any:
+            async with asyncio.timeout(DEADLINE_S):
+                return await awaitable
+
+        return asyncio.run_coroutine_threadsafe(waited(), self.loop).result(DEADLINE_S + 1)
+
+    def stop(self) -> None:
+        """End the thread; whatever is left on the loop is a mistake."""
+        left = self.run(self._left())
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._thread.join(DEADLINE_S)
+        self.loop.close()
+        assert not left, left
+
+    async def _left(self) -> list[asyncio.Task[Any]]:
+        await asyncio.sleep(0)
+        current = asyncio.current_task()
+        ours = "LoopThread.run"
+        return [t for t in asyncio.all_tasks() if t is not current and ours not in repr(t)]
+
+
+class Face:
+    """A synchronous DB or RemoteDB with the few names that differ between the faces."""
+
+    def __init__(self, db: Any) -> None:
+        self._db = db
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._db, name)
+
+    def contains(self, key: bytes) -> bool:
+        return key in self._db
+
+    def count(self) -> int:
+        return len(self._db)
+
+    def position(self) -> Any:
+        return self._db.position
+
+    def keys(self) -> list[bytes]:
+        return list(self._db)
+
+    def keyspace(self, number: int) -> Face:
+        return Face(self._db.keyspace(number))
+
+
+async def _next(rows: Any, wanted: int) -> list[Any]:
+    """So many of an iterator; fewer at its end."""
+    found = []
+    with contextlib.suppress(StopAsyncIteration):
+        while len(found) < wanted:
+            found.append(await rows.__anext__())
+    return found
+
+
+class Blocking:
+    """Anything of the asynchronous API, every call waited for."""
+
+    def __init__(self, loop: LoopThread, thing: Any) -> None:
+        self._loop = loop
+        self._thing = thing
+
+    def __getattr__(self, name: str) -> Any:
+        attribute = getattr(self._thing, name)
+        if not callable(attribute):
+            return attribute
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return self._resolved(attribute(*args, **kwargs))
+
+        return call
+
+    def _resolved(self, result: Any) -> Any:
+        if inspect.iscoroutine(result):
+            found = self._loop.run(result)
+            return Blocking(self._loop, found) if isinstance(found, marram.AsyncJob) else found
+        if hasattr(result, "__anext__"):
+            return self._iterated(result)
+        if hasattr(result, "__aenter__") or isinstance(result, Keyed):
+            return Blocking(self._loop, result)
+        return result
+
+    def _iterated(self, rows: Any) -> Iterator[Any]:
+        wanted = 1
+        while True:
+            found = self._loop.run(_next(rows, wanted))
+            yield from found
+            if len(found) < wanted:
+                return
+            if isinstance(rows, Rows | Keys):  # these never wait for what is not there yet
+                wanted = min(2 * wanted, 500)
+
+    def __enter__(self) -> Blocking:
+        entered = self._loop.run(self._thing.__aenter__())
+        return self if entered is self._thing else Blocking(self._loop, entered)
+
+    def __exit__(self, *about: Any) -> None:
+        self._loop.run(self._thing.__aexit__(*about))
+
+    def __getitem__(self, key: bytes) -> bytes:
+        value: bytes | None = self.get(key)
+        if value is None:
+            raise marram.NotFound(repr(key))
+        return value
+
+    def __len__(self) -> int:
+        return len(self._thing)
+
+    def keys(self) -> list[bytes]:
+        return list(self._iterated(self._thing.__aiter__()))
+
+
+def awaited(opening: Any) -> Coroutine[Any, Any, Any]:
+    """An opening as a coroutine."""
+
+    async def wait() -> Any:
+        return await opening
+
+    return wait()
+
+
+def url_of(running: Running, keyspace: int = 0) -> str:
+    """The URL of a server under test."""
+    host, port = running.address()
+    return f"marram://{host}:{port}" + (f"/{keyspace}" if keyspace else "")
+
+
+@contextlib.contextmanager
+def open_shared(directory: Path, **options: Any) -> Iterator[marram.RemoteDB]:
+    """A store below `directory` that can be shared; its owner has ended at the end."""
+    try:
+        with marram.open(directory / "data", shared=True, linger_s=LINGER_S, **options) as db:
+            yield db
+    finally:
+        wait_ended(directory / "data")
+
+
+def wait_ended(directory: Path) -> None:
+    """Return when a shared directory's owner has ended, which it does by itself."""
+    deadline = time.monotonic() + DEADLINE_S
+    while (directory / "owner.sock").exists():
+        assert time.monotonic() < deadline, (directory / "owner.log").read_text()
+        time.sleep(0.01)
+
+
+@contextlib.contextmanager
+def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
+    """A store in `directory` behind one of the faces; options: of the store."""
+    with contextlib.ExitStack() as stack:
+        if face == "DB":
+            yield Face(stack.enter_context(marram.open(directory / "data", **options)))
+            return
+        if face == "SharedDB":
+            yield Face(stack.enter_context(open_shared(directory, **options)))
+            return
+        if face.startswith("Async"):
+            loop = LoopThread()
+            stack.callback(loop.stop)
+        if face == "DictDB":
+            place = Place("dict", ("here",), b"below/")
+            yield Face(stack.enter_context(RemoteDB(AsyncForeignDB(place, DictEngine(), None), 1)))
+            return
+        if face == "EtcdDB":
+            yield Face(stack.enter_context(marram.connect(shared_url(), timeout_s=DEADLINE_S)))
+            return
+        if face == "GroupsDB":
+            running, _ = stack.enter_context(two_groups(directory))
+        elif "Remote" in face:
+            running = stack.enter_context(Running(config_for(directory, **options)))
+        if face in ("RemoteDB", "GroupsDB"):
+            yield Face(stack.enter_context(marram.connect(url_of(running), timeout_s=DEADLINE_S)))
+            return
+        if face == "AsyncDB":
+            opening: Any = marram.open_async(directory / "data", **options)
+        elif face == "AsyncSharedDB":
+            stack.callback(wait_ended, directory / "data")
+            opening = marram.open_async(
+                directory / "data", shared=True, linger_s=LINGER_S, **options
+            )
+        else:
+            opening = marram.connect_async(url_of(running), timeout_s=DEADLINE_S)
+        db = loop.run(awaited(opening))
+        stack.callback(lambda: loop.run(db.close()))
+        yield Blocking(loop, db)

@@ -1,0 +1,416 @@
+"""What is particular to etcd: its limits, its compactions, and connections that break."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import grpc
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import marram
+from marram.api.client import calls
+from marram.api.client.foreign.etcd import LACKS
+from marram.api.client.foreign.etcd_link import refusal
+from marram.api.client.foreign.keys import Changes
+from marram.api.client.foreign.url import parse_place
+from marram.foundation.env.posix import PosixEnv
+from marram.grpc import etcd_pb2 as messages
+from tests.api.client.etcd_server import Etcd, etcd, shared, shared_url
+from tests.e2e.relay import Relay
+from tests.server.serving import DEADLINE_S
+
+
+@pytest.fixture
+def db() -> Iterator[Any]:
+    with marram.connect(shared_url(), timeout_s=DEADLINE_S) as db:
+        yield db
+
+
+def compact(server: Etcd, revision: int) -> None:
+    """Have it forget all states before that one."""
+    # A CompactionRequest has the same shape as this: a number.
+    server.ask("/etcdserverpb.KV/Compact", messages.LeaseRevokeRequest(id=revision))
+
+
+def eventually(call: Callable[[], Any]) -> Any:
+    """What a call gives when the server can be reached again."""
+    for _ in range(int(DEADLINE_S / 0.05)):
+        try:
+            return call()
+        except marram.ConnectionLost:
+            threading.Event().wait(0.05)
+    return call()
+
+
+# -- what it cannot do -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", sorted(LACKS))
+def test_what_etcd_lacks_is_refused_by_name(db, name):
+    call = {
+        "acks": lambda: db.put(b"k", b"v", acks=1),
+        "follow": lambda: db.follow("127.0.0.1", 1),
+        "keyspace": lambda: db.keyspace(1),
+        "call": lambda: db.call(calls.ping()),
+        "backup": lambda: db.backup("name"),
+        "collections": lambda: db.hash(b"k"),
+    }.get(name, lambda: getattr(db, name)())
+    with pytest.raises(marram.Unsupported, match=f"etcd has no {name}: "):
+        call()
+    assert len(db) == 0
+
+
+def test_a_batch_beyond_etcds_limits_is_refused_whole_and_the_limit_is_named(db):
+    db.put_many({b"%d" % number: b"" for number in range(128)})
+    with pytest.raises(marram.InvalidArgument, match=r"128 operations.*--max-txn-ops"):
+        db.put_many({b"x%d" % number: b"" for number in range(129)})
+    for size in (1_600_000, 3_000_000):  # refused by etcd, and by its gRPC
+        with pytest.raises(marram.InvalidArgument, match=r"1\.5 MiB.*--max-request-bytes"):
+            db.put(b"big", bytes(size))
+    with pytest.raises(marram.InvalidArgument, match=r"ttl of 9,000,000,000 seconds"):
+        db.put(b"long", b"", ttl=9_900_000_000)
+    assert len(db) == 128
+
+
+def test_a_transaction_checks_only_the_rows_that_it_was_shown(db):
+    db.put_many({b"k%03d" % number: b"" for number in range(128)})
+    db.put(b"k999", b"")
+    with db.transaction() as t:
+        assert len(list(t.scan(limit=5))) == 5
+        db.delete(b"k100")
+        t.put(b"new", b"")
+    with pytest.raises(marram.Conflict), db.transaction() as t:
+        assert len(list(t.scan(limit=5))) == 5
+        db.delete(b"k003")
+        t.put(b"newer", b"")
+    with pytest.raises(marram.InvalidArgument, match="128"), db.transaction() as t:
+        assert len(list(t.scan())) == 128
+        t.put(b"newer", b"")
+
+
+def test_prefixes_are_apart_and_a_handle_without_one_has_all_keys():
+    url = shared_url()
+    with marram.connect(url) as one, marram.connect(url + "0") as other:
+        one.put(b"k", b"1")
+        other.put(b"k", b"2")
+        assert dict(one) == {b"k": b"1"}
+        one.clear()
+        assert dict(other) == {b"k": b"2"}
+        with marram.connect(f"etcd://{shared().address}") as everything:
+            name = url.rpartition("/")[2].encode()
+            assert dict(everything.scan(prefix=name)) == {name + b"0/k": b"2"}
+
+
+Op = tuple[str, bytes, bytes]
+KEYS = st.binary(min_size=1, max_size=2)
+
+
+@given(
+    model=st.dictionaries(KEYS, st.just(b"old")),
+    ops=st.lists(st.tuples(st.sampled_from(["put", "delete", "range"]), KEYS, KEYS), max_size=12),
+)
+def test_k1_a_batch_comes_to_the_same_though_each_key_is_told_once(model, ops: list[Op]) -> None:
+    expected, changes = dict(model), Changes()
+    for kind, key, other in ops:
+        if kind == "put":
+            expected[key] = other
+            changes.put(key, other)
+        elif kind == "delete":
+            expected.pop(key, None)
+            changes.delete(key)
+        else:
+            expected = {k: v for k, v in expected.items() if not key <= k < other}
+            changes.delete_range(key, other)
+    found = dict(model)
+    for start, stop in changes.deletes():
+        assert stop is not None
+        assert start < stop
+        assert not any(start <= key < stop for key in changes.puts)
+        found = {k: v for k, v in found.items() if not start <= k < stop}
+    found |= {key: value for key, (value, _) in changes.puts.items()}
+    assert found == expected
+
+
+def ranges_of(db: Any, start: bytes, stop: bytes | None) -> list[Any]:
+    """What each call that takes a range finds there."""
+    with db.transaction() as t, db.snapshot() as snapshot:
+        t.put(b"c", b"")
+        return [
+            [*db.scan(start=start, stop=stop)],
+            [*db.scan(start=start, stop=stop, reverse=True)],
+            [*snapshot.scan(start=start, stop=stop)],
+            [*t.scan(start=start, stop=stop, reverse=True)],
+        ]
+
+
+def test_e3_a_range_has_the_same_keys_as_in_a_store_of_marrams_own(tmp_path):
+    pairs = dict.fromkeys((b"\x00", b"\x00\x00", b"a", b"b"), b"")
+    with etcd(tmp_path) as server, marram.connect(f"etcd://{server.address}") as db:
+        with marram.open(tmp_path / "store") as own:
+            for start in (b"", *pairs):
+                for stop in (None, b"", *pairs):
+                    for each in (db, own):
+                        each.put_many(pairs)
+                    assert ranges_of(db, start, stop) == ranges_of(own, start, stop), (start, stop)
+                    for each in (db, own):
+                        with each.batch() as batch:
+                            batch.delete_range(start, stop)
+                            batch.put(b"\0", b"later")
+                    assert [*db.scan()] == [*own.scan()], (start, stop)
+        db.clear()
+        db.put(b"\0", b"")
+        db.put(b"a", b"")
+        with db.batch() as batch:
+            batch.delete_range(b"", b"\0")
+        assert len(db) == 2
+        keys = []
+        while page := [*db.scan(stop=keys[-1] if keys else None, reverse=True, limit=1)]:
+            keys.append(page[0][0])
+        assert keys == [b"a", b"\0"]
+
+
+# -- history ---------------------------------------------------------------------------------------
+
+
+def test_a_compacted_snapshot_says_so_and_a_feed_begins_anew_if_it_may(db):
+    db.put(b"a", b"1")
+    begin = db.position
+    with db.snapshot() as snapshot:
+        db.put(b"a", b"2")
+        db.delete(b"a")
+        db.put(b"b", b"3")
+        compact(shared(), db.position.sequence)
+        with pytest.raises(marram.LogGone, match="compacted"):
+            snapshot.get(b"a")
+        with pytest.raises(marram.LogGone, match="compacted"):
+            list(snapshot.scan())
+    with pytest.raises(marram.LogGone, match="compacted"):
+        list(db.watch(after=begin, timeout_s=0))
+    events = list(db.watch(after=begin, snapshot=True, timeout_s=0))
+    assert [event[:3] for event in events] == [("delete_range", b"", None), ("put", b"b", b"3")]
+    assert events[-1].position == str(db.position)
+
+
+def test_a_feed_tells_puts_and_deletes_and_goes_on_after_any_of_them(db):
+    begin = db.position
+    db.put(b"a", b"1")
+    with db.batch() as batch:
+        batch.delete_range(b"a", b"b")
+        batch.put(b"b", b"2")
+        batch.put(b"c", b"3")
+    db.put(b"a", b"4", ttl=100)
+    db.persist(b"a")
+    events = list(db.watch(after=begin, timeout_s=0))
+    assert [event[:3] for event in events] == [
+        ("put", b"a", b"1"), ("delete", b"a", None), ("put", b"b", b"2"), ("put", b"c", b"3"),
+        ("put", b"a", b"4"), ("put", b"a", b"4"),
+    ]  # fmt: skip
+    for number, event in enumerate(events, 1):
+        assert list(db.watch(after=event.position, timeout_s=0)) == events[number:]
+
+
+def test_a_position_of_another_cluster_is_not_taken_for_this_ones(db):
+    epoch, sequence = db.position
+    other = marram.Position(epoch + 1, sequence)
+    with pytest.raises(marram.Behind):
+        db.get(b"k", at_least=other)
+    with pytest.raises(marram.LogGone):
+        next(db.watch(after=other))
+    assert db.get(b"k", at_least=db.position) is None
+
+
+# -- connections -----------------------------------------------------------------------------------
+
+
+def test_l1_a_write_whose_answer_is_lost_is_in_doubt_and_is_not_sent_again(db):
+    host, _, port = shared().address.rpartition(":")
+    prefix = db.__reduce__()[1][0].rpartition("/")[0].rpartition("/")[2]
+    failures: list[BaseException] = []
+
+    def write(through: Any) -> None:
+        try:
+            through.put(b"k", b"once")
+        except marram.Error as error:
+            failures.append(error)
+
+    with (
+        Relay(int(port)) as relay,
+        marram.connect(f"etcd://{host}:{relay.port}/{prefix}") as through,
+    ):
+        changes = db.watch()
+        relay.lose("down")
+        writer = threading.Thread(target=write, args=(through,))
+        writer.start()
+        assert next(changes)[:3] == ("put", b"k", b"once")  # so it has arrived
+        relay.cut()
+        writer.join(DEADLINE_S)
+        assert [type(failure) for failure in failures] == [marram.OutcomeUnknown]
+        for call in (lambda: through.get(b"k"), lambda: through.put(b"k", b"refused")):
+            with pytest.raises(marram.ConnectionLost):  # nothing was sent: nothing is in doubt
+                call()
+        relay.heal()
+        assert eventually(lambda: through.get(b"k")) == b"once"
+        through.put(b"end", b"")
+        assert next(changes)[:2] == ("put", b"end")
+        changes.close()
+
+
+class Broken(grpc.RpcError):
+    """A call that failed, as gRPC has it."""
+
+    def __init__(self, code: grpc.StatusCode, text: str) -> None:
+        self._answer = code, text
+
+    def code(self) -> grpc.StatusCode:
+        return self._answer[0]
+
+    def details(self) -> str:
+        return self._answer[1]
+
+
+def test_l1_a_write_is_refused_if_etcd_says_so_and_else_in_doubt():
+    codes, reset = grpc.StatusCode, "Received RST_STREAM with error code 2"
+    unknown, refused = marram.OutcomeUnknown, marram.ServerError
+    for code, text, written, read in (
+        (codes.INTERNAL, reset, unknown, refused),
+        (codes.UNKNOWN, "Stream removed", unknown, refused),
+        (codes.UNKNOWN, "", unknown, refused),
+        (codes.RESOURCE_EXHAUSTED, "Received RST_STREAM with error code 11", unknown, refused),
+        (codes.CANCELLED, "Channel closed!", unknown, marram.Closed),
+        (codes.UNAVAILABLE, "etcdserver: request timed out", unknown, marram.ConnectionLost),
+        (codes.RESOURCE_EXHAUSTED, "etcdserver: too many requests", refused, refused),
+        (codes.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded",
+         marram.StoreFull, marram.StoreFull),
+        (codes.PERMISSION_DENIED, "etcdserver: permission denied", refused, refused),
+    ):  # fmt: skip
+        for writes, expected in ((True, written), (False, read)):
+            assert type(refusal(Broken(code, text), writes=writes)) is expected, (code, text)
+
+
+def test_a_call_without_an_answer_ends_in_time():
+    host, _, port = shared().address.rpartition(":")
+    with (
+        Relay(int(port)) as relay,
+        marram.connect(f"etcd://{host}:{relay.port}/x", timeout_s=0.2) as slow,
+    ):
+        relay.hold()
+        with pytest.raises(marram.ConnectionLost):
+            slow.get(b"k")
+        with pytest.raises(marram.OutcomeUnknown):
+            slow.put(b"k", b"v")
+        relay.heal()
+
+
+def test_l1_the_next_member_is_asked_if_one_is_not_there():
+    url = shared_url().replace("etcd://", "etcd://127.0.0.1:1,")
+    with marram.connect(url) as db:
+        db.put(b"k", b"v")
+        assert db.get(b"k") == b"v"
+
+
+def test_a_handle_and_its_feed_go_on_after_a_restart(tmp_path):
+    with (
+        etcd(tmp_path) as server,
+        marram.connect(f"etcd://{server.address}", timeout_s=DEADLINE_S) as db,
+    ):
+        changes = db.watch()
+        db.put(b"before", b"")
+        assert next(changes).key == b"before"
+        server.kill()
+        with pytest.raises(marram.ConnectionLost):
+            db.get(b"before")
+        server.start()
+        assert eventually(lambda: db.get(b"before")) == b""
+        db.put(b"after", b"")
+        assert next(changes).key == b"after"
+        changes.close()
+
+
+def test_l2_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):
+    with etcd(tmp_path) as server:
+        login, auth = messages.AuthenticateRequest, "/etcdserverpb.Auth"  # all take two strings
+        server.ask(f"{auth}/UserAdd", login(name="root", password="s3cret"))
+        server.ask(f"{auth}/RoleAdd", login(name="root"))
+        server.ask(f"{auth}/UserGrantRole", login(name="root", password="root"))
+        server.ask(f"{auth}/AuthEnable", login())
+        with pytest.raises(marram.ServerError, match="user name is empty"):
+            marram.connect(f"etcd://{server.address}")
+        with pytest.raises(marram.ServerError, match="authentication failed"):
+            marram.connect(f"etcd://root:wrong@{server.address}")
+        with marram.connect(f"etcd://root:s3cret@{server.address}") as db:
+            assert "s3cret" not in repr(db)
+            db.put(b"k", b"v")
+            link: Any = db._db._keys.engine._link
+            link._login = (("token", "forgotten.1"),)
+            db.put(b"k", b"w")
+            assert db.get(b"k") == b"w"
+
+
+def test_over_tls_a_certificate_that_is_not_trusted_is_refused(tmp_path):
+    trustme = pytest.importorskip("trustme")
+    authority, other = trustme.CA(), trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    other.cert_pem.write_to_path(tmp_path / "other.pem")
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "own")
+    flags = ["--cert-file", str(tmp_path / "own"), "--key-file", str(tmp_path / "own")]
+    with etcd(tmp_path, *flags, scheme="https") as server:
+        with marram.connect(f"etcds://{server.address}?ca={tmp_path / 'ca.pem'}") as db:
+            db.put(b"k", b"v")
+            assert db.get(b"k") == b"v"
+        with pytest.raises(marram.ConnectionLost):
+            marram.connect(f"etcds://{server.address}?ca={tmp_path / 'other.pem'}")
+
+
+def test_a_handle_is_not_for_a_forked_child_and_pickles_to_its_url(db, monkeypatch):
+    db.put(b"k", b"v")
+    with pickle.loads(pickle.dumps(db)) as other:
+        assert other.get(b"k") == b"v"
+    with monkeypatch.context() as patch:
+        patch.setattr(PosixEnv, "pid", lambda self: 1)
+        with pytest.raises(marram.Forked):
+            db.get(b"k")
+
+
+def test_without_grpc_the_error_says_what_to_install(monkeypatch):
+    monkeypatch.setitem(sys.modules, "grpc", None)
+    for name in ("etcd", "etcd_link"):
+        monkeypatch.delitem(sys.modules, f"marram.api.client.foreign.{name}")
+    with pytest.raises(marram.Unsupported, match=r'grpc: pip install "marram\[grpc\]"'):
+        marram.connect("etcd://127.0.0.1")
+
+
+def test_a_url_names_hosts_and_a_prefix_and_masks_its_password():
+    place = parse_place("etcd://me:p%40ss@one,[::1]:7/a%20b/c?")
+    assert place.hosts == ("one:2379", "[::1]:7")
+    assert (place.prefix, place.user, place.password) == (b"a b/c/", "me", "p@ss")
+    assert str(place) == "etcd://me:***@one:2379,[::1]:7/a%20b/c/"
+    assert "p@ss" not in repr(place)
+    assert parse_place(place.url) == place
+    for wrong in (
+        "etcd://",
+        "etcd://h:0",
+        "etcd://h:99999/x",
+        "etcd://u@h",
+        "etcd://h?ca=x",
+        "x://h",
+    ):
+        with pytest.raises(marram.InvalidArgument):
+            parse_place(wrong)
+
+
+def test_tasks_share_a_handle_on_one_loop_after_the_other():
+    async def main() -> None:
+        async with marram.connect_async(shared_url()) as db:
+            await asyncio.gather(*(db.put(b"%d" % n, b"v") for n in range(50)))
+            assert await db.count() == 50
+            assert [key async for key in db] == sorted(b"%d" % n for n in range(50))
+
+    asyncio.run(main())
+    asyncio.run(main())  # another loop

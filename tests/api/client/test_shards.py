@@ -1,0 +1,360 @@
+"""Clients of several groups that share the keys, while slots move and groups come."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import marram
+from marram.api.client.calls import Slice, Slices
+from marram.api.client.route import Member, Run, Told
+from marram.api.client.shards import Groups, Merge, Part, are_whole, slot_of_range
+from marram.api.client.url import Target
+from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of
+from tests.api.client.faces import Blocking, Face, LoopThread, awaited, url_of
+from tests.api.client.spread import address_of, await_groups, await_voters, group, take, two_groups
+from tests.server.serving import DEADLINE_S, Running, serving
+
+Two = tuple[Running, Running]
+
+
+@pytest.fixture(scope="module")
+def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
+    with two_groups(tmp_path_factory.mktemp("groups")) as found:
+        yield found
+
+
+@contextmanager
+def connected(face: str, running: Running) -> Iterator[Any]:
+    url = f"marram://{address_of(running)}"
+    if face == "blocking":
+        with marram.connect(url, timeout_s=DEADLINE_S) as db:
+            yield Face(db)
+        return
+    loop = LoopThread()
+    db = loop.run(awaited(marram.connect_async(url, timeout_s=DEADLINE_S)))
+    yield Blocking(loop, db)
+    loop.run(db.close())
+    loop.stop()
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def db(request: pytest.FixtureRequest, groups: Two) -> Iterator[Any]:
+    with connected(request.param, groups[0]) as db:
+        db.clear()
+        yield db
+
+
+# -- one step --------------------------------------------------------------------------------------
+
+
+def test_what_is_of_several_groups_is_refused_and_changes_nothing(db: Any) -> None:
+    assert (slot_of(b"a") < 8192, slot_of(b"b") < 8192) == (False, True)
+    with pytest.raises(marram.CrossSlot), db.batch() as batch:
+        batch.put(b"a", b"1")
+        batch.put(b"b", b"1")
+    with pytest.raises(marram.CrossSlot), db.batch() as batch:
+        batch.delete_range(b"a", b"c")
+    with pytest.raises(marram.CrossSlot), db.transaction() as transaction:
+        transaction.put(b"b", b"1")
+        transaction.put(b"a", b"1")
+    with pytest.raises(marram.CrossSlot), db.transaction() as transaction:
+        transaction.put(b"b", transaction.get(b"a", b"1"))
+    with db.snapshot() as snapshot:
+        with pytest.raises(marram.CrossSlot):
+            snapshot.get_many([b"a", b"b"])
+        with pytest.raises(marram.CrossSlot):
+            list(snapshot.scan())
+    with pytest.raises(marram.CrossSlot):
+        db.get_many([b"a"], at_least=marram.Position(1, 1))
+    assert db.count() == 0
+
+
+@pytest.mark.parametrize("tag", [b"{a}", b"{b}"])
+def test_keys_with_one_tag_are_together(db: Any, tag: bytes) -> None:
+    with db.batch() as batch:
+        batch.put(tag + b"1", b"one")
+        batch.put(tag + b"2", b"two", ttl=100)
+    with db.snapshot() as snapshot:
+        db.put(tag + b"1", b"changed")
+        assert snapshot.get_many([tag + b"1", tag + b"3"]) == [b"one", None]
+        assert list(snapshot.scan(tag)) == [(tag + b"1", b"one"), (tag + b"2", b"two")]
+        assert snapshot.position
+    with db.transaction() as transaction:
+        assert [key for key, _ in transaction.scan(tag)] == [tag + b"1", tag + b"2"]
+        transaction.put(tag + b"3", transaction.get(tag + b"1"))
+    assert db.get(tag + b"3") == b"changed"
+    with pytest.raises(marram.Conflict), db.transaction() as transaction:
+        transaction.get(tag + b"3")
+        db.put(tag + b"3", b"theirs")
+        transaction.put(tag + b"3", b"mine")
+    with db.batch() as batch:
+        batch.delete_range(tag + b"1", tag + b"3")
+    assert list(db.scan()) == [(tag + b"3", b"theirs")]
+
+
+def test_many_keys_with_deadlines_go_to_their_groups(db: Any) -> None:
+    db.put_many({b"a": b"1", b"b": b"2"}, ttl=100)
+    assert db.get_many([b"b", b"a"]) == [b"2", b"1"]
+    assert 90 < db.ttl(b"a") <= 100
+    assert 90 < db.ttl(b"b") <= 100
+    with pytest.raises(marram.InvalidArgument):
+        db.put_many([(b"a", b"3"), (b"b", "text")])
+    assert db.get(b"a") == b"1"
+
+
+def test_a_feed_tells_of_all_groups_and_goes_on_after_any_event(db: Any) -> None:
+    begin = db.position()
+    pairs = {b"%d" % number: b"v" for number in range(9)}
+    db.put_many(pairs)
+    db.clear()
+    events = list(db.watch(after=begin, timeout_s=0))
+    assert {event.key: event.value for event in events if event.kind == "put"} == pairs
+    assert [event.kind for event in events].count("delete_range") == 2
+    for number, event in enumerate(events, 1):
+        rest = [each[:4] for each in db.watch(after=event.position, timeout_s=0)]
+        assert sorted(rest) == sorted(each[:4] for each in events[number:])
+    with pytest.raises(marram.Unsupported, match="several groups"):
+        list(db.keyspace(1).watch(timeout_s=0))
+
+
+# -- while it changes ------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("face", ["blocking", "asyncio"])
+def test_one_group_becomes_two_under_a_client(tmp_path: Path, face: str) -> None:
+    pairs = {b"k%03d" % number: b"%d" % number for number in range(300)}
+    stays = next(key for key in pairs if slot_of(key) >= 8192)
+    with group(tmp_path / "one") as first, connected(face, first) as db:
+        db.put_many(pairs)
+        copy: dict[bytes, bytes] = {}
+        feed = iter(db.watch(snapshot=True, timeout_s=0))
+        next(feed).apply(copy)
+        with group(tmp_path / "two", first) as second:
+            await_groups(first, 2)
+            take(second, range(8192))
+            db.delete(stays)
+            position = follow(feed, copy)
+            assert copy == dict(db.scan())
+            db.put(stays, pairs[stays])
+            assert list(db.scan()) == list(pairs.items())
+            take(second, range(8192, 10000))
+            assert db.count() == 300
+            take(second, range(10000, 12000))
+            assert db.get_many(pairs) == list(pairs.values())
+            take(second, range(12000, 14000))
+            db.put_many(dict.fromkeys(pairs, b"new"))
+            assert {db.get(key) for key in pairs} == {b"new"}
+            take(second, range(14000, 16384))
+            position = follow(db.watch(after=position, timeout_s=0), copy)
+            assert copy == dict.fromkeys(pairs, b"new")
+            db.clear()
+            assert db.keys() == []
+            follow(db.watch(after=position, timeout_s=0), copy)
+            assert copy == {}
+            first.stop()  # it has no keys any more, and nobody needs it
+            db.put(b"a", b"1")
+            assert db.popitem() == (b"a", b"1")
+            assert db.count() == 0
+
+
+def follow(feed: Iterable[Any], copy: dict[bytes, bytes]) -> str:
+    """Do to a copy what a feed tells until there is no more; where it is then."""
+    position = ""
+    for event in feed:
+        event.apply(copy)
+        position = event.position
+    return position
+
+
+def test_another_member_leads_one_of_the_groups(tmp_path: Path) -> None:
+    """The client was told of the group's members by the other group alone, or by its old leader."""
+    with ExitStack() as stack:
+        first, second = stack.enter_context(two_groups(tmp_path))
+        for name in ("three", "four"):
+            stack.enter_context(group(tmp_path / name, second, joins=True))
+        await_voters(second, 3)
+        url = f"marram://{address_of(first)}"
+        db = stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S))
+        loop = LoopThread()
+        stack.callback(loop.stop)
+        other = loop.run(awaited(marram.connect_async(url, timeout_s=DEADLINE_S)))
+        stack.callback(lambda: loop.run(other.close()))
+        db.put_many({b"a": b"1", b"b": b"1"})
+        second.stop()
+        db.put(b"b", b"2")
+        assert loop.run(other.get(b"b")) == b"2"
+        assert list(db.scan()) == [(b"a", b"1"), (b"b", b"2")]
+        assert loop.run(other.count()) == len(db) == 2
+
+
+def test_nothing_is_lost_or_stale_while_slots_move(groups: Two) -> None:
+    first, second = groups
+    keys = [b"n%02d" % number for number in range(40)]
+    is_over = threading.Event()
+    failures: list[str] = []
+
+    def work(db: Any, mine: list[bytes]) -> None:
+        """Only this thread writes these keys, so it knows what each read has to give."""
+        number = 0
+        try:
+            while not is_over.is_set():
+                number += 1
+                for key in mine:
+                    db.put(key, b"%d" % number)
+                    assert db.get(key) == b"%d" % number, key
+                db.put_many(dict.fromkeys(mine, b"m%d" % number))
+                assert set(db.get_many(mine)) == {b"m%d" % number}
+                found = dict(db.scan(b"n"))
+                assert list(found) == keys, "each key once, in order"
+                assert {found[key] for key in mine} == {b"m%d" % number}
+                assert db.count() == len(keys)
+        except BaseException as error:  # told by the test's thread
+            failures.append(repr(error))
+            is_over.set()
+
+    with connected("blocking", first) as db, connected("asyncio", second) as other:
+        db.clear()
+        db.put_many(dict.fromkeys(keys, b""))
+        workers = [(db, keys[::3]), (db, keys[1::3]), (other, keys[2::3])]
+        threads = [threading.Thread(target=work, args=worker) for worker in workers]
+        for thread in threads:
+            thread.start()
+        for start in range(0, 8192, 2048):
+            take(first, range(start, start + 2048))
+        take(second, range(8192))
+        is_over.set()
+        for thread in threads:
+            thread.join(DEADLINE_S)
+    assert not failures
+
+
+# -- the parts without sockets ---------------------------------------------------------------------
+
+
+def told(by: bytes, *runs: tuple[int, int, bytes]) -> Told:
+    """What a server says; groups have one member each, at the port of its letter."""
+    return Told(by, [Run(a, b, [Member("h", ord(who), who)]) for a, b, who in runs])
+
+
+@pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
+def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path, face: str) -> None:
+    with serving(tmp_path / "a") as silent, serving(tmp_path / "b") as other:
+        url = f"{url_of(silent)},{url_of(other).removeprefix('marram://')}"
+
+        async def put_twice() -> None:
+            async with marram.connect_async(url, timeout_s=0.5) as db:
+                with pytest.raises(marram.OutcomeUnknown):
+                    await db.put(b"k", b"1")
+                await db.put(b"k", b"2")
+
+        with silent.connect() as client:
+            client.ask(b"CLIENT", b"PAUSE", b"100000", b"WRITE")
+        if face == "AsyncRemoteDB":
+            asyncio.run(put_twice())
+            return
+        with marram.connect(url, timeout_s=0.5) as db:
+            with pytest.raises(marram.OutcomeUnknown):
+                db.put(b"k", b"1")
+            db.put(b"k", b"2")
+
+
+def test_g1_a_group_is_believed_about_its_own_slots() -> None:
+    groups = Groups(Target("h", ord("f")))
+    groups.learn(told(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
+    groups.learn(told(b"l", (0, 16383, b"l")))
+
+    def shares() -> dict[str, int]:
+        slots = groups.slots or [groups.home] * SLOTS
+        return {route.target.address: slots.count(route) for route in groups.routes}
+
+    assert shares() == {"h:108": SLOTS}
+    groups.learn(told(b"l", (0, 99, b"m"), (100, 16383, b"l")))
+    assert shares() == {"h:109": 100, "h:108": SLOTS - 100}
+    groups.learn(told(b"m", (0, 199, b"m"), (200, 16383, b"l")))
+    assert shares() == {"h:109": 200, "h:108": SLOTS - 200}
+    groups.learn(told(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
+    assert shares() == {"h:109": 100, "h:110": 100, "h:108": SLOTS - 200}
+    groups.learn(told(b"l", (0, 16383, b"l")))
+    assert shares() == {"h:108": SLOTS}
+    assert [len(part) for part in groups.split([b"a", b"b"])] == [2]
+
+
+def test_a_url_may_name_members_of_several_groups() -> None:
+    groups = Groups(Target("h", ord("a"), others=(("h", ord("b")),)))
+    groups.learn(told(b"a", (0, 16383, b"a")), groups.home)
+    groups.learn(told(b"b", (0, 16383, b"a")), groups.home)  # at another address of the URL
+    groups.learn(told(b"b", (0, 99, b"b"), (100, 16383, b"a")), groups.home)
+    assert groups.slots is not None
+    assert groups.slots.count(groups.home) == SLOTS - 100
+    assert [route.target.address for route in groups.routes] == ["h:98", "h:97"]
+
+
+def test_a_group_found_by_a_follower_is_one_group() -> None:
+    groups = Groups(Target("h", 1))
+    members = [Member("h", 2, b"leader"), Member("h", 1, b"follower")]
+    groups.learn(Told(b"leader", [Run(0, 16383, members)]))
+    assert groups.slots is None
+    assert groups.routes == [groups.home]
+    groups.check_keyspace(1)
+
+
+def test_g2_an_answer_is_whole_if_each_slot_is_there_once() -> None:
+    def whole(*parts: str) -> bool:
+        return are_whole([Part(None, Slots.read(slots)) for slots in parts])
+
+    assert whole("0-16383")
+    assert whole("0-99,200-16383", "100-199")
+    assert not whole("0-99", "101-16383")
+    assert not whole("0-99", "99-16383")
+    assert not whole("0-99", "99-16382")
+    assert not whole("")
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_merged_parts_are_one_sorted_whole(reverse: bool) -> None:
+    keys = [b"%02d" % number for number in range(20)]
+    low = Slots.read(",".join(str(slot_of(key)) for key in keys[::3]))
+    wanted = Slices(b"", None, None, reverse, 17, 4)
+    merge = Merge(wanted, [low, ALL_SLOTS - low])
+    held = sorted(keys, reverse=reverse)  # each part shows its own, and has strays of the other
+    found: list[bytes] = []
+    while not merge.is_done:
+        for part in merge.lacking:
+            slices = merge.slices[part]
+            rest = [
+                key for key in held
+                if key >= slices.low and (slices.high is None or key < slices.high)
+            ]  # fmt: skip
+            rows, more = rest[: slices.wanted], len(rest) > slices.wanted
+            onward = (rows[-1] if reverse else rows[-1] + b"\0") if more else None
+            merge.add(part, Slice(onward, [(key, b"") for key in rows]))
+        for chunk in merge.take():
+            assert 0 < len(chunk) <= 4
+            found += [key for key, _ in chunk]
+    assert found == held[:17]
+
+
+@pytest.mark.parametrize(
+    ("prefix", "start", "stop", "tag"),
+    [
+        (b"{a}", None, None, b"a"),
+        (b"x{a}y", b"x", None, b"a"),
+        (b"", b"{a}1", b"{a}2", b"a"),
+        (b"{a", None, None, None),
+        (b"{}{a}", None, None, None),
+        (b"", b"{a}1", b"{b}2", None),
+        (b"", b"{a}1", None, None),
+        (b"a", None, None, None),
+    ],
+)
+def test_a_range_is_of_one_slot_if_its_keys_share_a_tag(
+    prefix: bytes, start: bytes | None, stop: bytes | None, tag: bytes | None
+) -> None:
+    assert slot_of_range(prefix, start, stop) == (None if tag is None else slot_of(tag))

@@ -1,0 +1,203 @@
+"""The change feed, by every face: embedded, remote and over etcd, blocking and asynchronous."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from typing import Any
+
+import pytest
+
+import marram
+from marram.api.client.pool import Asked, Pool
+from marram.api.client.shared_connection import Line, LoneStream
+from marram.storage.store.feed import Feed
+from marram.storage.store.wait_queue import Bell
+from tests.api.client.faces import FACES, awaited, opened
+from tests.server.serving import DEADLINE_S
+
+
+@pytest.fixture(params=FACES)
+def own(request: pytest.FixtureRequest, tmp_path: Any) -> Any:
+    """A store of marram's, whose feed tells more than puts and deletes."""
+    with opened(request.param, tmp_path) as db:
+        yield db
+
+
+@pytest.fixture(params=[*FACES, "EtcdDB"])
+def db(request: pytest.FixtureRequest, tmp_path: Any) -> Any:
+    with opened(request.param, tmp_path) as db:
+        yield db
+
+
+def told(db: Any, **how: Any) -> list[tuple[Any, ...]]:
+    """What is there to be told now, without positions."""
+    return [event[:4] for event in db.watch(timeout_s=0, **how)]
+
+
+def test_it_tells_each_change_in_order_and_goes_on_after_any_of_them(own):
+    db = own
+    begin = db.position()
+    db.put(b"a", b"1")
+    db.put_many([(b"b", b"2"), (b"c", b"3"), (b"d", b"4")])
+    db.delete(b"b")
+    db.expire(b"c", 100)
+    db.persist(b"c")
+    db.clear()
+    events = list(db.watch(after=begin, timeout_s=0))
+    assert [(event.kind, event.key, event.value) for event in events] == [
+        ("put", b"a", b"1"), ("put", b"b", b"2"), ("put", b"c", b"3"), ("put", b"d", b"4"),
+        ("delete", b"b", None), ("expire", b"c", None), ("expire", b"c", None),
+        ("delete_range", b"", None),
+    ]  # fmt: skip
+    assert events[5].deadline_ms > 0 == events[6].deadline_ms
+    for number, event in enumerate(events, 1):
+        assert list(db.watch(after=event.position, timeout_s=0)) == events[number:]
+    assert told(db, after=begin, prefix=b"c") == [events[at][:4] for at in (2, 5, 6)] + [
+        ("delete_range", b"c", b"d", 0)
+    ]
+
+
+def test_it_tells_what_comes_while_it_waits(db):
+    watch = db.watch(after=db.position())
+    writer = threading.Thread(target=lambda: [db.put(b"%d" % n, b"") for n in range(50)])
+    writer.start()
+    assert [next(watch).key for _ in range(50)] == [b"%d" % n for n in range(50)]
+    writer.join(DEADLINE_S)
+
+
+def test_a_snapshot_and_what_comes_after_it_keep_a_copy_equal(db):
+    for some in range(30):
+        db.put_many({b"k%04d" % number: b"old" for number in range(some * 100, some * 100 + 100)})
+    db.put(b"other", b"")
+    copy = {b"k": b"gone by now", b"other": b"mine"}
+    position = ""
+    for event in db.watch(prefix=b"k", snapshot=True, timeout_s=0):
+        event.apply(copy)
+        position = event.position
+    assert copy == {**dict(db.scan(prefix=b"k")), b"other": b"mine"}
+    db.put(b"k0001", b"new")
+    assert told(db, after=position, prefix=b"k", snapshot=True) == [("put", b"k0001", b"new", 0)]
+
+
+def test_a_position_that_the_log_does_not_go_on_from_is_refused_or_a_snapshot_begins(db):
+    db.put(b"a", b"1")
+    with pytest.raises(marram.LogGone):
+        told(db, after="1-4000")
+    assert told(db, after="1-4000", snapshot=True) == [
+        ("delete_range", b"", None, 0), ("put", b"a", b"1", 0)
+    ]  # fmt: skip
+    for wrong in ("yesterday", "1-", "1-2-3", 7, b"1-1"):
+        with pytest.raises(marram.InvalidArgument):
+            db.watch(after=wrong)
+    with pytest.raises(marram.InvalidArgument):
+        db.watch(prefix="text")
+    with pytest.raises(marram.InvalidArgument):
+        db.watch(timeout_s=-1)
+
+
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", "EtcdDB"])
+def test_closing_it_ends_a_wait_in_another_thread(face, tmp_path):
+    with opened(face, tmp_path) as db:
+        watch = db.watch()
+        ended: list[Any] = []
+        reader = threading.Thread(target=lambda: ended.extend([*watch, "end"]))
+        reader.start()
+        db.put(b"a", b"")
+        watch.close()
+        reader.join(DEADLINE_S)
+        assert ended[-1] == "end"
+
+
+def test_closing_the_handle_ends_a_wait_at_once(db):
+    db.put(b"a", b"")
+    watch = db.watch(snapshot=True)
+    heard = threading.Event()
+    ended: list[str] = []
+
+    def read() -> None:
+        with pytest.raises(marram.Closed):
+            for _ in watch:
+                heard.set()
+        ended.append("closed")
+
+    reader = threading.Thread(target=read)
+    reader.start()
+    assert heard.wait(DEADLINE_S)
+    db.close()
+    reader.join(3)  # a server would answer after 4.5 s
+    assert ended == ["closed"]
+
+
+def test_what_a_signal_handler_interrupts_is_told_later(tmp_path, monkeypatch):
+    # Once: the watch ended, without an error and without what it had read.
+    read = Feed.read
+
+    def interrupted(feed: Feed, limit: int) -> Any:
+        events = read(feed, limit)
+        signal.raise_signal(signal.SIGUSR1)
+        return events
+
+    def stop(*_: Any) -> None:
+        raise InterruptedError
+
+    with marram.open(tmp_path / "data") as db:
+        watch = db.watch(after=db.position, timeout_s=0)
+        db.put(b"k", b"v")
+        before = signal.signal(signal.SIGUSR1, stop)
+        try:
+            with monkeypatch.context() as patch, pytest.raises(InterruptedError):
+                patch.setattr(Feed, "read", interrupted)
+                next(watch)
+        finally:
+            signal.signal(signal.SIGUSR1, before)
+        assert next(watch).key == b"k"
+
+
+@pytest.mark.parametrize("where", ["lone", "answer"])
+@pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
+def test_what_is_interrupted_while_it_asks_is_asked_anew(face, where, tmp_path, monkeypatch):
+    # Once: it waited for the answer to a question that it had never sent.
+    link, lone = (Pool, Asked) if face == "RemoteDB" else (Line, LoneStream)
+
+    async def interrupted(*_: Any) -> None:
+        raise InterruptedError
+
+    with opened(face, tmp_path) as db:
+        position = db.position()
+        db.put(b"k", b"v")
+        if face == "RemoteDB":
+            step = db.watch(after=position).__next__
+        else:
+            watch = db._thing.watch(after=position)
+            step = lambda: db._loop.run(awaited(watch.__anext__()))  # noqa: E731
+        with monkeypatch.context() as patch, pytest.raises(InterruptedError):
+            patch.setattr(link if where == "lone" else lone, where, interrupted)
+            step()
+        assert step().key == b"k"
+
+
+def test_it_tells_what_expires_though_nobody_reads_it(own):
+    own.put(b"k", b"v", ttl=0.01)
+    watch = own.watch(after=own.position())
+    assert next(watch)[:2] == ("delete", b"k")
+
+
+def test_a_deadline_of_any_key_takes_nothing_from_a_look(db):
+    begin = db.position()
+    db.put(b"k", b"v", ttl=100)
+    assert told(db, after=begin)[0][:2] == ("put", b"k")
+
+
+def test_it_ends_for_whoever_waits_though_it_is_closed_in_between(tmp_path, monkeypatch):
+    # Once: who had just looked whether it was open slept for ever.
+    with marram.open(tmp_path / "data") as db:
+        watch = db.watch(after=db.position)
+        hush = Bell.hush
+
+        def closed_before(bell: Bell) -> None:
+            watch.close()
+            hush(bell)
+
+        monkeypatch.setattr(Bell, "hush", closed_before)
+        assert list(watch) == []

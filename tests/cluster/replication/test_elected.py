@@ -1,0 +1,162 @@
+"""Elected groups, from seeds: what elected.py says must hold, holds, whatever goes wrong.
+
+A failure names the seed; see it alone with elected.check_history(seed, engine). Mistakes that
+others made in earnest are planted here, and have to be found.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from marram.cluster.replication.acks import AckRules
+from marram.cluster.replication.election import Ask, Effect, Election, Role, Tip
+from tests.cluster.replication import elected
+from tests.cluster.replication.elected import ElectedWorld, Member
+from tests.cluster.replication.moments import MOMENTS, WatchedWorld
+from tests.cluster.replication.removing import RemovingWorld
+from tests.cluster.replication.steered import SteeredWorld
+from tests.depth import SEED, deep
+
+HISTORIES = deep(200)
+PARTS = 4
+PLANTED_MAX = 500  # histories in which a planted bug, or a rare moment, has to show itself
+TOGETHER = (144, 159, 136, 39, 223, 10, 18, 116, 26, 27, 63)
+"""Histories that came to every rare moment. They go first: if they no longer do, others have to."""
+
+HASTY = 21
+"""A history that shows the mistake of RemovingWorld."""
+
+FOUND: list[tuple[int, str | None]] = [
+    (312, None),  # only a member that had been voted out had the row that said so
+    (600, None),  # the same
+    (1038152, None),  # a group of one was lost while it grew: nothing can help there
+]
+
+
+def engine_of(seed: int) -> str | None:
+    """Most histories run on the model, some on each of the real engines."""
+    return {7: "memory", 8: "lsm"}.get(seed % 20)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", range(PARTS))
+def test_a_group_keeps_what_it_said_whoever_leads(part: int) -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(SEED + part, SEED + HISTORIES, PARTS):
+        counts += elected.check_history(seed, engine_of(seed))
+    if HISTORIES >= 100 * PARTS:
+        for what in ("elected", "handed over", "members changed", "went back", "lost for ever",
+                     "read, linearizable", "full sync"):  # fmt: skip
+            assert counts[what] >= 3, f"{what}: {counts[what]} times"
+
+
+@pytest.mark.slow
+def test_histories_come_to_every_rare_moment() -> None:
+    missing = set(MOMENTS)
+    assert len(missing) >= 100
+    for seed in (*TOGETHER, *range(SEED, SEED + PLANTED_MAX)):
+        if missing:
+            WatchedWorld(seed, missing, names=elected.names_of(seed)).run()
+    assert not missing
+
+
+@pytest.mark.slow
+def test_a_removed_node_stays_so_and_gets_to_know_it() -> None:
+    counts: Counter[str] = Counter()
+    for seed in range(SEED, SEED + deep(60)):
+        world = RemovingWorld(seed)
+        world.run()
+        counts += world.counts
+    for what in ("removed", "read it in its log", "learned it from a member"):
+        assert counts[what] >= 3, f"{what}: {counts[what]} times"
+
+
+@pytest.mark.slow
+def test_l9_needs_that_a_node_is_leaving_before_it_is_left_out() -> None:
+    for seed in (HASTY, *range(PLANTED_MAX)):
+        try:
+            RemovingWorld(seed, is_hasty=True).run()
+        except AssertionError as error:
+            assert "L9" in str(error)
+            return
+    pytest.fail(f"not found in {PLANTED_MAX} histories")
+
+
+@pytest.mark.parametrize(("seed", "engine"), FOUND)
+def test_what_failed_once_holds_now(seed: int, engine: str | None) -> None:
+    elected.check_history(seed, engine)
+
+
+# -- planted bugs ----------------------------------------------------------------------------------
+
+
+class VotesForShorterLogs(Election):
+    def _asked(self, sender: bytes, ask: Ask, tip: Tip, now_ns: int) -> list[Effect]:
+        return super()._asked(sender, ask, min(tip, (0, 1)), now_ns)
+
+
+class VotesTwice(Election):
+    def _asked(self, sender: bytes, ask: Ask, tip: Tip, now_ns: int) -> list[Effect]:
+        if self.role is not Role.LEADER:
+            self._vote = b""
+        return super()._asked(sender, ask, tip, now_ns)
+
+
+class CommitsWhatItFinds(Member):
+    """Calls all that is on its disk committed, after a restart."""
+
+    def start(self) -> None:
+        super().start()
+        self.known = self.store.last
+
+
+class CommitsAlone(Member):
+    """Waits for no other disk."""
+
+    def rules_of_reign(self) -> AckRules:
+        return AckRules()
+
+
+# Each with the history that found it, which goes first.
+PLANTED = [(VotesForShorterLogs, 0), (VotesTwice, 13), (CommitsWhatItFinds, 11), (CommitsAlone, 0)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("planted", "found_by"), PLANTED)
+def test_a_planted_bug_is_found(planted: type[Member] | type[Election], found_by: int) -> None:
+    """Those that chance does not find in time are in the model (test_model.py)."""
+    for seed in (found_by, *range(PLANTED_MAX)):
+        try:
+            if issubclass(planted, Member):
+                world: type[ElectedWorld] = type(
+                    "Planted", (ElectedWorld,), {"node_class": planted}
+                )
+                world(seed).run()
+            else:
+                ElectedWorld(seed, election=planted).run()
+        except AssertionError:
+            return
+    pytest.fail(f"not found in {PLANTED_MAX} histories")
+
+
+@pytest.mark.parametrize("is_kept", [True, False])
+def test_a_forgotten_vote_makes_two_leaders(is_kept: bool) -> None:
+    """Too rare for chance to find."""
+    world = SteeredWorld()
+    world.stand("a")
+    world.vote("b", "a")
+    voter = world.member("b")
+    voter.crash(0.0)
+    if not is_kept:
+        voter.ballot = (0, b"")
+    voter.start()
+    world.stand("c")
+    world.vote("b", "c")
+    world.hear_answers("a")
+    if is_kept:
+        world.hear_answers("c")
+    else:
+        with pytest.raises(AssertionError, match="L1: a and c lead"):
+            world.hear_answers("c")

@@ -1,0 +1,30 @@
+"""native/bulks.py, plain or compiled: B1."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from marram.foundation.native.bulks import BULK_BYTES, SET, Bulks, write_bulks
+
+SIZES = st.sampled_from([0, 1, 9, 10, 99, 100, 999, 1000, BULK_BYTES - 1, BULK_BYTES, 9999])
+ITEMS = st.one_of(SIZES.map(bytes), st.binary(max_size=20), st.sampled_from([1, None, "x", [b"y"]]))
+
+
+@given(st.lists(ITEMS, max_size=20), st.integers(0, 20))
+def test_b1_bulk_strings_are_written_up_to_the_first_other_item(items: list[Any], at: int) -> None:
+    at = min(at, len(items))
+    out: list[bytes] = []
+    stop = write_bulks(out, items, at)
+    assert b"".join(out) == b"".join(b"$%d\r\n%b\r\n" % (len(i), i) for i in items[at:stop])
+    assert all(type(item) is bytes and len(item) < BULK_BYTES for item in items[at:stop])
+    assert stop == len(items) or type(items[stop]) is not bytes or len(items[stop]) >= BULK_BYTES
+
+
+@given(st.lists(SIZES.map(bytes) | st.binary(max_size=20), max_size=9))
+def test_bulks_are_encoded_and_can_be_read(items: list[bytes]) -> None:
+    made = Bulks(SET, items)
+    assert made.wire == b"".join(b"$%d\r\n%b\r\n" % (len(item), item) for item in items)
+    assert (made.kind, made.count, made.items) == (SET, len(items), items)

@@ -1,0 +1,260 @@
+"""The page in the browser, in a real one: Debian's `chromium`, by Playwright.
+
+Without them these tests are skipped: pip install "marram[page-tests]", apt install chromium.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import marram.server
+from tests.server.serving import DEADLINE_S, Client, Running, serving
+
+CHROMIUM = shutil.which("chromium")
+FOLDER = Path(marram.server.__file__).parent / "console"
+MARKUP = "<script>window.ran = 1</script><img src=x onerror='window.ran = 1'>"
+
+
+def test_what_others_made_is_what_the_licences_name() -> None:
+    text = (FOLDER / "licences.txt").read_text()
+    named = dict(re.findall(r"^([\w.-]+)\n(?:    .*\n){2}    ([0-9a-f]{64})$", text, re.MULTILINE))
+    assert named == {
+        path.name: sha256(path.read_bytes()).hexdigest()
+        for path in FOLDER.iterdir()
+        if re.search(r"-\d+\.\d+", path.name)
+    }
+
+
+def test_only_files_of_the_folder_are_served(tmp_path: Path) -> None:
+    with serving(tmp_path, http_port=0) as running:
+        for name in ("../http.py", "..%2Fconfig.py", "%2e%2e/config.py", "/etc/passwd", "", "."):
+            with running.connect("http") as web:
+                web.send(f"GET /page/{name} HTTP/1.0\r\n\r\n".encode())
+                assert web.socket.recv(100).startswith(b"HTTP/1.1 404 "), name
+
+
+# -- in the browser --------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Any]:
+    playwright = pytest.importorskip("playwright.sync_api", reason="Playwright is not installed")
+    if CHROMIUM is None:
+        pytest.skip("there is no chromium on this machine")
+    with playwright.sync_playwright() as tool:
+        chromium = tool.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
+        yield chromium
+        chromium.close()
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+    with serving(tmp_path_factory.mktemp("page"), http_port=0, durability="none") as server:
+        yield server
+
+
+@pytest.fixture
+def server(running: Running) -> Iterator[Client]:
+    with running.connect() as client:
+        client.ask(b"FLUSHALL")
+        yield client
+
+
+@pytest.fixture
+def page(browser: Any, running: Running) -> Iterator[Any]:
+    context = browser.new_context(
+        base_url="http://{}:{}".format(*running.address("http")), reduced_motion="reduce"
+    )
+    context.set_default_timeout(DEADLINE_S * 1000)
+    yield context.new_page()
+    context.close()
+
+
+def test_every_view_is_accessible_silent_and_alone(page: Any, server: Client) -> None:
+    axe = pytest.importorskip("axe_playwright_python.sync_playwright").Axe()
+    server.ask(b"HSET", b"cart:1", b"apple", b"3")
+    server.ask(b"SET", b"product:1", b'{"price": 3}', b"EX", b"100")
+    for command in (b"ZADD z 1 a", b"RPUSH l a", b"SADD s a", b"XADD x * a 1"):
+        server.ask(*command.split())
+    heard: list[str] = []
+    page.on("console", lambda message: heard.append(message.text))
+    page.on("pageerror", lambda error: heard.append(str(error)))
+    page.on("request", lambda request: heard.append(request.url) if _is_foreign(request) else None)
+    for place, scheme, there in (
+        ("overview", "dark", "figure"), ("keys?key=cart:1", "light", "td"),
+        ("keys?key=product:1", "dark", "pre"), ("activity", "dark", "table"),
+        ("nodes", "light", "h2"), ("storage", "light", "table"), ("console", "light", "input"),
+    ):  # fmt: skip
+        page.emulate_media(color_scheme=scheme)
+        page.goto(f"/#/{place}")
+        page.locator(f"main {there}").first.wait_for()
+        for width in (1280, 390):
+            page.set_viewport_size({"width": width, "height": 800})
+            found = axe.run(page).response["violations"]
+            assert not found, (place, width, json.dumps(found, indent=1)[:3000])
+    assert heard == []
+
+
+def _is_foreign(request: Any) -> bool:
+    return not request.url.startswith(("http://127.0.0.1:", "http://localhost:"))
+
+
+def test_keys_are_found_read_and_edited_by_keyboard(page: Any, server: Client) -> None:
+    for number in range(20):
+        server.ask(b"SET", b"a:%02d" % number, b"")
+    server.ask(b"SET", b"b:<b>", MARKUP.encode())
+    page.goto("/")
+    page.locator("main figure").first.wait_for()
+    page.keyboard.press("/")
+    page.locator("#search:focus").wait_for()
+    page.keyboard.type("b:")
+    page.get_by_text("1 key", exact=True).wait_for()
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("ArrowDown")
+    assert page.locator("pre.value").inner_text() == MARKUP
+    assert page.url.endswith("/#/keys?prefix=b:&key=b:%3Cb%3E")
+    page.keyboard.press("e")
+    page.locator("textarea.value:focus").fill("new")
+    page.keyboard.press("Control+Enter")
+    page.locator("pre.value >> text=new").wait_for()
+    assert server.ask(b"GET", b"b:<b>") == b"new"
+    page.reload()  # the URL says where one is
+    page.locator("pre.value >> text=new").wait_for()
+    page.keyboard.press("Escape")
+    page.locator("text=Choose a key").wait_for()
+    page.keyboard.press("?")
+    page.locator("dialog[open]").wait_for()
+    page.keyboard.press("Escape")
+    page.locator("dialog").wait_for(state="detached")
+    assert page.evaluate("window.ran") is None
+
+
+def test_another_database_is_chosen_where_there_is_one(page: Any, server: Client) -> None:
+    server.ask(b"SET", b"k", b"of 0")
+    server.ask(b"SELECT", b"3")
+    server.ask(b"SET", b"k", b"of 3")
+    page.goto("/#/keys?key=k")
+    page.locator("pre.value >> text=of 0").wait_for()
+    page.get_by_label("Database").select_option("3")
+    page.get_by_role("option").filter(has_text="k").click()
+    page.locator("pre.value >> text=of 3").wait_for()
+    assert page.url.endswith("/#/keys?database=3&key=k")
+
+
+def test_a_lost_race_is_shown_and_loses_nothing(page: Any, server: Client) -> None:
+    server.ask(b"SET", b"k", b"1\r\n", b"EX", b"1000")
+    page.goto("/#/keys?key=k")
+    page.get_by_role("button", name="Edit").click()
+    page.locator("textarea.value").fill("mine\n")
+    server.ask(b"SET", b"k", b"theirs", b"KEEPTTL")
+    page.get_by_role("button", name="Save").click()
+    page.locator(".notice pre >> text=theirs").wait_for()
+    assert server.ask(b"GET", b"k") == b"theirs"
+    page.get_by_role("button", name="Save all the same").click()
+    page.locator("pre.value >> text=mine").wait_for()
+    assert server.ask(b"GET", b"k") == b"mine\r\n"  # with the line ends it had
+    assert server.ask(b"TTL", b"k") > 0
+
+
+TYPES: list[tuple[str, str, dict[str, str], list[bytes], Any]] = [
+    # type, what the form is given, what is edited then, what reads it, what that replies
+    ("hash", "a=1", {"Value": "2\n3"}, [b"HGETALL"], [b"a", b"2\n3"]),
+    ("list", "x\ny", {"Value": "2"}, [b"LRANGE", b"0", b"-1"], [b"2", b"y"]),
+    ("set", "x", {"Member": "2"}, [b"SMEMBERS"], [b"2"]),
+    (
+        "sorted set",
+        "x=1",
+        {"Score": "2.5"},
+        [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
+        [b"x", b"2.5"],
+    ),
+    ("stream", "a=1", {}, [b"XLEN"], 1),
+]
+
+
+def test_each_type_is_made_edited_and_emptied(page: Any, server: Client) -> None:
+    dialog = page.locator("dialog")
+
+    def press(name: str) -> None:
+        dialog.get_by_role("button", name=name).click()
+        dialog.wait_for(state="detached")
+
+    page.goto("/#/keys")
+    for kind, given, edited, (command, *options), there in TYPES:
+        page.get_by_role("button", name="New").click()
+        dialog.get_by_label("Key", exact=True).fill(kind)
+        dialog.locator("select").select_option(kind)
+        dialog.locator("textarea").fill(given)
+        press("Create")
+        page.locator(f"h2 >> text={kind}").wait_for()
+        page.locator("tbody tr").first.wait_for()
+        if edited:
+            page.get_by_role("button", name="Edit").first.click()
+            for label, text in edited.items():
+                dialog.get_by_label(label).fill(text)
+            press("Save")
+        assert server.ask(command, kind.encode(), *options) == there
+        for _ in given.split("\n"):
+            page.get_by_role("button", name="Remove").first.click()
+            press("Remove")
+        page.locator("text=There is no such key").or_(page.locator("text=0 of 0")).wait_for()
+
+
+def test_the_console_runs_commands_and_writes_what_they_reply(page: Any, server: Client) -> None:
+    page.goto("/#/console")
+    for command, written in (
+        ('HSET h "a b" \\x', "1"),
+        ("HGETALL h", "a b  \\x"),
+        ("ZADD z 1 a inf b", "2"),
+        ("ZRANGE z 0 -1 WITHSCORES", "1) 1) a\n   2) 1\n2) 1) b\n   2) inf"),
+        ("GET h", "Operation against a key holding the wrong kind of value"),
+    ):
+        page.get_by_label("Command").fill(command)
+        page.keyboard.press("Enter")
+        turn = page.locator(".turn").filter(has_text=command)
+        assert turn.locator("pre").inner_text() == written
+
+
+def test_a_long_list_of_keys_keeps_few_in_the_document(page: Any, server: Client) -> None:
+    for start in range(0, 3000, 1000):
+        pairs = [word for n in range(start, start + 1000) for word in (b"k%05d" % n, b"")]
+        server.ask(b"MSET", *pairs)
+    page.goto("/#/keys")
+    page.locator("#keys >> text=k00000").wait_for()
+    page.locator("#keys").focus()
+    while not page.locator("#keys >> text=k02999").count():
+        page.keyboard.press("End")
+    assert page.locator("#keys li").count() < 100
+
+
+def test_who_needs_a_password_is_asked_and_sees_what_she_may(browser: Any, tmp_path: Path) -> None:
+    with serving(tmp_path, http_port=0, password="secret") as running, running.connect() as root:
+        root.ask(b"AUTH", b"secret")
+        root.ask(
+            b"ACL", b"SETUSER", b"eve", b"on", b">evesecret", b"~eve:*", b"+@read", b"+acl|whoami"
+        )
+        root.ask(b"SET", b"eve:1", b"hers")
+        root.ask(b"SET", b"other", b"not hers")
+        context = browser.new_context(base_url="http://{}:{}".format(*running.address("http")))
+        page = context.new_page()
+        page.goto("/#/keys?prefix=eve:&key=eve:1")
+        page.get_by_label("User").fill("eve")
+        page.get_by_label("Password").fill("wrong")
+        page.keyboard.press("Enter")
+        page.get_by_role("alert").wait_for()
+        page.get_by_label("Password").fill("evesecret")
+        page.keyboard.press("Enter")
+        page.locator("pre.value >> text=hers").wait_for()
+        page.goto("/#/keys?key=other")
+        page.locator("text=You have no right").first.wait_for()
+        page.goto("/#/overview")
+        page.locator("text=You have no right").first.wait_for()
+        context.close()

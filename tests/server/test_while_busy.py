@@ -1,0 +1,72 @@
+"""Clients that come while a script is busy are answered, and lose nothing
+(listeners/while_busy.py).
+"""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import pytest
+
+import marram
+from marram.foundation.protocol.replies import OK, ErrorReply
+from tests.e2e.process import ServerProcess
+from tests.server.serving import Client, serving
+
+pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts")
+
+
+def make_busy(caller: Client, known: Client, script: bytes) -> None:
+    """Have the server run a script, until others are told so."""
+    known.ask(b"CONFIG", b"SET", b"busy-reply-threshold", b"1")
+    caller.command(b"EVAL", script + b" while true do end", b"0")
+    while not is_busy(known.ask(b"PING")):
+        pass
+
+
+def is_busy(reply: object) -> bool:
+    return isinstance(reply, ErrorReply) and reply.text.startswith("BUSY ")
+
+
+def test_y1_replies_stay_in_order_and_y2_a_newcomer_is_a_client_like_any_other(
+    tmp_path: Path,
+) -> None:
+    value = b"v" * 5_000_000  # more than the sockets take: the loop's transport keeps the rest
+    with (
+        serving(tmp_path) as running,
+        running.connect() as caller,
+        running.connect() as known,
+        running.connect() as slow,
+    ):
+        slow.ask(b"SET", b"k", value)
+        slow.command(b"GET", b"k")
+        assert slow.read(1) == b"$"
+        make_busy(caller, known, b"")
+        slow.command(b"GET", b"k")
+        with running.connect() as newcomer, running.connect() as gone:
+            gone.socket.shutdown(socket.SHUT_RDWR)
+            assert is_busy(newcomer.ask(b"GET", b"k"))
+            known.send(b"*2\r\n$6\r\nSTRLEN\r\n$1")  # half a request now, half of it later
+            assert newcomer.ask(b"SCRIPT", b"KILL") == OK
+            assert "killed by user" in str(caller.reply())
+            known.send(b"\r\nk\r\n")
+            assert slow.read(len(value) + 11) == b"5000000\r\n" + value + b"\r\n"
+            assert slow.reply() == value  # not run before the first was taken
+            assert known.reply() == len(value)
+            for client in (newcomer, caller, slow):
+                assert client.ask(b"STRLEN", b"k") == len(value)
+
+
+def test_a_server_told_to_end_meanwhile_keeps_nothing_of_the_script(tmp_path: Path) -> None:
+    # A process of its own: it ends without a word to anybody.
+    with ServerProcess(tmp_path / "data") as server:
+        address = ("127.0.0.1", server.ports["resp"])
+        with Client(address) as caller, Client(address) as other:
+            other.ask(b"SET", b"k", b"1")
+            make_busy(caller, other, b"redis.call('incr', 'k')")
+            assert "UNKILLABLE" in str(other.ask(b"SCRIPT", b"KILL"))
+            other.command(b"SHUTDOWN", b"NOSAVE")
+            assert other.rest() == b""
+    with marram.open(tmp_path / "data") as db:
+        assert db[b"k"] == b"1"

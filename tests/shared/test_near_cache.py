@@ -1,0 +1,235 @@
+"""Near reads: what a process remembers of a shared directory is never older than what it would be
+told.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final
+
+import pytest
+
+import marram
+from marram.api.client import calls
+from marram.api.client.calls import Call
+from marram.api.client.near_cache import AGAIN_S, Near, Unknown
+from marram.foundation.env.key_versions import ALL
+from tests.api.client.faces import open_shared, wait_ended
+from tests.shared.test_processes import kill, owner_of, until
+
+
+@pytest.fixture(scope="module")
+def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Any, Any]]:
+    """A handle that remembers, and another process's, as it were: one that does not."""
+    directory = tmp_path_factory.mktemp("near")
+    with (
+        open_shared(directory, durability="none", max_bytes=1 << 20, eviction="lru") as db,
+        marram.open(directory / "data", shared=True, near_bytes=0) as other,
+    ):
+        yield db, other
+
+
+def say(db: Any, *commands: str) -> None:
+    """Run commands of a server's, whatever they answer."""
+    db.call(Call([text.encode().split() for text in commands], lambda replies: None, writes=True))
+
+
+def owners_calls(db: Any) -> int:
+    """How many GETs the owner was asked."""
+    found: list[int] = []
+    stats = Call([(b"INFO", b"commandstats")], lambda replies: found.append(_gets(replies[0])))
+    db.call(stats)
+    return found[0]
+
+
+def _gets(reply: Any) -> int:
+    lines = getattr(reply, "data", reply).decode().splitlines()
+    row = next((line for line in lines if line.startswith("cmdstat_get:")), "calls=0,")
+    return int(row.partition("calls=")[2].partition(",")[0])
+
+
+def test_what_was_read_is_not_asked_for_again(both: tuple[Any, Any]) -> None:
+    db, other = both
+    other.put(b"k", b"v")
+    assert db.get(b"k") == b"v"
+    assert db.get(b"none") is None
+    before = owners_calls(other)
+    for _ in range(100):
+        assert db.get(b"k") == db[b"k"] == b"v"
+        assert db.get(b"none", b"other") == b"other"
+        assert b"none" not in db
+    assert owners_calls(other) == before
+
+
+def test_what_was_put_is_not_asked_for_unless_another_put_came_behind(
+    both: tuple[Any, Any],
+) -> None:
+    db, other = both
+    before = owners_calls(other)
+    db.put(b"k", b"mine")
+    assert db.get(b"k") == b"mine"
+    assert owners_calls(other) == before
+    put = db._home.near.putting(calls.put(b"k", b"mine", None))
+
+    def read(replies: list[Any]) -> None:
+        other.put(b"k", b"theirs")
+        put.read(replies)
+
+    db.call(put._replace(read=read))
+    assert db.get(b"k") == b"theirs"
+
+
+def fill(db: Any) -> None:
+    for number in range(200):
+        db.put(b"large-%d" % number, bytes(10_000))
+
+
+ROADS: Final[dict[str, Callable[[Any], object]]] = {
+    "put": lambda db: db.put(b"k", b"new"),
+    "put with a deadline": lambda db: db.put(b"k", b"new", ttl=100),
+    "put_many": lambda db: db.put_many({b"a": b"", b"k": b"new"}),
+    "delete": lambda db: db.delete(b"k"),
+    "increment": lambda db: db.increment(b"k"),
+    "compare_and_set": lambda db: db.compare_and_set(b"k", b"1", b"2"),
+    "clear": lambda db: db.clear(),
+    "a hash": lambda db: say(db, "DEL k", "HSET k f v"),
+    "RENAME": lambda db: say(db, "SET other new", "RENAME other k"),
+    "APPEND": lambda db: say(db, "APPEND k 1"),
+    "SWAPDB": lambda db: say(db, "SWAPDB 0 1"),
+    "FLUSHALL": lambda db: say(db, "FLUSHALL"),
+    "EXEC": lambda db: say(db, "MULTI", "SET a b", "SET k new", "EXEC"),
+    "a script": lambda db: say(db, "EVAL return(redis.call('SET','k','new')) 0"),
+    "an eviction": fill,
+}
+
+
+@pytest.mark.parametrize("road", ROADS)
+def test_n1_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], road: str) -> None:
+    db, other = both
+    other.clear()
+    other.put(b"k", b"1")
+    assert db.get(b"k") == b"1"
+
+    def told(handle: Any) -> Any:
+        try:
+            return handle.get(b"k")
+        except marram.Error as error:  # it is not a string any more
+            return type(error)
+
+    ROADS[road](other)
+    assert told(db) == told(other) != b"1"
+    other.delete(b"k")
+    assert db.get(b"k") is None
+
+
+def test_n1_a_transaction_and_a_batch_are_seen(both: tuple[Any, Any]) -> None:
+    db, other = both
+    for number, begin in enumerate((other.transaction, other.batch)):
+        assert db.get(b"t%d" % number) is None
+        with begin() as changes:
+            changes.put(b"t%d" % number, b"v")
+        assert db.get(b"t%d" % number) == b"v"
+
+
+def test_n2_a_key_is_gone_when_its_time_is_over(both: tuple[Any, Any]) -> None:
+    db, other = both
+    other.put(b"short", b"v", ttl=0.2)
+    found: bytes | None = b"v"
+    while found is not None:
+        is_over = other.get(b"short") is None
+        found = db.get(b"short")
+        assert not (is_over and found)
+    other.put(b"short", b"v", ttl=0.2)
+    assert db.get(b"short") == b"v"
+    other.persist(b"short")
+    until(lambda: other.ttl(b"short") is None)
+    assert db.get(b"short") == b"v"
+
+
+def test_n1_other_keyspaces_have_their_own_values(both: tuple[Any, Any]) -> None:
+    db, other = both
+    db.put(b"k", b"0")
+    db.keyspace(1).put(b"k", b"1")
+    for _ in range(2):
+        assert (db.get(b"k"), db.keyspace(1).get(b"k")) == (b"0", b"1")
+    other.keyspace(1).delete(b"k")
+    assert (db.get(b"k"), db.keyspace(1).get(b"k")) == (b"0", None)
+
+
+def test_t2_who_has_the_directory_alone_meanwhile_is_seen_too(tmp_path: Path) -> None:
+    with open_shared(tmp_path) as db:
+        db.put(b"k", b"v")
+        assert db.get(b"k") == b"v"
+        kill(owner_of(tmp_path / "data"), signal.SIGTERM)
+        with marram.open(tmp_path / "data") as alone:
+            alone.put(b"k", b"new")
+        assert db.get(b"k") == b"new"
+
+
+def test_a_directory_that_is_made_anew_has_no_old_values(tmp_path: Path) -> None:
+    with open_shared(tmp_path) as db:
+        db.put(b"k", b"v")
+        assert db.get(b"k") == b"v"
+        kill(owner_of(tmp_path / "data"))
+        (tmp_path / "data").rename(tmp_path / "old")
+        (tmp_path / "data").mkdir()
+        assert db.get(b"l") is None  # which asks, and finds the new one
+        assert db.get(b"k") is None
+
+
+def test_a_closed_handle_remembers_nothing(tmp_path: Path) -> None:
+    with open_shared(tmp_path) as db:
+        assert db.get(b"k") is None
+        db.close()
+        with pytest.raises(marram.Closed):
+            db.get(b"k")
+
+
+def test_coroutines_have_near_reads_too(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with marram.open_async(tmp_path / "data", shared=True, linger_s=0.1) as db:
+            with marram.open(tmp_path / "data", shared=True, near_bytes=0) as other:
+                await db.put(b"k", b"v")
+                assert await db.get(b"k") == b"v"
+                before = owners_calls(other)
+                assert await db.get(b"k") == b"v"
+                assert owners_calls(other) == before
+                other.put(b"k", b"new")
+                assert await db.get(b"k") == b"new"
+
+    asyncio.run(main())
+    wait_ended(tmp_path / "data")
+
+
+def unchanged() -> SimpleNamespace:
+    """Counters of a directory where nothing changes."""
+    counts = [0] * (ALL + 1)
+    return SimpleNamespace(counts=counts, count_of=lambda key: 0, has_deadlines=lambda: False)
+
+
+def test_n3_what_is_read_often_stays_within_the_limit() -> None:
+    touches: Any = unchanged()
+    near = Near(touches, 100_000, tells_uses=False)
+    for number in range(1000):
+        near.asked(b"%d" % number).read([bytes(1000)])
+        near.get(b"0")
+        assert near.size_bytes <= 100_000
+    assert near.get(b"0") == near.get(b"999") == bytes(1000)
+    assert isinstance(near.get(b"1"), Unknown)
+    near.asked(b"large").read([bytes(50_000)])
+    assert isinstance(near.get(b"large"), Unknown)
+
+
+def test_n4_an_owner_that_evicts_by_uses_hears_of_them() -> None:
+    touches: Any = unchanged()
+    now_ns = 1
+    near = Near(touches, 100_000, tells_uses=True, now_ns=lambda: now_ns)
+    near.asked(b"k").read([b"v"])
+    now_ns += int(AGAIN_S * 1e9) - 1
+    assert near.get(b"k") == b"v"
+    now_ns += 1
+    assert isinstance(near.get(b"k"), Unknown)

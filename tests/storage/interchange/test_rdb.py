@@ -1,0 +1,105 @@
+"""DUMP's payloads (rdb.py R1, R2); in tests/differential/test_dump.py Redis reads them."""
+
+from __future__ import annotations
+
+import struct
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from marram.foundation.coding.checksum import crc64
+from marram.foundation.coding.collections import (
+    ADD,
+    HASH,
+    LIST,
+    PUSH_TAIL,
+    SET,
+    SORTED_SET,
+    UNTIL,
+    number,
+    score_bytes,
+    step,
+)
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.coding.live import made_by
+from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, STREAM, number_bytes
+from marram.storage.interchange.rdb import VERSION, NotWhole, payload_of, value_of
+
+ID = (7).to_bytes(16, "big")
+GROUPED = [
+    step(ADD, [ID, b"f", b"v"]),
+    step(GROUP, [b"g", ID, number_bytes(2)]),
+    step(CONSUMER, [b"g", b"ann", number_bytes(5)]),
+    step(PENDING, [b"g", b"ann", ID, number_bytes(5), number_bytes(1)]),
+]
+VALUES = {
+    TYPE_STRING: b"12345",
+    LIST: made_by(LIST, step(PUSH_TAIL, [b"a", b"-1", b"--1", b"x" * 70])),
+    SET: made_by(SET, step(ADD, [b"a", b"70000"])),
+    HASH: made_by(HASH, step(ADD, [b"f", b"v", b"g", b"1"])),
+    SORTED_SET: made_by(SORTED_SET, step(ADD, [score_bytes(1.5), b"m", score_bytes(2), b"n"])),
+    STREAM: made_by(STREAM, b"".join(GROUPED)),
+}
+TIMED = made_by(
+    HASH,
+    step(ADD, [b"f", b"v", b"g", b"1", b"h", b"2"])
+    + step(UNTIL, [number(9000), b"f", number(10**12), b"h"]),
+)
+FORMS = [0, 1, 2, 4, 5, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25]
+
+
+def sealed(body: bytes) -> bytes:
+    """A payload with a right checksum, whatever it says."""
+    body += struct.pack("<H", VERSION)
+    return body + struct.pack("<Q", crc64(body))
+
+
+@pytest.mark.parametrize("type_", VALUES)
+def test_r1_a_value_comes_back(type_: int) -> None:
+    payload = payload_of(type_, VALUES[type_])
+    assert value_of(payload) == (type_, VALUES[type_])
+    for damaged in (payload[:-1], payload[:5], payload[:-8] + bytes(8), b"\xff" + payload[1:]):
+        with pytest.raises(NotWhole):
+            value_of(damaged)
+
+
+def test_r1_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None:
+    payload = payload_of(HASH, TIMED)
+    assert value_of(payload) == (HASH, TIMED)
+    assert (payload[0], payload[-10]) == (24, 12)
+    # As Redis 7.4 packs a small one: a listpack of f, v and its deadline, and g, 1 and 0.
+    words = b"\x81f\x02" + b"\x81v\x02" + b"\xf1\x10\x27\x03" + b"\x81g\x02" + b"\1\1" + b"\0\1"
+    packed = struct.pack("<IH", len(words) + 7, 6) + words + b"\xff"
+    packed = b"\x19" + number(10000) + bytes((len(packed),)) + packed
+    steps = step(ADD, [b"f", b"v", b"g", b"1"]) + step(UNTIL, [number(10000), b"f"])
+    assert value_of(sealed(packed)) == (HASH, made_by(HASH, steps))
+    flat = b"\x16\2\1f\1v" + number(10000) + b"\1g\1" + b"1" + b"\xff" * 8
+    assert value_of(sealed(flat)) == (HASH, made_by(HASH, steps)), "as Valkey 9 writes it"
+
+
+@pytest.mark.parametrize("type_", VALUES)
+@given(data=st.data())
+def test_r2_a_forgery_is_a_value_or_refused(type_: int, data: st.DataObject) -> None:
+    body = bytearray(payload_of(type_, VALUES[type_])[:-10])
+    for _ in range(data.draw(st.integers(1, 4))):
+        body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
+    read(bytes(body))
+
+
+@given(form=st.sampled_from(FORMS), rest=st.binary(max_size=60))
+@example(form=5, rest=b"\1\1a" + struct.pack("<d", float("nan")))
+@example(form=1, rest=b"\0")
+@example(form=2, rest=b"\x81" + b"\xff" * 8)
+def test_r2_anything_is_a_value_or_refused(form: int, rest: bytes) -> None:
+    read(bytes((form,)) + rest)
+
+
+def read(body: bytes) -> None:
+    """What is taken is a value of its type, and the same if it is read again."""
+    try:
+        type_, value = value_of(sealed(body))
+    except ValueError:
+        return
+    assert type_ == TYPE_STRING or made_by(type_, value) == value
+    assert value_of(payload_of(type_, value)) == (type_, value)

@@ -1,0 +1,328 @@
+"""store/eviction.py and storage/store/key_usage.py: the bound holds, and whose turn it is goes."""
+
+from __future__ import annotations
+
+import random
+from collections import OrderedDict
+from itertools import pairwise
+
+import pytest
+
+import marram
+from marram.api.embedded.db import DB
+from marram.api.recipes.lock import LOCKS
+from marram.api.recipes.queue_keys import QUEUES
+from marram.errors import Conflict, StoreFull
+from marram.foundation.coding.batch import put_of
+from marram.foundation.native.packed import KEY_BYTES
+from marram.foundation.options import EVICTIONS
+from marram.storage.store import eviction
+from marram.storage.store.key_usage import FREQUENCY_NEW, Uses
+from tests.depth import SEED
+from tests.simulated.disk import MemoryEnv
+from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all
+
+
+def open_db(env: MemoryEnv, **options: object) -> DB:
+    return marram.open(DIRECTORY, env=env, **{"durability": "none", **options})  # type: ignore[arg-type]
+
+
+class ExactLru:
+    """What the store does, as simply as it can be said."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self.held: OrderedDict[bytes, int] = OrderedDict()  # key -> bytes, used last at the end
+        self._max_bytes = max_bytes
+
+    def put(self, key: bytes, size: int) -> None:
+        added = len(key) + size + KEY_BYTES
+        others = [other for other in self.held if other != key]
+        missing = sum(self.held[other] for other in others) + added - self._max_bytes
+        for other in others:
+            if missing <= 0:
+                break
+            missing -= self.held.pop(other)
+        self.held[key] = added
+        self.held.move_to_end(key)
+
+    def get(self, key: bytes) -> None:
+        if key in self.held:
+            self.held.move_to_end(key)
+
+
+def test_lru_of_few_keys_is_exact_and_replays_find_the_same() -> None:
+    rng = random.Random(SEED)
+    env = MemoryEnv()
+    options = {"max_bytes": 10_000, "eviction": "lru"}
+    db, model = open_db(env, **options), ExactLru(10_000)
+    for step in range(1500):
+        key = b"%d" % rng.randrange(100)
+        if rng.random() < 0.5:
+            size = rng.randrange(400)
+            db.put(key, bytes(size))
+            model.put(key, size)
+        else:
+            assert (db.get(key) is not None) == (key in model.held), step
+            model.get(key)
+        if step % 100 == 0:
+            assert set(db) == set(model.held), step
+            assert db.store.engine.bounded_bytes() == sum(model.held.values()) <= 10_000
+    db.store.sync()
+    disk = env.crash_clone(0.0, 0)
+    db.close()
+    for left in (env, disk):
+        with open_db(left) as again:
+            assert set(again) == set(model.held)
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+@pytest.mark.parametrize("policy", EVICTIONS)
+def test_v2_the_bound_holds_after_each_write_and_only_keys_of_the_policy_go(
+    engine: str, policy: str
+) -> None:
+    rng = random.Random(f"{SEED} {policy}")
+    limit, mean = 30_000, 500 + (KEY_BYTES if engine == "memory" else 0)
+    by_deadline = policy == "ttl" or policy.startswith("volatile")
+    with open_db(
+        MemoryEnv(), engine=engine, max_bytes=limit, eviction=policy, memtable_bytes=8000
+    ) as db:
+        stay: set[bytes] = set()
+        refused = 0
+        for number in range(400):
+            key, lasts = b"%04d" % rng.randrange(300), rng.random() < 0.1
+            try:
+                db.put(key, rng.randbytes(rng.randrange(1000)), None if lasts else 1000 + number)
+            except StoreFull:
+                refused += 1
+            else:
+                (stay.add if lasts else stay.discard)(key)
+            if number % 20 == 0:
+                # Of the lsm engine's tables it is an estimate: garbage is not told from values.
+                slack = 0 if engine == "memory" else limit // 4
+                assert sum(len(k) + len(v) for k, v in db.scan()) <= limit + slack
+            if number == 200:
+                db.checkpoint()
+        evicted = db.stats()["eviction"]["evicted_keys"]
+        assert (refused > 0) == (policy == "none")
+        assert (evicted > 0) == (policy != "none")
+        assert not by_deadline or stay <= set(db)
+        assert len(db) > limit / mean / 3, "no more than is needed"
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+@pytest.mark.parametrize("policy", [policy for policy in EVICTIONS if policy != "none"])
+def test_v2_a_large_write_takes_the_room_of_many_small_keys_though_others_stay(
+    engine: str, policy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for few in (1000, 50):
+        monkeypatch.setattr(eviction, "FEW", few)
+        limit = 200 * (KEY_BYTES if engine == "memory" else 0) + 30_000
+        with open_db(MemoryEnv(), engine=engine, max_bytes=limit, eviction=policy) as db:
+            jobs = [QUEUES.encode() + b"%d" % number for number in range(30)]
+            for number, key in enumerate([*jobs, *(b"%d" % number for number in range(170))]):
+                db.put(key, bytes(100), ttl=1000 + number)
+            db.put(b"large", bytes(20_000), ttl=5000)
+            assert b"large" in db
+            assert set(jobs) <= set(db)
+
+
+def test_what_memtables_hold_is_counted_exactly() -> None:
+    rng = random.Random(SEED)
+    with open_db(MemoryEnv(), engine="lsm") as db:
+        for _ in range(500):
+            key = b"%d" % rng.randrange(50)
+            if rng.random() < 0.5:
+                db.put(key, bytes(rng.randrange(100)))
+            else:
+                db.delete(key)
+        held = sum(len(key) + len(value) for key, value in db.scan())
+        assert db.store.engine.bounded_bytes() == held
+        db.clear()
+        db.put(b"k", b"v")
+        assert db.store.engine.bounded_bytes() == 2
+
+
+def test_ttl_evicts_those_whose_deadlines_are_next() -> None:
+    with open_db(MemoryEnv(), max_bytes=20 * (KEY_BYTES + 12), eviction="ttl") as db:
+        numbers = random.Random(SEED).sample(range(99), 99)
+        for number in (*numbers, 99):
+            db.put(b"%02d" % number, bytes(10), ttl=100 + number)
+        assert list(db) == [b"%02d" % number for number in range(80, 100)]
+
+
+def test_ttl_finds_the_next_ones_also_for_a_write_that_takes_the_room_of_many(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(eviction, "FEW", 10)
+    with open_db(MemoryEnv(), max_bytes=600 * (KEY_BYTES + 13), eviction="ttl") as db:
+        for number in random.Random(SEED).sample(range(600), 600):
+            db.put(b"%03d" % number, bytes(10), ttl=100 + number)
+        db.put(b"large", bytes(400 * (KEY_BYTES + 13)))
+        kept = [key for key in db if key != b"large"]
+        assert kept == [b"%03d" % number for number in range(600 - len(kept), 600)]
+        assert 150 < len(kept) < 200
+
+
+def test_lfu_keeps_what_is_used_often() -> None:
+    with open_db(MemoryEnv(), max_bytes=20 * (KEY_BYTES + 12), eviction="lfu") as db:
+        for number in range(100):
+            db.put(b"%02d" % number, bytes(10))
+            for often in (b"00", b"07"):
+                db.get(often)
+        assert b"00" in db
+        assert b"07" in db
+
+
+def test_lru_of_many_keys_is_nearly_as_good_as_exact(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(eviction, "FEW", 50)
+    rng = random.Random(SEED)
+    size = 200
+    keys = [b"%05d" % int(1000 * rng.random() ** 3) for _ in range(4000)]
+    exact: OrderedDict[bytes, None] = OrderedDict()
+    hits = {"exact": 0, "lru": 0}
+    with open_db(MemoryEnv(), max_bytes=size * (KEY_BYTES + 5), eviction="lru") as db:
+        for key in keys:
+            if key in exact:
+                hits["exact"] += 1
+                exact.move_to_end(key)
+            else:
+                exact[key] = None
+                if len(exact) > size:
+                    exact.popitem(last=False)
+            if db.get(key) is None:
+                db.put(key, b"")
+            else:
+                hits["lru"] += 1
+    assert hits["lru"] > 0.95 * hits["exact"]
+
+
+def test_v4_one_write_evicts_so_many_keys_and_the_next_goes_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(eviction, "KEYS_MAX", 10)
+    with open_db(MemoryEnv(), max_bytes=10_000, eviction="lru") as db:
+        for number in range(50):
+            db.put(b"%d" % number, b"")
+        for left in (41, 31):
+            db.put(b"large", bytes(9_000))
+            assert len(db) == left
+        while db.store.evict():
+            pass
+        assert db.store.engine.bounded_bytes() <= 10_000
+
+
+def test_v5_what_has_expired_goes_first_and_locks_never() -> None:
+    env = MemoryEnv()
+    assert (LOCKS.encode(), QUEUES.encode()) == eviction._KEPT
+    with open_db(env, max_bytes=10 * (KEY_BYTES + 30), eviction="lru") as db:
+        lock = LOCKS.encode() + b"{x}"
+        db.put(lock, b"1")
+        db.put(b"old", b"")
+        for number in range(5):
+            db.put(b"dead %d" % number, bytes(20), ttl=1)
+        env.advance(2000)
+        for number in range(8):
+            db.put(b"%d" % number, bytes(20))
+        assert b"old" in db
+        for number in range(50):
+            db.put(b"%d" % number, bytes(20))
+        assert b"old" not in db
+        assert lock in db
+
+
+def test_v5_few_keys_that_may_go_are_found_among_many_that_stay() -> None:
+    with open_db(MemoryEnv(), eviction="lru") as db:
+        for number in range(5000):
+            db.put(QUEUES.encode() + b"%d" % number, b"")
+        for number in range(50):
+            db.put(b"%d" % number, b"")
+        rules = db.store.eviction.rules
+        db.store.eviction.follow(rules._replace(max_bytes=db.store.engine.bounded_bytes()))
+        for number in range(50, 500):
+            db.put(b"%d" % number, b"")
+        assert len(db) >= 5000
+
+
+@pytest.mark.parametrize("engine", ["memory", "lsm"])
+def test_v1_a_snapshot_keeps_what_is_evicted_and_a_transaction_notices(engine: str) -> None:
+    with open_db(MemoryEnv(), engine=engine, max_bytes=2000, eviction="lru") as db:
+        db.put(b"a", bytes(900))
+        with db.snapshot() as snapshot, pytest.raises(Conflict), db.transaction() as transaction:
+            assert transaction.get(b"a") is not None
+            transaction.put(b"b", b"")
+            db.put(b"c", bytes(1500))
+            assert b"a" not in db
+            assert snapshot.get(b"a") == bytes(900)
+
+
+def test_v1_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
+    primary = open_store(MemoryEnv())
+    put(primary, *(b"%d" % number for number in range(5)), value=bytes(500))
+    store = open_store(MemoryEnv(), max_bytes=1000, eviction="lru")
+    store.follow()
+    for frame in read_all(primary, 0):
+        store.write_frame(frame)
+    primary.close()
+    assert not store.evict()
+    assert len(store.engine.spaces[0]) == 5
+    store.lead()
+    store.wait(store.write(put_of(None, 0, b"new", b"")))
+    assert store.engine.bounded_bytes() <= 1000
+    store.close()
+
+
+def test_v3_a_unit_may_pass_the_bound_and_what_is_too_much_goes_after_it() -> None:
+    store = open_store(MemoryEnv(), max_bytes=5000, eviction="lru")
+    for _ in range(2):
+        store.commit.begin_unit(1000)
+        for number in range(40):
+            store.write(put_of(None, 0, b"%d" % number, b""))
+        assert len(store.engine.spaces[0]) == 40
+        store.commit.end_unit()
+        assert store.engine.bounded_bytes() <= 5000
+    store.close()
+
+
+# -- uses ------------------------------------------------------------------------------------------
+
+
+def keys_of(count: int) -> list[bytes]:
+    return [b"key %d" % number for number in range(count)]
+
+
+def test_u1_uses_by_time_keep_their_order_while_keys_come() -> None:
+    uses = Uses(1000, by_frequency=False)
+    keys = keys_of(40_000)
+    for number, key in enumerate(keys):
+        uses.write(key)
+        if number % 1000 == 0:
+            uses.fit(number + 2000)
+    uses.tell_time(61_000)
+    uses.touch(keys[0])
+    worths = [uses.worth(key) for key in keys]
+    in_order = sum(first < second for first, second in pairwise(worths[1:]))
+    assert in_order > 0.95 * len(keys), "few share a slot"
+    assert worths[0] == max(worths)
+    assert (uses.idle_ms(keys[0]), uses.idle_ms(keys[-1]) // 1000) == (0, 59)
+
+
+def test_uses_by_frequency_grow_slowly_and_decay() -> None:
+    def after(count: int, log_factor: int) -> int:
+        uses = Uses(0, by_frequency=True, log_factor=log_factor)
+        uses.write(b"k")
+        for _ in range(count):
+            uses.touch(b"k")
+        return uses.frequency(b"k")
+
+    assert [after(count, 10) for count in (0, 1)] == [FREQUENCY_NEW, FREQUENCY_NEW + 1]
+    assert after(100, 10) < after(10_000, 10) < after(10_000, 1) <= 255
+    assert after(300, 0) == 255
+
+    uses = Uses(0, by_frequency=True, decay_minutes=2)
+    for _ in range(1000):
+        uses.touch(b"k")
+    before = uses.frequency(b"k")
+    uses.tell_time(7 * 60_000)
+    assert uses.frequency(b"k") == before - 3
+    uses.tell_time(10**9)
+    assert uses.frequency(b"k") == 0

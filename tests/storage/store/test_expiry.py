@@ -1,0 +1,115 @@
+"""Removing fields of hashes that are past their deadlines (store/expiry.py Y4)."""
+
+from __future__ import annotations
+
+import pytest
+
+import marram
+from marram.foundation.options import ENGINES
+from marram.server.commands.table import lookup
+from marram.storage.store.expiry import PAID_KEYS
+from tests.simulated.disk import MemoryEnv
+
+
+def run(db: marram.DB, line: str) -> None:
+    """A writing command that has no method yet."""
+    args = line.encode().split()
+    row = lookup(args[0])
+    assert row is not None
+    with db.store.lock:
+        view = db.store.view(0)
+        view.begin(db.store.now_ms())
+        db.store.write(row.run(view, args))
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("checkpoint", [False, True])
+def test_deadlines_of_fields_outlive_a_restart(engine: str, checkpoint: bool) -> None:
+    env = MemoryEnv()
+    with marram.open("data", env=env, engine=engine) as db:
+        db.hash(b"h").update({b"a": b"1", b"b": b"2"})
+        run(db, "HPEXPIRE h 500 FIELDS 1 a")
+        if checkpoint:
+            db.checkpoint()
+    with marram.open("data", env=env, engine=engine) as db:
+        h = db.hash(b"h")
+        assert dict(h) == {b"a": b"1", b"b": b"2"}
+        env.advance(500)
+        last = db.store.last
+        assert dict(h) == {b"b": b"2"}
+        assert db.store.last == last + 1, "whoever finds it removes it"
+        assert dict(h) == {b"b": b"2"}
+        assert db.store.last == last + 1
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_t1_a_field_that_was_seen_as_gone_stays_gone(engine: str) -> None:
+    env = MemoryEnv()
+    start = env.wall_ms()
+    fields = {b"%d" % number: b"v" for number in range(3 * PAID_KEYS)}
+    with marram.open("data", env=env, engine=engine) as db:
+        db.hash(b"h").update({**fields, b"stays": b"v"})
+        run(db, f"HPEXPIRE h 500 FIELDS {len(fields)} " + b" ".join(fields).decode())
+        env.advance(500)
+        assert len(db.hash(b"h")) == 1
+        disk = env.crash_clone(0.0, 1)
+    disk.set_wall_ms(start)
+    with marram.open("data", env=disk, engine=engine) as db:
+        assert len(db.store.engine.spaces[0].get(b"h").value) > 100, "not all were removed"
+        assert dict(db.hash(b"h")) == {b"stays": b"v"}
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_y2_checkpoints_and_who_sets_deadlines_remove_fields_that_nobody_reads(
+    engine: str,
+) -> None:
+    env = MemoryEnv()
+    with marram.open("data", env=env, engine=engine) as db:
+        for number in range(4 * PAID_KEYS):
+            run(db, f"HSETEX h PX 1 FIELDS 1 {number} v")
+            env.advance(10)
+        assert db.store.expiry.field_count > 2 * PAID_KEYS
+        env.advance(1000)
+        db.checkpoint()
+        assert db.store.expiry.field_count == 4 * PAID_KEYS
+        assert b"h" not in db, "the last one took it along"
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_d1_keys_that_are_gone_are_not_waited_for(engine: str) -> None:
+    with marram.open("data", env=MemoryEnv(), engine=engine) as db:
+        for line in ("DEL h", "HDEL h a", "HPERSIST h FIELDS 1 a", "RENAME h i"):
+            run(db, "HSETEX h EX 1000000 FIELDS 1 a v")
+            run(db, line)
+        run(db, "DEL i")
+        space = db.store.engine.spaces[0]
+        hashes = space.hashes if engine == "memory" else db.store.engine.hashes[0]
+        assert not hashes._due.count
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_y4_however_many_fields_a_hash_had_it_goes_with_the_last_one(engine: str) -> None:
+    env = MemoryEnv()
+    fields = " ".join(map(str, range(3 * PAID_KEYS)))
+    with marram.open("data", env=env, engine=engine) as db:
+        run(db, f"HSETEX h PX 500 FIELDS {3 * PAID_KEYS} " + fields.replace(" ", " v ") + " v")
+        run(db, "EXPIRE h 100")
+        env.advance(500)
+        assert len(db.hash(b"h")) == 0
+        assert b"h" not in db
+        assert db.store.expiry.field_count == 3 * PAID_KEYS
+        db.hash(b"h")[b"new"] = b"v"
+        assert db.ttl(b"h") is None, "it is another key"
+
+
+def test_keys_that_expired_in_tables_keep_no_field_from_going() -> None:
+    env = MemoryEnv()
+    with marram.open("data", env=env, engine="lsm") as db:
+        for key in range(4):
+            run(db, f"HSETEX {key} PX 100 FIELDS 1 a v")
+            run(db, f"PEXPIRE {key} 100")
+        run(db, "HSETEX h PX 900 FIELDS 1 a v")
+        db.checkpoint()
+        env.advance(2000)
+        assert [db.store.expire_due(2) for _ in range(4)] == [2, 2, 1, 0]
+        assert db.store.expiry.field_count == 1

@@ -1,0 +1,165 @@
+"""store/feed.py: events, applied in order, keep a copy equal to the store; and go on anywhere."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from marram.errors import Closed, LogGone
+from marram.foundation.coding.batch import (
+    OWN_KEYSPACE,
+    Batch,
+    Change,
+    delete,
+    delete_range,
+    expire,
+    patch,
+    put,
+    swap,
+)
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, read_place
+from marram.foundation.coding.slots import Slots
+from marram.storage.store.feed import Feed
+from marram.storage.store.store import Store
+from tests.crash.history import VARIANTS
+from tests.simulated.disk import MemoryEnv
+from tests.storage.store.replicas import open_store
+
+HISTORIES = range(4)
+
+
+def some_batch(rng: random.Random) -> Batch:
+    """A few changes of a few keys, in either of two keyspaces."""
+    changes: list[Change] = []
+    for _ in range(rng.choice((1, 1, 1, 2, 5))):
+        keyspace, key = rng.choice((0, 0, 0, 1)), b"%c%d" % (rng.choice(b"ab"), rng.randrange(6))
+        changes.append(
+            rng.choice(
+                [
+                    put(keyspace, key, rng.randbytes(rng.randrange(9))),
+                    put(keyspace, key, b"volatile", 10**15),
+                    delete(keyspace, key),
+                    expire(keyspace, key, rng.choice((0, 10**15))),
+                    delete_range(keyspace, key, rng.choice((b"b", None))),
+                    *[patch(keyspace, key, rng.randrange(5), rng.randbytes(3))] * 2,
+                ]
+            )
+        )
+    return Batch(None, changes)
+
+
+def told(store: Store, prefix: bytes, after: str) -> list[Event]:
+    feed = Feed(store, Scope(0, prefix), read_place(after))
+    events: list[Event] = []
+    while more := feed.read(3):
+        events += more
+    return events
+
+
+def held(store: Store, prefix: bytes) -> dict[bytes, bytes]:
+    rows, _ = store.engine.spaces[0].rows(b"", None, 10**6, False), None
+    return {key: entry_of(value).value for key, value in rows if key.startswith(prefix)}
+
+
+@pytest.mark.parametrize("seed", HISTORIES)
+@pytest.mark.parametrize("engine", VARIANTS)
+def test_a_copy_stays_equal_from_any_position_on(engine: str, seed: int) -> None:
+    rng = random.Random(seed)
+    env = MemoryEnv(seed=seed)
+    store = open_store(env, engine, replica_log_bytes=1 << 30)
+    copies: dict[str, dict[bytes, bytes]] = {}
+    for step in range(120):
+        store.wait(store.write(some_batch(rng)))
+        if step % 30 == 7:
+            store.checkpoint()
+        if step == 50:
+            store.close()
+            store = open_store(env, engine, replica_log_bytes=1 << 30)
+        if step % 10 == 0:
+            copies[str(store.position)] = held(store, b"a")
+    whole = told(store, b"a", "0-0")
+    assert len({event.position for event in whole}) == len(whole)
+    for position, copy in copies.items():
+        events = told(store, b"a", position)
+        assert whole[len(whole) - len(events) :] == events
+        for event in events:
+            event.apply(copy)
+        assert copy == held(store, b"a")
+    for at, event in enumerate(whole):  # also in the middle of a batch
+        assert told(store, b"a", event.position) == whole[at + 1 :]
+    store.close()
+
+
+def test_nothing_is_told_before_it_is_committed() -> None:
+    store = open_store(MemoryEnv())
+    feed = Feed(store, Scope(0), None)
+    store.commit.set_bound(0)
+    store.write(Batch(None, [put(0, b"k", b"v")]))
+    store.wait_durable(1)
+    assert feed.read(9) == []
+    store.commit.set_bound(1)
+    assert [event.key for event in feed.read(9)] == [b"k"]
+    store.close()
+    with pytest.raises(Closed):
+        feed.read(9)
+
+
+def test_a_feed_of_slots_ends_where_one_of_them_came() -> None:
+    """What changed in it before was told elsewhere."""
+    store = open_store(MemoryEnv())
+    taken = put(OWN_KEYSPACE, TAKEN_KEY, b"a0 1-1 10-20")
+    store.wait(store.write(Batch(None, [taken])))
+    for slots, is_told in (("0-9,21-30", True), ("20-30", False)):
+        feed = Feed(store, Scope(0, slots=Slots.read(slots).flags), read_place("0-0"))
+        if is_told:
+            assert feed.read(9) == []
+        else:
+            with pytest.raises(LogGone, match="slots came at 1-1"):
+                feed.read(9)
+    store.close()
+
+
+def test_all_keys_exchanged_is_no_change_that_could_be_told() -> None:
+    store = open_store(MemoryEnv())
+    store.wait(store.write(Batch(None, [put(1, b"k", b"v"), swap(0, 1)])))
+    with pytest.raises(LogGone, match="SWAPDB"):
+        told(store, b"", "0-0")
+    feed = Feed(store, Scope(0), read_place("0-0"), may_copy=True)
+    assert [event.kind for event in feed.read(9)] == ["delete_range", "put"]
+    store.close()
+
+
+@pytest.mark.parametrize("engine", VARIANTS)
+def test_a_copy_that_is_read_late_has_what_was_kept_from_expiring(engine: str) -> None:
+    env = MemoryEnv()
+    store = open_store(env, engine)
+    store.wait(store.write(Batch(None, [put(0, b"k", b"v", store.now_ms() + 10)])))
+    feed = Feed(store, Scope(0), None, may_copy=True)
+    store.wait(store.write(Batch(None, [expire(0, b"k", 0)])))
+    env.advance(20)
+    copy: dict[bytes, bytes] = {}
+    for event in feed.read(9):
+        event.apply(copy)
+    assert copy == held(store, b"k") == {b"k": b"v"}
+    store.close()
+
+
+def test_logs_that_are_gone_are_refused_and_a_copy_holds_what_it_needs() -> None:
+    store = open_store(MemoryEnv(), replica_log_bytes=0)
+    for number in range(600):
+        store.wait(store.write(Batch(None, [put(0, b"k%03d" % number, b"v")])))
+    copying = Feed(store, Scope(0), None, may_copy=True)
+    first = copying.read(100)
+    store.checkpoint()
+    store.wait(store.write(Batch(None, [put(0, b"later", b"v")])))
+    store.checkpoint()
+    with pytest.raises(LogGone, match="begin"):
+        told(store, b"", "1-5")
+    with pytest.raises(LogGone, match="2-601 is not here"):  # of a history that went on elsewhere
+        told(store, b"", "2-601")
+    keys = [event.key for event in [*first, *copying.read(10_000)]]
+    keys += [event.key for event in copying.read(10_000)]
+    assert keys == [b"", *[b"k%03d" % number for number in range(600)], b"later"]
+    store.close()

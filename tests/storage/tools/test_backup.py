@@ -1,0 +1,378 @@
+"""Backups that are added to, and restoring to a moment (backup.py, restore.py, series.py)."""
+
+from __future__ import annotations
+
+import errno
+import threading
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import marram
+from marram.errors import InvalidArgument, LogGone
+from marram.foundation.coding.batch import Batch, put
+from marram.foundation.env import posix_env
+from marram.foundation.env.api import Env
+from marram.foundation.options import Options
+from marram.storage.store.store import Store
+from marram.storage.tools.backup import backup, extend
+from marram.storage.tools.restore import Moment, moment_of, restore, time_text
+from marram.storage.tools.series import Backup, Series, backups_in, choose, outdated
+from marram.storage.tools.verify import verify_directory
+from tests.simulated.disk import MemoryEnv
+from tests.simulated.faulty import Fault, FaultyEnv
+
+DAY_MS = 24 * 3600 * 1000
+ENGINES: dict[str, dict[str, Any]] = {
+    "memory": {"engine": "memory"},
+    "lsm": {"engine": "lsm", "memtable_bytes": 1000},
+}
+
+
+class Written:
+    """A store that is written to, and what it held once each write was acknowledged."""
+
+    def __init__(
+        self, env: Env, machine: MemoryEnv, options: Options, directory: str = "/data"
+    ) -> None:
+        self.env, self.machine = env, machine
+        self.store = Store.open(directory, env, options)
+        self.id = self.store.store_id
+        self.state: dict[bytes, bytes] = {}
+        self.states: dict[int, dict[bytes, bytes]] = {}  # by position
+        self.times: dict[int, int] = {}  # wall clock, ms: the position then
+
+    def write(self, count: int, every_ms: int = 10) -> None:
+        """As many groups, of three batches each."""
+        for _ in range(count):
+            self.machine.advance(every_ms)
+            for number in range(self.store.last, self.store.last + 3):
+                key, value = b"key %d" % (number % 7), b"%d" % number * 20
+                self.store.write(Batch(None, [put(0, key, value)]))
+                self.state[key] = value
+                self.states[number + 1] = dict(self.state)
+            self.store.wait(self.store.last)
+            self.times[self.machine.wall_ms()] = self.store.last
+
+    def restored(self, source: str, to: Moment | None) -> dict[bytes, bytes]:
+        """What a restored copy holds."""
+        target = f"/restored/{self.machine.total_calls}"
+        restore(self.machine, source, target, to=to)
+        return held(self.machine, target)
+
+
+def held(env: Env, directory: str) -> dict[bytes, bytes]:
+    with marram.open(directory, env=env, create=False) as db:
+        return dict(db)
+
+
+@pytest.fixture(params=ENGINES)
+def written(request: pytest.FixtureRequest) -> Iterator[Written]:
+    machine = MemoryEnv()
+    made = Written(FaultyEnv(machine), machine, Options(**ENGINES[request.param]))
+    yield made
+    made.store.close()
+
+
+def test_n3_every_moment_since_the_backup_began_can_be_restored(written: Written) -> None:
+    written.write(3)
+    backup(written.store, "/copy")
+    first, begun_ms = written.store.last, written.machine.wall_ms()
+    written.store.history.hold("backup", first)
+    for _ in range(2):
+        written.write(4)
+        written.store.checkpoint()  # the log that is needed stays at hand, or is the history
+        written.write(2)
+        assert extend(written.store, "/copy").sequence == written.store.last
+    written.write(1)  # of which the backup knows nothing
+
+    for sequence in range(first, written.store.last - 2, 2):
+        assert written.restored("/copy", Moment(sequence=sequence)) == written.states[sequence]
+    moments = [time_ms for time_ms in written.times if time_ms >= begun_ms][:-1]
+    for time_ms in moments:
+        for late_ms in (0, 9) if time_ms != moments[-1] else (0,):
+            state = written.restored("/copy", Moment(time_ms + late_ms))
+            assert state == written.states[written.times[time_ms]]
+    assert written.restored("/copy", None) == written.states[written.store.last - 3]
+
+    for to, why in [
+        (Moment(begun_ms - 1), "it begins at position 9, 2023-11-14T22:13:20.030Z"),
+        (Moment(moments[-1] + 1), "it ends at"),
+        (Moment(sequence=first - 1), "it begins at position 9"),
+        (Moment(sequence=written.store.last), "it ends at position"),
+        (Moment(epoch=0, sequence=10**9), "it ends at position"),
+    ]:
+        with pytest.raises(InvalidArgument, match=why):
+            written.restored("/copy", to)
+
+
+def test_a_moment_is_by_the_wall_clock_that_people_read(written: Written) -> None:
+    written.write(1)
+    written.machine.set_wall_ms(written.machine.wall_ms() - 3_600_000)  # it was wrong
+    written.store.watch_clocks()
+    backup(written.store, "/copy")
+    written.write(2)
+    extend(written.store, "/copy")
+    time_ms = written.machine.wall_ms() - 1
+    assert written.restored("/copy", Moment(time_ms)) == written.states[6]
+
+
+def test_b3_a_crash_or_a_full_disk_leaves_what_the_backup_had(written: Written) -> None:
+    written.write(2)
+    backup(written.store, "/copy")
+    written.write(2)
+    before, after = written.states[6], written.states[12]
+    clones: list[MemoryEnv] = []
+    written.machine.on_call = lambda *_: clones.append(
+        written.machine.crash_clone(0.5, len(clones))
+    )
+
+    assert isinstance(written.env, FaultyEnv)
+    fault = written.env.add(Fault("allocate", "/copy/*", error=errno.ENOSPC))
+    with pytest.raises(OSError, match="No space left"):
+        extend(written.store, "/copy")
+    assert fault.fired
+    assert written.restored("/copy", None) == before
+    extend(written.store, "/copy")
+    written.machine.on_call = None
+
+    found = []
+    for clone in [*clones[:-1:2], clones[-1]]:
+        assert verify_directory(clone, "/copy").ok
+        restore(clone, "/copy", "/again")
+        found.append(held(clone, "/again"))
+        with marram.open("/data", env=clone) as db:  # and the next run goes on from there
+            extend(db._store, "/copy")
+        restore(clone, "/copy", "/later")
+        assert held(clone, "/later") == after
+    assert all(state in [written.states[at] for at in range(6, 13)] for state in found)
+    assert found[0] == before
+    assert found[-1] == after
+
+
+def test_a_backup_of_another_history_is_not_added_to(written: Written) -> None:
+    written.write(2)
+    backup(written.store, "/copy")
+    written.write(2)
+    extend(written.store, "/copy")
+    written.restored("/copy", Moment(sequence=7))
+    target = max(written.machine.list_dir("/restored"), key=int)
+    with marram.open(f"/restored/{target}", env=written.machine) as db:
+        for number in range(9):
+            db[b"another"] = b"%d" % number
+        with pytest.raises(LogGone, match="does not go on from the backup"):
+            extend(db._store, "/copy")
+
+
+def test_n4_a_position_after_the_backup_is_none_of_the_restored_store(written: Written) -> None:
+    written.write(2)
+    backup(written.store, "/copy")
+    kept = written.store.position
+    written.write(2)
+    lost = written.store.position
+    restore(written.machine, "/copy", "/restored")
+    with marram.open("/restored", env=written.machine) as db:
+        for number in range(20):
+            db[b"another"] = b"%d" % number
+        assert next(db.watch(after=kept)).value == b"0"
+        with pytest.raises(LogGone, match="of a history that was not gone on with"):
+            next(db.watch(after=lost))
+
+
+def test_a1_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -> None:
+    series = Series(written.store, "/backups", keep_s=2 * DAY_MS // 1000)
+    for _ in range(16):
+        written.write(2, every_ms=DAY_MS // 8)
+        made = series.run()
+        assert made.stop == written.store.last
+    env, now_ms = written.machine, written.machine.wall_ms()
+    env.make_dir(f"/backups/{made.name[:-4]}999Z")  # a crash left it
+    series.run()
+
+    found = backups_in(env, "/backups")
+    assert 3 <= len(found) <= 4, "the older ones are gone"
+    assert len(env.list_dir("/backups")) == len(found), "and so is what was left"
+    for time_ms, sequence in written.times.items():
+        if time_ms >= now_ms - 2 * DAY_MS:
+            chosen = choose(env, "/backups", Moment(time_ms))
+            assert written.restored(chosen.path, Moment(time_ms)) == written.states[sequence]
+    with pytest.raises(InvalidArgument, match="no backup in /backups holds 2023-11-1"):
+        choose(env, "/backups", Moment(min(written.times)))
+
+
+def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Written) -> None:
+    env = written.machine
+    series = Series(written.store, "/backups", keep_s=9 * DAY_MS)
+    written.write(2)
+    series.run()
+    written.write(2)
+    series.run()
+    epoch, last = written.store.epoch, written.store.last
+    written.restored("/backups/" + env.list_dir("/backups")[0], Moment(sequence=7))
+    (target,) = env.list_dir("/restored")
+    with marram.open(f"/restored/{target}", env=env) as db:
+        for number in range(2 * last):  # another history, with backups in the same directory
+            db[b"another"] = b"%d" % number
+            if number in (1, last):
+                env.advance(10)
+                Series(db._store, "/backups", keep_s=9 * DAY_MS).run()
+
+    to = Moment(epoch=epoch, sequence=last)
+    assert written.restored(choose(env, "/backups", to).path, to) == written.state
+    with pytest.raises(InvalidArgument, match="another history"):  # it began after that
+        choose(env, "/backups", Moment(epoch=epoch + 1000, sequence=8))
+    newest = choose(env, "/backups", Moment(sequence=last))
+    assert newest.epoch > epoch
+
+
+def test_a1_a_store_removes_no_backup_of_another_one(written: Written) -> None:
+    # Once: two stores with one directory for their backups removed each other's.
+    machine = written.machine
+    quiet, other = (Written(machine, machine, Options(), name) for name in ("/quiet", "/other"))
+    for each in (quiet, *[written, other] * 30):
+        each.write(1, every_ms=DAY_MS // 4)
+        Series(each.store, "/backups", keep_s=DAY_MS // 1000).run()
+    quiet.store.close()
+    other.store.close()
+    for store in (written, quiet, other):
+        newest = [each for each in backups_in(machine, "/backups") if each.store_id == store.id][-1]
+        assert store.restored(newest.path, None) == store.state
+    for to in (None, Moment(machine.wall_ms() - DAY_MS // 2)):
+        with pytest.raises(InvalidArgument, match="backups of two stores: restore /backups/2"):
+            choose(machine, "/backups", to)
+
+
+def test_a1_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Written) -> None:
+    # Once: each made a whole copy every time, which held one moment.
+    machine = written.machine
+    written.write(2)
+    Series(written.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
+    restore(machine, "/backups/" + machine.list_dir("/backups")[0], "/copy")
+    copy = Written(machine, machine, Options(), "/copy")
+    for each in [written, copy] * 20:
+        each.write(1, every_ms=DAY_MS // 8)
+        Series(each.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
+    copy.store.close()
+    found = backups_in(machine, "/backups")
+    assert len(found) <= 8
+    for each in (written, copy):
+        own = [backup for backup in found if backup.epoch == each.store.epoch]
+        assert own[-1].stop == each.store.last
+        assert own[0].start_ms <= machine.wall_ms() - 2 * DAY_MS
+    with pytest.raises(InvalidArgument, match="backups of two stores"):
+        choose(machine, "/backups", None)
+
+
+def test_what_is_restored_is_the_newest_state_not_the_newest_copy(written: Written) -> None:
+    # Once: a copy made by hand hid what was written after it.
+    series = Series(written.store, "/backups", keep_s=DAY_MS)
+    written.write(1)
+    series.run()
+    written.write(1)
+    backup(written.store, "/backups/before the upgrade")
+    written.write(1)
+    series.run()
+    newest = choose(written.machine, "/backups", None)
+    assert written.restored(newest.path, None) == written.state
+    with pytest.raises(InvalidArgument, match="is a backup itself"):
+        Series(written.store, "/backups/before the upgrade", keep_s=DAY_MS).run()
+
+
+def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
+    written: Written,
+) -> None:
+    series, machine = Series(written.store, "/backups", keep_s=9 * DAY_MS // 1000), written.machine
+    for step_ms in (0, DAY_MS, -2 * DAY_MS - 5, 0, 0):
+        machine.set_wall_ms(machine.wall_ms() + step_ms)
+        written.store.watch_clocks()
+        written.write(1, every_ms=DAY_MS)
+        series.run()
+        newest = choose(machine, "/backups", None)
+        assert written.restored(newest.path, None) == written.state
+
+
+def test_b6_a_backup_leaves_room_for_the_store(written: Written) -> None:
+    written.write(1)
+    series = Series(written.store, "/backups", keep_s=DAY_MS)
+    series.run()
+    written.machine.free = 1 << 20
+    written.write(1)
+    with pytest.raises(OSError, match="a backup needs"):
+        series.run()
+    assert written.restored(backups_in(written.machine, "/backups")[0].path, None)
+    written.write(1)  # the store takes no harm
+
+
+@given(
+    begun=st.lists(st.integers(0, 50), unique=True, min_size=1).map(sorted),
+    now=st.integers(50, 70),
+    keep=st.integers(0, 70),
+)
+def test_a1_pruning_keeps_each_moment_that_is_to_stay(
+    begun: list[int], now: int, keep: int
+) -> None:
+    # Each ends where the next one begins (A2), the last one now.
+    ends = [*begun[1:], now]
+    backups = [
+        Backup(f"/{start}", b"", 1, start, stop, start, stop, 0, start)
+        for start, stop in zip(begun, ends, strict=True)
+    ]
+    gone = outdated(backups, now - keep)
+    kept = [each for each in backups if each not in gone]
+    for moment in range(max(1, now - keep), now + 1):
+        was_there = any(each.holds(Moment(moment)) for each in backups)
+        assert any(each.holds(Moment(moment)) for each in kept) == was_there
+    assert sum(each.stop_ms <= now - keep for each in kept) <= 1, "no more than that needs"
+
+
+def test_moments_are_times_or_positions() -> None:
+    assert moment_of("3-1234") == Moment(epoch=3, sequence=1234)
+    assert moment_of("1234") == Moment(sequence=1234)
+    assert moment_of("2023-11-14T23:13:20.5+01:00") == Moment(1_700_000_000_500)
+    assert moment_of(time_text(1_700_000_000_123)) == Moment(1_700_000_000_123)
+    for text in ("", "yesterday", "3-", "1969-01-01T00:00Z", "99999-01-01"):
+        with pytest.raises(InvalidArgument, match="neither a time"):
+            moment_of(text)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_n3_under_load_a_moment_has_what_was_acknowledged_before_it(
+    engine: str, tmp_path: Path
+) -> None:
+    """On a real disk, by real clocks: the store's is within 50 ms of the wall clock (clock.py)."""
+    env, root, slack_ms = posix_env(), f"{tmp_path}/backups", 51
+    written: dict[bytes, tuple[int, int]] = {}  # when it was begun and acknowledged
+    is_over = threading.Event()
+
+    with marram.open(tmp_path / "data", **ENGINES[engine]) as db:
+
+        def write(name: int) -> None:
+            for number in count():
+                key, begun_ms = b"%d-%d" % (name, number), env.wall_ms()
+                db.put(key, b"x" * 50)
+                written[key] = begun_ms, env.wall_ms()
+                if is_over.is_set():
+                    return
+
+        writers = [threading.Thread(target=write, args=(name,)) for name in range(3)]
+        for writer in writers:
+            writer.start()
+        series = Series(db._store, root, DAY_MS)
+        begun_ms = series.run().stop_ms
+        while series.run().stop_ms < begun_ms + 500:
+            pass
+        is_over.set()
+        for writer in writers:
+            writer.join()
+
+    to = Moment(begun_ms + 250)
+    restore(env, choose(env, root, to).path, f"{tmp_path}/restored", to=to)
+    found = set(held(env, f"{tmp_path}/restored"))
+    assert {key for key, (_, ended) in written.items() if ended < to.time_ms - slack_ms} <= found
+    assert found <= {key for key, (begun, _) in written.items() if begun <= to.time_ms + slack_ms}
+    assert len(found) < len(written)
