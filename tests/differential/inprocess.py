@@ -41,7 +41,7 @@ class Settled:
     def refuse(self, reason: str) -> None:
         """Nothing is refused."""
 
-    def settles_at(self, key: bytes) -> int:
+    def committed_at(self, key: bytes) -> int:
         """Nothing is pending."""
         return 0
 

@@ -222,7 +222,7 @@ class ModelStore:
         held = self.state.get((keyspace, key))
         return None if held is None else held[0]
 
-    def settles_at(self, key: bytes) -> int:
+    def committed_at(self, key: bytes) -> int:
         at = self.written.get(key, 0)
         return at if at > self.committed else 0
 

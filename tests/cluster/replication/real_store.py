@@ -95,8 +95,8 @@ class RealStore:
         held = self.store.engine.spaces[keyspace].get(key)
         return held if held is None or isinstance(held, bytes) else held.value
 
-    def settles_at(self, key: bytes) -> int:
-        return self.store.settles_at(key)
+    def committed_at(self, key: bytes) -> int:
+        return self.store.committed_at(key)
 
     def rows_now(self, now_ms: int) -> State:
         pin = self.snapshot()

@@ -683,7 +683,7 @@ class Node:
         if not self.serves():
             return
         value = self.store.get(key)
-        sequence = self.store.settles_at(key)
+        sequence = self.store.committed_at(key)
         if sequence:
             self.replies.append(Reply(sequence, lambda known: done(value) if known else None))
         else:

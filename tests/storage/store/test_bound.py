@@ -42,14 +42,14 @@ def test_c4_a_key_is_unsettled_until_the_bound_is_past_its_newest_batch() -> Non
     store.commit.set_bound(0)
     for key in (b"a", b"b", b"a"):
         store.wait_durable(store.write(put_of(None, 0, key, b"v")))
-    assert [store.settles_at(key) for key in (b"a", b"b", b"c")] == [3, 2, 0]
+    assert [store.committed_at(key) for key in (b"a", b"b", b"c")] == [3, 2, 0]
     store.commit.set_bound(2)
-    assert [store.settles_at(key) for key in (b"a", b"b")] == [3, 0]
+    assert [store.committed_at(key) for key in (b"a", b"b")] == [3, 0]
     store.write(put_of(None, 0, b"b", b"v"))
-    assert store.settles_at(b"b") == 4, "in the open group"
+    assert store.committed_at(b"b") == 4, "in the open group"
     store.commit.set_bound(None)
     store.wait(4)
-    assert [store.settles_at(key) for key in (b"a", b"b")] == [0, 0]
+    assert [store.committed_at(key) for key in (b"a", b"b")] == [0, 0]
 
 
 def test_c4_a_range_holds_every_key_until_it_is_committed() -> None:
@@ -59,9 +59,9 @@ def test_c4_a_range_holds_every_key_until_it_is_committed() -> None:
     store.commit.set_bound(0)
     store.wait_durable(store.write(Batch(None, [delete_range(0, b"", None)])))
     store.wait_durable(store.write(put_of(None, 0, b"a", b"v")))
-    assert [store.settles_at(key) for key in (b"a", b"z")] == [2, 1]
+    assert [store.committed_at(key) for key in (b"a", b"z")] == [2, 1]
     store.commit.set_bound(1)
-    assert [store.settles_at(key) for key in (b"a", b"z")] == [2, 0]
+    assert [store.committed_at(key) for key in (b"a", b"z")] == [2, 0]
 
 
 def test_h1_held_keys_are_those_of_a_plain_search() -> None:
@@ -89,7 +89,7 @@ def test_h1_held_keys_are_those_of_a_plain_search() -> None:
                     (end for end, keys, all_ in groups if end > settled and (all_ or key in keys)),
                     default=0,
                 )
-                assert held.settles_at(key) == expected
+                assert held.committed_at(key) == expected
         held.settle(last)
         assert not held._positions and not held._groups, "nothing is left behind"
 

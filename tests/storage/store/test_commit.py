@@ -84,7 +84,7 @@ def test_c1_what_is_refused_changes_nothing() -> None:
     write(queue, b"a")
     with pytest.raises(StoreFull):
         queue.write(put_of(None, 0, b"b", bytes(100_000)))
-    assert (queue.last, queue.settles_at(b"b")) == (1, 0)
+    assert (queue.last, queue.committed_at(b"b")) == (1, 0)
     assert queue.engine.spaces[0].get(b"b") is None
     assert write(queue, b"c") == 2
 
@@ -116,18 +116,18 @@ def test_c2_c4_a_key_is_unsettled_until_its_group_is_committed() -> None:
     queue = make_queue(env)
     sync = HeldSync(env)
     write(queue, b"a")
-    assert queue.settles_at(b"a") == 1
+    assert queue.committed_at(b"a") == 1
     writer = threading.Thread(target=queue.flush)
     writer.start()
     assert sync.entered.wait(10)
-    assert (queue.committed, queue.settles_at(b"a")) == (0, 1)
+    assert (queue.committed, queue.committed_at(b"a")) == (0, 1)
     write(queue, b"b")
-    assert (queue.settles_at(b"a"), queue.settles_at(b"b")) == (1, 2)
+    assert (queue.committed_at(b"a"), queue.committed_at(b"b")) == (1, 2)
     sync.release.set()
     writer.join(10)
 
     assert queue.committed == 1
-    assert (queue.settles_at(b"a"), queue.settles_at(b"b")) == (0, 2)
+    assert (queue.committed_at(b"a"), queue.committed_at(b"b")) == (0, 2)
     assert queue.committed < queue.last
 
 
@@ -136,14 +136,14 @@ def test_c4_a_range_change_unsettles_every_key() -> None:
     queue = make_queue(env)
     sync = HeldSync(env)
     queue.write(Batch(None, [delete_range(0, b"x", None)]))
-    assert queue.settles_at(b"some other key") == 1
+    assert queue.committed_at(b"some other key") == 1
     writer = threading.Thread(target=queue.flush)
     writer.start()
     assert sync.entered.wait(10)
-    assert queue.settles_at(b"some other key") == 1
+    assert queue.committed_at(b"some other key") == 1
     sync.release.set()
     writer.join(10)
-    assert queue.settles_at(b"some other key") == 0
+    assert queue.committed_at(b"some other key") == 0
 
 
 def test_c6_a_batch_that_changes_a_key_twice_says_so_before_it_is_applied() -> None:
@@ -203,7 +203,7 @@ def test_c4_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> 
     following: Any = queue._open
     keys = following.keys
     following.keys = Between(switch)
-    assert queue.settles_at(b"a") == 1
+    assert queue.committed_at(b"a") == 1
     assert not writer.is_alive()
     assert queue.durable == 0
 
@@ -231,7 +231,7 @@ def test_c5_after_a_failure_nothing_is_committed_any_more() -> None:
     assert queue.flush()  # its own write went well, but the log is in doubt
 
     assert queue.committed == 0
-    assert queue.settles_at(b"a") == 1
+    assert queue.committed_at(b"a") == 1
     end = queue.log.end
     with pytest.raises(StoreFailed):
         write(queue, b"b")
@@ -261,7 +261,7 @@ def test_c2_a_batch_written_at_once_is_in_the_log_before_it_is_committed() -> No
     queue = mapped_queue(env)
     logged = queue.log.end
     assert at_once(queue, b"a")
-    assert (queue.last, queue.committed, queue.settles_at(b"a")) == (2, 2, 0)
+    assert (queue.last, queue.committed, queue.committed_at(b"a")) == (2, 2, 0)
     assert queue.log.end > logged
     assert b"a" in env.contents(PATH)[logged : queue.log.end]
     chain = crc32(put_of(None, 0, b"a", b"v").data, crc32(put_of(None, 0, b"first", b"v").data))
@@ -341,7 +341,7 @@ def test_c9_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None
     assert queue.engine.spaces[0].get(b"a") == b"v"
     assert queue.write(Batch(None, [put(0, b"b", b"2"), put(0, b"a", b"3")])) == 2
     assert queue.stepwise == 2, "who reads without the lock reads again"
-    assert queue.settles_at(b"b") == 2
+    assert queue.committed_at(b"b") == 2
     assert queue.end_unit() == 2
     assert write(queue, b"after") == 3
     queue.wait(3)
@@ -446,12 +446,12 @@ def test_c8_an_interrupted_writer_leaves_its_group_to_the_next(operation: str) -
     first, second = write(queue, b"a"), write(queue, b"b")
     with pytest.raises(KeyboardInterrupt):
         queue.wait(first)
-    assert (queue.committed, queue.settles_at(b"a")) == (0, second)
+    assert (queue.committed, queue.committed_at(b"a")) == (0, second)
     third = write(queue, b"c")
     queue.wait(second)
 
     assert queue.committed == third
-    assert queue.settles_at(b"a") == 0
+    assert queue.committed_at(b"a") == 0
     assert logged_keys(env) == [b"a", b"b", b"c"]
     folded = crc32(b"".join(put_of(None, 0, key, b"v").data for key in (b"a", b"b", b"c")))
     assert queue.point == (0, queue.log.end, 3, 1, folded)

@@ -215,9 +215,9 @@ def test_c6_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
     assert store.commit.stepwise == 0
     store.write_frame(frame_of(3, b"c", b"d", b"c"))
     assert store.commit.stepwise == 5
-    assert store.commit.settles_at(b"a") == 5
+    assert store.commit.committed_at(b"a") == 5
     store.wait(5)
-    assert store.commit.settles_at(b"d") == 0
+    assert store.commit.committed_at(b"d") == 0
     store.close()
 
 
@@ -467,11 +467,11 @@ def test_who_reads_beside_very_many_keys_waits_whatever_the_key() -> None:
     store = open_store(MemoryEnv())
     keys = [b"%06d" % number for number in range(20_000)]
     assert store.write_frame(frame_of(1, *keys)) == 20_000
-    assert store.commit.settles_at(b"000001")
-    assert not store.commit.settles_at(b"another")
+    assert store.commit.committed_at(b"000001")
+    assert not store.commit.committed_at(b"another")
     store.write_frame(frame_of(20_001, b"one more"))
-    assert store.commit.settles_at(b"one more")
-    assert store.commit.settles_at(b"another")
+    assert store.commit.committed_at(b"one more")
+    assert store.commit.committed_at(b"another")
     store.wait_durable(store.last)
-    assert not store.commit.settles_at(b"one more")
+    assert not store.commit.committed_at(b"one more")
     store.close()

@@ -494,6 +494,6 @@ class DB(Points, OwnElements, Shelf[Transaction], WholeStore):
             if changes:
                 sequence = store.write(Batch(None, changes))
             else:
-                sequence = store.settles_at(key)
+                sequence = store.committed_at(key)
         store.wait(sequence)
         return changes is not None

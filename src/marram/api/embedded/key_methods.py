@@ -119,7 +119,7 @@ class Points:
         with store.lock:
             store.check_open()
             if live(store, self._keyspace, key) is None:
-                sequence = store.settles_at(key)
+                sequence = store.committed_at(key)
                 found = False
             else:
                 sequence = store.write(delete_of(None, self._keyspace, key))
@@ -203,7 +203,7 @@ def settled(
         # It may be from between two steps of a batch (store/commit.py C6), which never was a state.
         held, position = store.env.apart(partial(_look_again, store, keyspace, key))
     else:
-        position = commit.settles_at(key)
+        position = commit.committed_at(key)
     if position:
         store.wait(position)
     return held
@@ -212,7 +212,7 @@ def settled(
 def _look_again(store: Store, keyspace: int, key: bytes) -> tuple[Stored | None, int]:
     """What a key holds, and the position that settles it, of one moment."""
     with store.lock:
-        return newest(store.commit, keyspace, key), store.settles_at(key)
+        return newest(store.commit, keyspace, key), store.committed_at(key)
 
 
 def live(store: Store, keyspace: int, key: bytes) -> Stored | None:

@@ -100,7 +100,7 @@ cdef class CommitQueue:
     cpdef release_dropped(self)
 
     @cython.locals(group=Group, writing=Group)
-    cpdef int64_t settles_at(self, bytes key) except -1
+    cpdef int64_t committed_at(self, bytes key) except -1
 
     cpdef note_sync(self, int64_t began_ns)
 

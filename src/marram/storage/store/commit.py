@@ -26,7 +26,7 @@ C10  a batch gets its number once there is memory for applying it: half of one c
     What takes much is asked for by itself, all else once for each LARGE_BYTES of the log.
 
 Threading: write() and its kin from any thread, under the lock; _write() outside it, by whoever has
-the log; settles_at() and the counters are read without it (C4).
+the log; committed_at() and the counters are read without it (C4).
 """
 
 from __future__ import annotations
@@ -427,7 +427,7 @@ class CommitQueue:
         """Batches written to the queue and not yet to the log, bytes."""
         return self._open.size_bytes
 
-    def settles_at(self, key: bytes) -> int:
+    def committed_at(self, key: bytes) -> int:
         """The position that settles the key's newest value, or 0 where it is settled (C4)."""
         group = self._open  # before _writing: _take() fills _writing first, then empties _open
         if group.everything or group.keys.has(key):
@@ -436,9 +436,9 @@ class CommitQueue:
         if writing is not None and (writing.everything or writing.keys.has(key)):
             return writing.last
         if self._open is not group:  # _abandon() may have moved _writing there, past this reader
-            return self.settles_at(key)
+            return self.committed_at(key)
         held = self._held  # after _writing: _complete() fills it before it empties that
-        return 0 if held is None else held.settles_at(key)
+        return 0 if held is None else held.committed_at(key)
 
     def note_sync(self, began_ns: int) -> None:
         """The log was synced, beginning then."""

@@ -243,9 +243,9 @@ class Store:
         """Whether any position is not committed yet."""
         return self.commit.committed != self.commit.last
 
-    def settles_at(self, key: bytes) -> int:
+    def committed_at(self, key: bytes) -> int:
         """The position that settles the key's newest value, or 0 where it is settled."""
-        return self.commit.settles_at(key)
+        return self.commit.committed_at(key)
 
     @shielded_if_plain
     def wait(self, sequence: int, timeout_s: float | None = None) -> None:

@@ -2,10 +2,10 @@
 
 Owns which positions settle them; not when they are settled (commit.py).
 
-H1  settles_at() of a key is the position of the newest batch that changed it, of those that were
+H1  committed_at() of a key is the position of the newest batch that changed it, of those that were
     added and are not settled; or a later one, where a whole range was changed since.
 
-Threading: add() and settle() under the commit queue's lock; settles_at() without it: a group is
+Threading: add() and settle() under the commit queue's lock; committed_at() without it: a group is
 added here before it is forgotten there, so a reader that looks there first misses nothing.
 """
 
@@ -34,7 +34,7 @@ class HeldKeys:
             self._everything = last
         self._groups.append((last, numbers))
 
-    def settles_at(self, key: bytes) -> int:
+    def committed_at(self, key: bytes) -> int:
         """The position that settles the key's newest value, 0 where it is settled (H1)."""
         return max(self._positions.get(hash(key), 0), self._everything)
 

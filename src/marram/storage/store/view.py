@@ -330,9 +330,9 @@ class View:
     def _note(self, key: bytes) -> None:
         commit = self._commit
         if commit is None:
-            position = self._settling.settles_at(key)
+            position = self._settling.committed_at(key)
         else:  # HOT
-            position = commit.settles_at(key)
+            position = commit.committed_at(key)
         if position > self.reads_at:  # noqa: PLR1730 - max() is a call
             self.reads_at = position
 
