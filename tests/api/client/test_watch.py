@@ -12,7 +12,7 @@ import marram
 from marram.api.client.pool import Asked, Pool
 from marram.api.client.shared_connection import Line, LoneStream
 from marram.storage.store.feed import Feed
-from marram.storage.store.wait_queue import Bell
+from marram.storage.store.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, opened
 from tests.server.serving import DEADLINE_S
 
@@ -193,11 +193,11 @@ def test_it_ends_for_whoever_waits_though_it_is_closed_in_between(tmp_path, monk
     # Once: who had just looked whether it was open slept for ever.
     with marram.open(tmp_path / "data") as db:
         watch = db.watch(after=db.position)
-        hush = Bell.hush
+        hush = ThreadListener.hush
 
-        def closed_before(bell: Bell) -> None:
+        def closed_before(bell: ThreadListener) -> None:
             watch.close()
             hush(bell)
 
-        monkeypatch.setattr(Bell, "hush", closed_before)
+        monkeypatch.setattr(ThreadListener, "hush", closed_before)
         assert list(watch) == []

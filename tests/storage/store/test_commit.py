@@ -25,7 +25,7 @@ from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.commit import CommitQueue
 from marram.storage.store.group import SHARED_BYTES
-from marram.storage.store.wait_queue import Sleepers, Turn
+from marram.storage.store.wait_queue import Turn, WaitQueue
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 
@@ -507,7 +507,7 @@ def test_c8_who_waits_while_the_writer_is_interrupted_writes_the_rest() -> None:
     assert entered.wait(10)
     follower = threading.Thread(target=queue.wait, args=(write(queue, b"b"),))
     follower.start()
-    while not queue.sleepers.turns:
+    while not queue.wait_queue.turns:
         os.sched_yield()
     release.set()
     leader.join(10)
@@ -612,14 +612,14 @@ def test_i2_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bo
             releaser = threading.Thread(target=release_once_asleep)
             releaser.start()
             position = write(queue, b"inner")
-            while is_handed and queue.sleepers.turns:
+            while is_handed and queue.wait_queue.turns:
                 os.sched_yield()
             queue.wait(position)
             releaser.join(10)
         return clock()
 
     def release_once_asleep() -> None:
-        while len(queue.sleepers.turns) < 2 - is_handed:
+        while len(queue.wait_queue.turns) < 2 - is_handed:
             os.sched_yield()
         sync.release.set()
 
@@ -631,19 +631,19 @@ def test_i2_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bo
         thread.start()
         thread.join(20)
     leader.join(10)
-    assert (queue.committed, queue.sleepers.turns) == (3, [])
+    assert (queue.committed, queue.wait_queue.turns) == (3, [])
 
 
 def test_i2_all_look_where_the_main_thread_wants_the_log() -> None:
     """Were it handed to a writer, there would always be another one."""
-    sleepers = Sleepers()
-    sleepers.add(Turn(0, True))
-    writer = threading.Thread(target=lambda: sleepers.add(Turn(5, False)))
+    wait_queue = WaitQueue()
+    wait_queue.add(Turn(0, True))
+    writer = threading.Thread(target=lambda: wait_queue.add(Turn(5, False)))
     writer.start()
     writer.join(10)
-    wants_the_log, _ = sleepers.turns
-    assert sleepers.wake(4, 4, True, False) is None
-    assert sleepers.turns == []
+    wants_the_log, _ = wait_queue.turns
+    assert wait_queue.wake(4, 4, True, False) is None
+    assert wait_queue.turns == []
     assert wants_the_log.sleep(0), "it was woken"
 
 
@@ -670,7 +670,7 @@ def test_i2_the_main_thread_gets_the_log_from_busy_writers() -> None:
 
 
 def test_i5_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
-    sleepers, figures, now_ns = Sleepers(), Figures(), 5000
+    wait_queue, figures, now_ns = WaitQueue(), Figures(), 5000
     figures.recent_sync_ns = 1000
 
     def clock() -> int:
@@ -681,35 +681,35 @@ def test_i5_who_could_write_a_group_waits_for_those_who_shared_the_last() -> Non
         made.thread = thread
         return made
 
-    assert not sleepers.lacks_some(False, clock), "a lone one waits for nobody"
-    sleepers.add(turn(1))
-    sleepers.add(turn(2))
-    sleepers.note_served(clock)
-    sleepers.wake(3, 3, True, False)
+    assert not wait_queue.lacks_some(False, clock), "a lone one waits for nobody"
+    wait_queue.add(turn(1))
+    wait_queue.add(turn(2))
+    wait_queue.note_served(clock)
+    wait_queue.wake(3, 3, True, False)
 
     first = turn(4)
-    assert sleepers.lacks_some(False, clock)
-    assert not sleepers.is_to_wait(Turn(4, True), figures, clock), "the main thread may be busy"
-    assert sleepers.is_to_wait(first, figures, clock)
+    assert wait_queue.lacks_some(False, clock)
+    assert not wait_queue.is_to_wait(Turn(4, True), figures, clock), "the main thread may be busy"
+    assert wait_queue.is_to_wait(first, figures, clock)
     assert first.deadline_ns == 7000
     first.deadline_ns = 0
-    assert not sleepers.is_to_wait(first, figures, clock), "it waits once"
-    sleepers.add(first)
-    assert sleepers.lacks_some(False, clock)
+    assert not wait_queue.is_to_wait(first, figures, clock), "it waits once"
+    wait_queue.add(first)
+    assert wait_queue.lacks_some(False, clock)
     now_ns = 7000
-    assert not sleepers.is_to_wait(turn(5), figures, clock), "it is too late"
-    sleepers.add(turn(5))
-    assert not sleepers.lacks_some(False, clock), "all are there"
+    assert not wait_queue.is_to_wait(turn(5), figures, clock), "it is too late"
+    wait_queue.add(turn(5))
+    assert not wait_queue.lacks_some(False, clock), "all are there"
 
     now_ns = 50_000
-    sleepers.note_served(clock)
-    sleepers.wake(6, 6, True, False)
+    wait_queue.note_served(clock)
+    wait_queue.wake(6, 6, True, False)
     now_ns = 100_000
-    sleepers.add(turn(7))
-    sleepers.note_served(clock)
-    sleepers.wake(8, 8, True, False)
-    assert sleepers.lacks_some(False, clock)
-    assert not sleepers.is_to_wait(turn(9), figures, clock), "it took long before"
+    wait_queue.add(turn(7))
+    wait_queue.note_served(clock)
+    wait_queue.wake(8, 8, True, False)
+    assert wait_queue.lacks_some(False, clock)
+    assert not wait_queue.is_to_wait(turn(9), figures, clock), "it took long before"
 
 
 def test_i5_threads_that_write_again_and_again_share_each_group() -> None:
@@ -732,7 +732,7 @@ def test_i5_threads_that_write_again_and_again_share_each_group() -> None:
         thread.start()
     for thread in threads:
         thread.join()
-    assert (queue.committed, queue.sleepers.turns) == (320, [])
+    assert (queue.committed, queue.wait_queue.turns) == (320, [])
     assert queue.groups < 60, "two by turns would be 80"
 
 
@@ -760,14 +760,14 @@ def test_c8_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
 
     def interrupt_main() -> None:
         followers = [threading.Thread(target=queue.wait, args=(position,)) for _ in range(2)]
-        while len(queue.sleepers.turns) < 1:
+        while len(queue.wait_queue.turns) < 1:
             os.sched_yield()
         for follower in followers:
             follower.start()
-        while len(queue.sleepers.turns) < 3:
+        while len(queue.wait_queue.turns) < 3:
             os.sched_yield()
         woken = threading.Event()
-        while len(queue.sleepers.turns) > 2:
+        while len(queue.wait_queue.turns) > 2:
             # One that comes just before it falls asleep is seen when it wakes: so, another one.
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
             woken.wait(0.1)
@@ -790,7 +790,7 @@ def test_c8_who_waits_for_replicas_is_not_handed_the_log() -> None:
     held = write(queue, b"held")
     waiting = threading.Thread(target=queue.wait, args=(held,))
     waiting.start()
-    while not queue.sleepers.turns or queue.durable < held:
+    while not queue.wait_queue.turns or queue.durable < held:
         os.sched_yield()
     sync = HeldSync(env)
     local = {"locally": True}
@@ -799,15 +799,15 @@ def test_c8_who_waits_for_replicas_is_not_handed_the_log() -> None:
     assert sync.entered.wait(10)
     follower = threading.Thread(target=queue.wait, args=(write(queue, b"b"),), kwargs=local)
     follower.start()
-    while len(queue.sleepers.turns) < 2:  # the one for replicas came first
+    while len(queue.wait_queue.turns) < 2:  # the one for replicas came first
         os.sched_yield()
     sync.release.set()
     leader.join(10)
     follower.join(10)
-    assert (queue.durable, queue.committed, len(queue.sleepers.turns)) == (3, 0, 1)
+    assert (queue.durable, queue.committed, len(queue.wait_queue.turns)) == (3, 0, 1)
     queue.set_bound(held)
     waiting.join(10)
-    assert (queue.committed, queue.sleepers.turns) == (held, [])
+    assert (queue.committed, queue.wait_queue.turns) == (held, [])
 
 
 def test_c8_who_gives_up_is_waited_for_by_nobody() -> None:
@@ -831,13 +831,13 @@ def test_c8_who_gives_up_is_waited_for_by_nobody() -> None:
     thread.join(10)
     follower = threading.Thread(target=queue.wait, args=(position,))
     follower.start()
-    while len(queue.sleepers.turns) < 1:
+    while len(queue.wait_queue.turns) < 1:
         os.sched_yield()
     sync.release.set()
     for thread in (leader, follower):
         thread.join(10)
     assert len(failed) == 1
-    assert (queue.committed, queue.sleepers.turns) == (position, [])
+    assert (queue.committed, queue.wait_queue.turns) == (position, [])
 
 
 def test_many_threads_share_groups_and_all_return() -> None:

@@ -28,7 +28,7 @@ from marram.api.embedded.transaction import Transaction, WriteBatch
 from marram.api.embedded.worker import Commits, Worker, aside
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.aio_watch import AsyncLocalSource, LoopBell
+from marram.api.handles.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.handles.element_methods import AsyncRun
 from marram.api.handles.opening import Opening, Pair, Wanted
 from marram.api.handles.watch import place_of
@@ -303,7 +303,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncShelf[AsyncTransaction]):
     ) -> AsyncLocalSource:
         """What a watch() reads."""
         scope = Scope(self._blocking.number, to_bytes(prefix, "prefix"))
-        return AsyncLocalSource(self._store, scope, place_of(after), LoopBell(), copies=copies)
+        return AsyncLocalSource(self._store, scope, place_of(after), LoopListener(), copies=copies)
 
     def transaction(self, *, acks: int = 0) -> Opening[AsyncTransaction]:
         """`async with db.transaction() as t`; raises Conflict at its end where it lost a race."""

@@ -47,7 +47,7 @@ from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import options_from
 from marram.storage.engines.contract import Progress
 from marram.storage.store.store import Store
-from marram.storage.store.wait_queue import Bell
+from marram.storage.store.wait_queue import ThreadListener
 from marram.storage.tools.backup import backup as backup_store
 from marram.storage.tools.verify import Report, verify_store
 
@@ -316,7 +316,7 @@ class DB(Points, OwnElements, Shelf[Transaction], WholeStore):
         Iterating raises LogGone: what follows `after` is not kept (replica_log_bytes).
         """
         scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
-        source = LocalSource(self._store, scope, place_of(after), Bell(), copies=snapshot)
+        source = LocalSource(self._store, scope, place_of(after), ThreadListener(), copies=snapshot)
         return Watch(source, timeout_s)
 
     def transaction(self, *, acks: int = 0) -> Transaction:

@@ -43,8 +43,8 @@ class AsyncWatch(Watched[AsyncSource]):
         self.close()
 
 
-class LoopBell:
-    """A Bell for a task. loop: where it waits; None before it does."""
+class LoopListener:
+    """A ThreadListener for a task. loop: where it waits; None before it does."""
 
     __slots__ = ("loop", "rang")
 
@@ -52,24 +52,24 @@ class LoopBell:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.rang: asyncio.Event = asyncio.Event()
 
-    def ring(self) -> None:
-        """As Bell.ring()."""
+    def notify(self) -> None:
+        """As ThreadListener.notify()."""
         if self.loop is not None:
             with suppress(RuntimeError):  # it has ended, and who waited with it
                 self.loop.call_soon_threadsafe(self.rang.set)
 
 
-class AsyncLocalSource(Heard[LoopBell]):
+class AsyncLocalSource(Heard[LoopListener]):
     """A store's feed, for a task."""
 
     __slots__ = ()
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """Source's."""
-        self._bell.loop = loop = asyncio.get_running_loop()
+        self._listener.loop = loop = asyncio.get_running_loop()
         until_s = None if wait_s is None else loop.time() + wait_s
         while self._is_open:
-            self._bell.rang.clear()
+            self._listener.rang.clear()
             if self._is_to_look():
                 await asyncio.to_thread(self._expire)
             events = self._feed.read(AT_ONCE)
@@ -80,5 +80,5 @@ class AsyncLocalSource(Heard[LoopBell]):
                 break
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._look_within(left_s)):
-                    await self._bell.rang.wait()
+                    await self._listener.rang.wait()
         return []

@@ -20,7 +20,7 @@ from marram.foundation.coding.event import Event, Place, Scope, read_place
 from marram.foundation.coding.position import Position
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
-from marram.storage.store.wait_queue import Bell, Rings
+from marram.storage.store.wait_queue import CommitListener, ThreadListener
 
 AT_ONCE: Final = 1000
 """Events that are read together."""
@@ -112,30 +112,30 @@ def checked_timeout(timeout_s: float | None) -> float | None:
 # -- a store in this process -----------------------------------------------------------------------
 
 
-B = TypeVar("B", bound=Rings)
+B = TypeVar("B", bound=CommitListener)
 
 
 class Heard(Generic[B]):
     """A store's feed, and the bell that tells of more."""
 
-    __slots__ = ("_bell", "_feed", "_is_open", "_looked_ns", "_store")
+    __slots__ = ("_feed", "_is_open", "_listener", "_looked_ns", "_store")
 
     def __init__(
-        self, store: Store, scope: Scope, after: Place | None, bell: B, *, copies: bool
+        self, store: Store, scope: Scope, after: Place | None, listener: B, *, copies: bool
     ) -> None:
         """copies: begin with a copy of what there is, if nothing else is possible."""
         self._store = store
         self._is_open = True
         self._looked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
-        self._bell = bell
-        store.commit.sleepers.bells[bell] = None
+        self._listener = listener
+        store.commit.wait_queue.listeners[listener] = None
 
     def close(self) -> None:
         """Source's. The feed goes with whoever reads it."""
         self._is_open = False
-        self._store.commit.sleepers.bells.pop(self._bell, None)
-        self._bell.ring()
+        self._store.commit.wait_queue.listeners.pop(self._listener, None)
+        self._listener.notify()
 
     @property
     def _has_deadlines(self) -> bool:
@@ -166,21 +166,27 @@ class Heard(Generic[B]):
         return _LOOK_S if left_s is None else min(left_s, _LOOK_S)
 
     def __del__(self) -> None:
-        bell = getattr(self, "_bell", None)  # W2
-        if bell is not None:
-            self._store.commit.sleepers.bells.pop(bell, None)
+        listener = getattr(self, "_listener", None)  # W2
+        if listener is not None:
+            self._store.commit.wait_queue.listeners.pop(listener, None)
 
 
-class LocalSource(Heard[Bell]):
+class LocalSource(Heard[ThreadListener]):
     """A store's feed, for a thread. What a signal handler interrupts is told later (apart.py)."""
 
     __slots__ = ("_ready",)
 
     def __init__(
-        self, store: Store, scope: Scope, after: Place | None, bell: Bell, *, copies: bool
+        self,
+        store: Store,
+        scope: Scope,
+        after: Place | None,
+        listener: ThreadListener,
+        *,
+        copies: bool,
     ) -> None:
         """As Heard's."""
-        super().__init__(store, scope, after, bell, copies=copies)
+        super().__init__(store, scope, after, listener, copies=copies)
         self._ready: list[Event] = []
 
     def _read(self) -> None:
@@ -193,7 +199,7 @@ class LocalSource(Heard[Bell]):
         env = self._store.env
         until_ns = None if wait_s is None else env.monotonic_ns() + int(wait_s * 1e9)
         while self._is_open:
-            self._bell.hush()
+            self._listener.clear()
             if not self._ready:
                 env.apart(self._read)
             events, self._ready = self._ready, []  # no call comes up to who gets them
@@ -202,7 +208,7 @@ class LocalSource(Heard[Bell]):
             left_s = None if until_ns is None else max(0, until_ns - env.monotonic_ns()) / 1e9
             if (
                 left_s == 0 or not self._is_open
-            ):  # after hush(), which may have missed close()'s ring
+            ):  # after clear(), which may have missed close()'s ring
                 break
-            self._bell.listen(self._look_within(left_s))
+            self._listener.listen(self._look_within(left_s))
         return []

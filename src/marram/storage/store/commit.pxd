@@ -11,7 +11,7 @@ from marram.storage.store.clock cimport StoreClock, ask
 from marram.storage.store.group cimport Group, Pending, new_group
 from marram.storage.store.eviction cimport Eviction
 from marram.storage.store.key_usage cimport Uses
-from marram.storage.store.wait_queue cimport Sleepers, Turn
+from marram.storage.store.wait_queue cimport WaitQueue, Turn
 
 cdef long long _RESERVE
 cdef int64_t _OWN_TIME
@@ -50,7 +50,7 @@ cdef class CommitQueue:
     cdef public object log_has_grown
     cdef public object make_room
     cdef public object hold_writer
-    cdef readonly Sleepers sleepers
+    cdef readonly WaitQueue wait_queue
     cdef bint _limited
     cdef bint _pressed
     cdef readonly list dropped
@@ -124,7 +124,7 @@ cdef class CommitQueue:
     @cython.locals(group=Group, following=Group)
     cdef Group _take(self, Turn taker)
 
-    @cython.locals(is_reached=bint, sleepers=Sleepers, lacks_some=bint, shares=bint)
+    @cython.locals(is_reached=bint, wait_queue=WaitQueue, lacks_some=bint, shares=bint)
     cdef Group _begin(self, Turn turn)
 
     cdef bint _is_taken(self, Turn turn) except -1
@@ -136,7 +136,7 @@ cdef class CommitQueue:
 
     cdef bint _advance(self) except -1
 
-    @cython.locals(sleepers=Sleepers, heir=Turn, is_free=bint, is_over=bint)
+    @cython.locals(wait_queue=WaitQueue, heir=Turn, is_free=bint, is_over=bint)
     cdef _wake(self)
 
     cdef _sleep(self, Turn turn)

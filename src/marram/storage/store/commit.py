@@ -66,7 +66,7 @@ from marram.storage.store.invalidation import touch
 from marram.storage.store.key_usage import Uses
 from marram.storage.store.memory import check_memory
 from marram.storage.store.uncommitted import HeldKeys
-from marram.storage.store.wait_queue import Sleepers, Turn, told
+from marram.storage.store.wait_queue import Turn, WaitQueue, told
 
 # Again, which compiled code has without a look-up by name.
 _RESERVE, _OWN_TIME, _LARGE = RESERVE, OWN_TIME, LARGE_BYTES
@@ -85,12 +85,50 @@ class CommitQueue:
     """
 
     __slots__ = (
-        "_bound", "_clock", "_has_grown", "_has_memory", "_held", "_is_applying", "_limited",
-        "_memory_until", "_open", "_past", "_pressed", "_set_deadlines", "_taker", "_unit",
-        "_writing", "closed", "committed", "dropped", "durable", "engine", "epoch", "eviction",
-        "expiry", "failure", "figures", "groups", "hold_writer", "holds_back", "last", "lock",
-        "log", "log_has_grown", "make_room", "monotonic_ns", "now_ms", "point", "read_only",
-        "sleepers", "stepwise", "sync_each", "sync_within_ns", "synced_ns", "touching", "uses",
+        "_bound",
+        "_clock",
+        "_has_grown",
+        "_has_memory",
+        "_held",
+        "_is_applying",
+        "_limited",
+        "_memory_until",
+        "_open",
+        "_past",
+        "_pressed",
+        "_set_deadlines",
+        "_taker",
+        "_unit",
+        "_writing",
+        "closed",
+        "committed",
+        "dropped",
+        "durable",
+        "engine",
+        "epoch",
+        "eviction",
+        "expiry",
+        "failure",
+        "figures",
+        "groups",
+        "hold_writer",
+        "holds_back",
+        "last",
+        "lock",
+        "log",
+        "log_has_grown",
+        "make_room",
+        "monotonic_ns",
+        "now_ms",
+        "point",
+        "read_only",
+        "stepwise",
+        "sync_each",
+        "sync_within_ns",
+        "synced_ns",
+        "touching",
+        "uses",
+        "wait_queue",
     )  # fmt: skip
 
     def __init__(
@@ -129,7 +167,7 @@ class CommitQueue:
         self.log_has_grown: Callable[[], None] = lambda: None
         self.make_room: Callable[[OSError], bool] = lambda error: False
         self.hold_writer: Callable[[bool], bool] = lambda adds: False
-        self.sleepers: Sleepers = Sleepers()
+        self.wait_queue: WaitQueue = WaitQueue()
         self.touching: Touching | None = None  # where processes share the directory
         self._past = 0  # what was committed of the history whose place this one took
         self._limited = False  # every write is looked at before
@@ -241,7 +279,7 @@ class CommitQueue:
         if self._taker is not None or self._bound is not None or self._writing is not None:
             return False
         now_ms = self._clock.now_ms()
-        if self.sleepers.bells or self.must_sync() or not log.fits(len(data), now_ms):
+        if self.wait_queue.listeners or self.must_sync() or not log.fits(len(data), now_ms):
             return False
         try:
             log.write(data, 1, sequence, self.epoch, now_ms)
@@ -523,7 +561,7 @@ class CommitQueue:
                     self.check()
                     group = None
                     if self._is_taken(turn):
-                        self.sleepers.add(turn)
+                        self.wait_queue.add(turn)
                     elif self._open.written:  # somebody was interrupted: its rest comes first
                         group = self._take(turn)
                     else:
@@ -579,7 +617,7 @@ class CommitQueue:
             self.committed = self._bound = sequence - 1
             self._held = HeldKeys()
             self._held.add(sequence, Marks(), True)
-        self.sleepers.lose_after(sequence)
+        self.wait_queue.lose_after(sequence)
         self._wake()
 
     def fail(self, error: BaseException) -> None:
@@ -668,10 +706,10 @@ class CommitQueue:
 
         Takes the lock. Raises OutcomeUnknown.
         """
-        sleepers = self.sleepers
+        wait_queue = self.wait_queue
         with self.lock:
             if turn.gate is not None:
-                sleepers.remove(turn)  # it woke by itself
+                wait_queue.remove(turn)  # it woke by itself
             is_reached = self._is_reached(turn)
             if not is_reached:
                 turn.check_hope(self.failure, self.last)
@@ -680,20 +718,20 @@ class CommitQueue:
                     self._taker = None
                     self._wake()
                 if not is_reached:
-                    sleepers.add(turn)
+                    wait_queue.add(turn)
                 return None
             shares = self.sync_each  # waiting for others pays if they share a sync
-            lacks_some = shares and sleepers.lacks_some(
+            lacks_some = shares and wait_queue.lacks_some(
                 self._writing is not None, self.monotonic_ns
             )
             if self._is_taken(turn):
                 if shares and not lacks_some and not self._is_in_use():
                     return self._take(turn)  # from one that waited for this one (waiting.py I5)
-            elif lacks_some and sleepers.is_to_wait(turn, self.figures, self.monotonic_ns):
+            elif lacks_some and wait_queue.is_to_wait(turn, self.figures, self.monotonic_ns):
                 self._taker = turn
             else:
                 return self._take(turn)
-            sleepers.add(turn)
+            wait_queue.add(turn)
             return None
 
     def _is_taken(self, turn: Turn) -> bool:
@@ -733,10 +771,10 @@ class CommitQueue:
 
     def _wake(self) -> None:
         """Wake whoever got what it waits for, and hand the log on (waiting.py I1)."""
-        sleepers = self.sleepers
-        if sleepers.turns or sleepers.bells:
+        wait_queue = self.wait_queue
+        if wait_queue.turns or wait_queue.listeners:
             is_free, is_over = self._taker is None, self.failure is not None
-            heir = sleepers.wake(self.durable, self.committed, is_free, is_over)
+            heir = wait_queue.wake(self.durable, self.committed, is_free, is_over)
             self._taker = heir or self._taker
 
     def _sleep(self, turn: Turn) -> None:
@@ -758,7 +796,7 @@ class CommitQueue:
                         self._writing = None
                 self._taker = None
                 self._advance()  # its group may have become durable just before
-            self.sleepers.remove(turn)
+            self.wait_queue.remove(turn)
             self._wake()
 
     def release_dropped(self) -> None:
@@ -795,6 +833,6 @@ class CommitQueue:
                 self._writing = None  # after it is held: a reader looks for the key here first (C4)
                 self._advance()
             if self.sync_each and self._taker is not None and self._taker.sequence:
-                self.sleepers.note_served(self.monotonic_ns)  # an event loop waits for nobody
+                self.wait_queue.note_served(self.monotonic_ns)  # an event loop waits for nobody
             self._taker = None
             self._wake()

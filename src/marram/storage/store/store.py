@@ -518,8 +518,8 @@ class Store:
                 return
             self.watch_clocks()
             self.commit.closed = Closed("the store is closed")
-            self.commit.sleepers.ring()
-            self.commit.sleepers.ring()
+            self.commit.wait_queue.notify()
+            self.commit.wait_queue.notify()
         if self.installation is not None:
             self.installation.abort()
         try:

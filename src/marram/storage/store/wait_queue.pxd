@@ -25,8 +25,8 @@ cdef class Turn:
 
 
 @cython.final
-cdef class Sleepers:
-    cdef readonly dict bells
+cdef class WaitQueue:
+    cdef readonly dict listeners
     cdef readonly list turns
     cdef unsigned long _main
     cdef Py_ssize_t _expected
@@ -36,7 +36,7 @@ cdef class Sleepers:
     @cython.locals(other=Turn)
     cpdef add(self, Turn turn)
 
-    cpdef ring(self)
+    cpdef notify(self)
 
     cpdef note_served(self, object monotonic_ns)
 

@@ -30,28 +30,28 @@ from marram.storage.log.figures import Figures
 from marram.storage.store.clock import ask
 
 
-class Rings(Protocol):
-    """What is told that there may be more (I3). ring() never waits, whatever it interrupts."""
+class CommitListener(Protocol):
+    """What is told that there may be more (I3). notify() never waits, whatever it interrupts."""
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """There may be more."""
         ...
 
 
-class Bell:
-    """Rings for a thread."""
+class ThreadListener:
+    """CommitListener for a thread."""
 
     __slots__ = ("_silence",)
 
     def __init__(self) -> None:
         self._silence = Lock()  # held until it rings
 
-    def ring(self) -> None:
-        """Wake whoever listens, or comes to listen before the next hush()."""
+    def notify(self) -> None:
+        """Wake whoever listens, or comes to listen before the next clear()."""
         with suppress(RuntimeError):  # it rang already
             self._silence.release()
 
-    def hush(self) -> None:
+    def clear(self) -> None:
         """Forget that it rang. Then look whether there is more, then listen()."""
         self._silence.acquire(blocking=False)
 
@@ -121,10 +121,10 @@ class Turn:
             )
 
 
-class Sleepers:
+class WaitQueue:
     """All turns that sleep, in the order in which they went to sleep; and the bells (I3)."""
 
-    __slots__ = ("_expected", "_main", "_return_ns", "_served_ns", "bells", "turns")
+    __slots__ = ("_expected", "_main", "_return_ns", "_served_ns", "listeners", "turns")
 
     def __init__(self) -> None:
         self._main = main_thread().ident  # which runs signal handlers
@@ -132,7 +132,9 @@ class Sleepers:
         self._served_ns = 0  # when that was; 0 once as many wait again, ...
         self._return_ns = 0  # ... and how long that takes, on average
         self.turns: list[Turn] = []
-        self.bells: dict[Rings, None] = {}  # each step on it is one of C's, from any thread
+        self.listeners: dict[
+            CommitListener, None
+        ] = {}  # each step on it is one of C's, from any thread
 
     def add(self, turn: Turn) -> None:
         """The turn is about to sleep()."""
@@ -143,10 +145,10 @@ class Sleepers:
                 other.may_be_busy = True
         self.turns.append(turn)
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """There may be more to be had (I3)."""
-        for bell in list(self.bells):
-            bell.ring()
+        for listener in list(self.listeners):
+            listener.notify()
 
     def remove(self, turn: Turn) -> None:
         """The turn is awake without having been woken (I4)."""
@@ -196,12 +198,12 @@ class Sleepers:
     def wake(self, durable: int, committed: int, is_free: bool, is_over: bool) -> Turn | None:
         """Wake whoever got what it waits for; returns who is handed the log, if that is free (I1).
 
-        Rings the bells, too. durable, committed: the positions reached. is_over: wake all,
+        CommitListener the bells, too. durable, committed: the positions reached. is_over: wake all,
         for nothing more will come.
 
         The new holder is woken last, so that those who were served may write again before (I5).
         """
-        self.ring()
+        self.notify()
         turns = self.turns
         if not turns:
             return None
