@@ -23,7 +23,7 @@ from marram.storage.engines.contract import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.eviction import Eviction
 from marram.storage.store.expiry import Expiry
-from marram.storage.store.random_numbers import Chance
+from marram.storage.store.random_numbers import Random
 from marram.storage.store.store import Store
 from marram.storage.store.view import View
 from tests.simulated.disk import MemoryEnv
@@ -57,7 +57,7 @@ class InProcess:
         self.changes: list[Change] = []  # of the last command
         self._sequence = 0
         self._expiry = Expiry(lambda: self.now_ms)
-        self._views = [View(self.engine, Settled(), number, Chance(0)) for number in range(16)]
+        self._views = [View(self.engine, Settled(), number, Random(0)) for number in range(16)]
         self._parser = ReplyParser()
 
     @property
@@ -122,7 +122,7 @@ class InProcessOnLsm(InProcess):
         options = Options(engine="lsm", durability="none", memtable_bytes=4096)
         self._store = Store.open("/data", self._machine, options)
         self.engine = self._store.engine
-        self._views = [View(self.engine, Settled(), number, Chance(0)) for number in range(16)]
+        self._views = [View(self.engine, Settled(), number, Random(0)) for number in range(16)]
         self._batches = batches
 
     def _apply(self, changes: list[Change]) -> None:

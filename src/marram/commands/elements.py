@@ -113,10 +113,10 @@ def drawn(view: View, count: int, total: int) -> list[int]:
     if count == total:
         return list(range(total))
     if count == 1:  # HOT
-        return [view.draw(total)]
+        return [view.random_below(total)]
     chosen: dict[int, None] = {}
     for most in range(total - count, total):  # Floyd's way: each draw gives one
-        place = view.draw(most + 1)
+        place = view.random_below(most + 1)
         chosen[most if place in chosen else place] = None
     return list(chosen)
 
@@ -133,7 +133,7 @@ def sample(view: View, total: int, members: Slice, count: int) -> list[Any]:
     if count < -_DRAWN_MAX:
         raise CommandError(f"ERR value is out of range, {_DRAWN_MAX} can be drawn at once")
     if count < 0:
-        places = [view.draw(total) for _ in range(-count)]
+        places = [view.random_below(total) for _ in range(-count)]
     else:
         places = drawn(view, min(count, total), total)
     if len(places) > total // 16:

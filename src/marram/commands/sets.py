@@ -172,7 +172,7 @@ def limit_of(rest: Args) -> int:
 
 def _any_one(view: View, held: Set) -> bytes:
     """One of the members there are."""
-    place = view.draw(held.count())
+    place = view.random_below(held.count())
     return held.names(place, place + 1)[0]
 
 

@@ -10,8 +10,9 @@ Two kinds of handler:
             run(view, args) -> put_of(reply, ...)        likewise, one string
             If the row only reads, its changes are made where the store takes writes just then.
             If the client waits for what is not there yet, it raises context.MustWait.
-            Pure: no clock, no randomness (view.now_ms, view.draw() and args are all there is), no
-            I/O. Runs one at a time; sees every earlier write, and never its own changes applied.
+            Pure: no clock, no randomness (view.now_ms, view.random_below() and args are all there
+            is), no I/O. Runs one at a time; sees every earlier write, and never its own changes
+            applied.
   control   run(context, args) -> reply                  sessions, configuration, administration;
             `context` is commands.context.Context, which the node implements.
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections import Counter
 
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.random_numbers import Chance
+from marram.storage.store.random_numbers import Random
 from marram.storage.store.view import View
 from tests.differential.inprocess import Settled
 
 
 def test_a_draw_is_as_likely_as_any_other_and_differs_from_view_to_view() -> None:
     first, second = (
-        View(MemoryEngine(), Settled(), 0, Chance(seed))  # type: ignore[arg-type]
+        View(MemoryEngine(), Settled(), 0, Random(seed))  # type: ignore[arg-type]
         for seed in (1, 2)
     )
-    drawn = [first.draw(7) for _ in range(7000)]
+    drawn = [first.random_below(7) for _ in range(7000)]
     assert all(850 < count < 1150 for count in Counter(drawn).values())
     assert set(drawn) == set(range(7))
-    assert drawn != [second.draw(7) for _ in range(7000)]
-    assert first.at(1).draw(2**62) != first.at(1).draw(2**62)
+    assert drawn != [second.random_below(7) for _ in range(7000)]
+    assert first.at(1).random_below(2**62) != first.at(1).random_below(2**62)

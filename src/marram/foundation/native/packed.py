@@ -299,12 +299,12 @@ class Packed:
         found = self._order[at : at + 1] or self.keys(b"", None, 1, True)
         return found[0]
 
-    def drawn(self, draw: Callable[[int], int]) -> bytes:
-        """A key by chance, each about as likely. draw(n): a number in [0, n), n < 2**31.
+    def drawn(self, random_below: Callable[[int], int]) -> bytes:
+        """A key by chance, each about as likely. random_below(n): a number in [0, n), n < 2**31.
 
         Raises IndexError: there is none.
         """
-        return self.near(draw(1 << 30) / (1 << 30))
+        return self.near(random_below(1 << 30) / (1 << 30))
 
     # -- deadlines -------------------------------------------------------------------------------
 

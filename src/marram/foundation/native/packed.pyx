@@ -535,13 +535,13 @@ cdef class Packed:
             at += 1
         return self.keys(b"", None, 1, True)[0]
 
-    cpdef bytes drawn(self, draw):
+    cpdef bytes drawn(self, random_below):
         cdef Map* map = <Map*>self._map
         cdef uint64_t segment
         cdef Item* item
         cdef Py_ssize_t at, place
         for _ in range(_DRAWS):
-            at, place = draw(1 << 30), draw(SLOTS)
+            at, place = random_below(1 << 30), random_below(SLOTS)
             segment = map.table.segments[at & ((<Py_ssize_t>1 << map.table.bits) - 1)]
             if not map.table.bits:
                 place %= room_in(segment)  # else one with fewer keys is drawn less often
@@ -549,7 +549,7 @@ cdef class Packed:
                 item = item_of(slots_in(segment)[place])
                 if not item.flags & IS_GONE:
                     return key_bytes(item)
-        return self.near(draw(1 << 30) / <double>(1 << 30))
+        return self.near(random_below(1 << 30) / <double>(1 << 30))
 
     # -- deadlines -------------------------------------------------------------------------------
 

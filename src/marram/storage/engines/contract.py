@@ -154,12 +154,14 @@ class Space(Protocol):
         """A key about at `index` in key order, in [0, len)."""
         ...
 
-    def some(self, count: int, draw: Callable[[int], int], among: int) -> list[tuple[bytes, int]]:
+    def some(
+        self, count: int, random_below: Callable[[int], int], among: int
+    ) -> list[tuple[bytes, int]]:
         """About `count` keys drawn by chance, with their deadlines, 0 for none; some may come
         twice.
 
-        All there are, if there are no more; an empty list only if there are none. draw(n): a number
-        in [0, n); among: ANY or VOLATILE.
+        All there are, if there are no more; an empty list only if there are none. random_below(n):
+        a number in [0, n); among: ANY or VOLATILE.
         """
         ...
 

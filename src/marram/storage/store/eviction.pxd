@@ -19,7 +19,7 @@ cdef class Eviction:
     cdef object _policy, _now_ms
     cdef list _pool
     cdef long long _granted, _spare_bytes, _exceeded_ms, _exceeded_since_ms
-    cdef object _chance  # not its type: draw() is passed on, which a C method cannot be
+    cdef object _random  # not its type: draw() is passed on, which a C method cannot be
 
     @cython.locals(size_bytes="long long")
     cpdef admit(self, commit, Batch batch, bint is_part)

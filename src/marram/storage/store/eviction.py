@@ -48,7 +48,7 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE, Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.key_usage import Uses
-from marram.storage.store.random_numbers import Chance
+from marram.storage.store.random_numbers import Random
 
 if TYPE_CHECKING:
     from marram.storage.store.commit import CommitQueue
@@ -127,8 +127,21 @@ class Eviction:
     """
 
     __slots__ = (
-        "_chance", "_exceeded_ms", "_exceeded_since_ms", "_granted", "_now_ms", "_policy", "_pool",
-        "_spare_bytes", "count", "max_bytes", "planned", "rules", "served", "tell", "uses",
+        "_exceeded_ms",
+        "_exceeded_since_ms",
+        "_granted",
+        "_now_ms",
+        "_policy",
+        "_pool",
+        "_random",
+        "_spare_bytes",
+        "count",
+        "max_bytes",
+        "planned",
+        "rules",
+        "served",
+        "tell",
+        "uses",
     )  # fmt: skip
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
@@ -144,7 +157,7 @@ class Eviction:
         self._now_ms = now_ms
         self._granted = 0  # bytes that may be written before they are counted again
         self._spare_bytes = 0
-        self._chance = Chance(now_ms())
+        self._random = Random(now_ms())
         self._pool: list[tuple[int, int, int, bytes]] = []  # (worth, a draw, keyspace, key)
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
@@ -412,7 +425,7 @@ class Eviction:
         known.update(chosen)
         drawn: list[tuple[int, int, int, bytes]] = []
         is_sample = False
-        draw = self._chance.draw
+        draw = self._random.below
         for keyspace, space in enumerate(engine.spaces[:DATABASES]):
             size = space.about()
             if size <= 0 or (size <= FEW and pool):

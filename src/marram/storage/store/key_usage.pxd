@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.foundation.coding.raw cimport doubled, let_go, zeros
-from marram.storage.store.random_numbers cimport Chance
+from marram.storage.store.random_numbers cimport Random
 
 
 cdef unsigned long long _NEW
@@ -15,7 +15,7 @@ cdef class Uses:
     cdef public unsigned long long log_factor, decay_minutes
     cdef long long _start_ms
     cdef unsigned long long _now
-    cdef Chance _chance
+    cdef Random _random
     cdef Py_ssize_t _count
     cdef unsigned long long* _slots
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.storage.store.random_numbers import Chance
+from marram.storage.store.random_numbers import Random
 
 if False:  # seen by the compiler only
     import cython
@@ -45,7 +45,13 @@ class Uses:
     """
 
     __slots__ = (
-        "_chance", "_count", "_now", "_slots", "_start_ms", "by_frequency", "decay_minutes",
+        "_count",
+        "_now",
+        "_random",
+        "_slots",
+        "_start_ms",
+        "by_frequency",
+        "decay_minutes",
         "log_factor",
     )  # fmt: skip
 
@@ -57,7 +63,7 @@ class Uses:
         self.decay_minutes: int = decay_minutes
         self._start_ms = now_ms
         self._now = 0  # by time: the worth of the last use; by frequency: the minute
-        self._chance = Chance(now_ms)
+        self._random = Random(now_ms)
         self._count = _SLOTS_MIN
         self._slots = zeros(_SLOTS_MIN)
 
@@ -144,7 +150,7 @@ class Uses:
         """The worth after one more use: the larger the counter, the less likely it grows."""
         counter = self._decayed(worth)
         above = counter - _NEW if counter > _NEW else 0
-        if counter < 255 and self._chance.draw(above * self.log_factor + 1) == 0:
+        if counter < 255 and self._random.below(above * self.log_factor + 1) == 0:
             counter += 1
         return counter << 40 | self._now
 

@@ -10,8 +10,8 @@ cdef unsigned long long _SECOND_FACTOR
 
 
 @cython.final
-cdef class Chance:
+cdef class Random:
     cdef unsigned long long _state
 
     @cython.locals(number="unsigned long long")
-    cpdef long long draw(self, long long below) noexcept
+    cpdef long long below(self, long long limit) noexcept

@@ -13,7 +13,7 @@ _WORD: Final = 2**64 - 1
 _STEP, _FIRST_FACTOR, _SECOND_FACTOR = 0x9E3779B97F4A7C15, 0xBF58476D1CE4E5B9, 0x94D049BB133111EB
 
 
-class Chance:
+class Random:
     """The same numbers for the same seed, 64 bits."""
 
     __slots__ = ("_state",)
@@ -21,10 +21,10 @@ class Chance:
     def __init__(self, seed: int) -> None:
         self._state = seed
 
-    def draw(self, below: int) -> int:
-        """A number in [0, below), each as likely."""
+    def below(self, limit: int) -> int:
+        """A number in [0, limit), each as likely."""
         self._state = (self._state + _STEP) & _WORD
         number = self._state
         number = ((number ^ (number >> 30)) * _FIRST_FACTOR) & _WORD
         number = ((number ^ (number >> 27)) * _SECOND_FACTOR) & _WORD
-        return (number ^ (number >> 31)) % below
+        return (number ^ (number >> 31)) % limit

@@ -46,7 +46,7 @@ from marram.storage.store.expiry import Expiry
 from marram.storage.store.generations import Generations
 from marram.storage.store.history import History, Mark, mark_of
 from marram.storage.store.invalidation import touching_for
-from marram.storage.store.random_numbers import Chance
+from marram.storage.store.random_numbers import Random
 from marram.storage.store.upgrade import readable, upgrade
 from marram.storage.store.view import View
 
@@ -261,8 +261,8 @@ class Store:
 
     def view(self, keyspace: int) -> View:
         """A view of a keyspace's newest state; begin() it for every command."""
-        chance = Chance(int.from_bytes(self.env.random_bytes(8), "little"))
-        return View(self.engine, self.commit, keyspace, chance)
+        random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
+        return View(self.engine, self.commit, keyspace, random)
 
     @shielded_if_plain
     def snapshot(self) -> Pin:

@@ -2,7 +2,7 @@ cimport cython
 
 from marram.foundation.coding.collections cimport Hash, remaining
 from marram.foundation.coding.entry cimport entry_of, is_expired
-from marram.storage.store.random_numbers cimport Chance
+from marram.storage.store.random_numbers cimport Random
 from marram.storage.store.commit cimport CommitQueue
 from marram.storage.store.key_usage cimport Uses
 from marram.storage.engines.memory.engine cimport MemoryEngine
@@ -25,7 +25,7 @@ cdef class View:
     cdef public bytes served
     cdef dict _live
     cdef Py_ssize_t _live_bytes
-    cdef Chance _chance
+    cdef Random _random
 
     cpdef begin(self, long long now_ms)
     cdef bint _is_unsettled(self) except -1
@@ -53,7 +53,7 @@ cdef class View:
     @cython.locals(commit=CommitQueue, position="long long")
     cdef _note(self, key)
     cdef _note_all(self)
-    cpdef Py_ssize_t draw(self, Py_ssize_t count) except -1
+    cpdef Py_ssize_t random_below(self, Py_ssize_t count) except -1
 
 
 cdef class _Sibling(View):

@@ -31,7 +31,7 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.commit import CommitQueue
 from marram.storage.store.key_usage import Uses
-from marram.storage.store.random_numbers import Chance
+from marram.storage.store.random_numbers import Random
 
 _HASH = HASH  # again, which compiled code has without a look-up by name
 _LIVE_BYTES: Final = 16 << 20  # of the tables' collections that are kept, as they lie there
@@ -45,12 +45,12 @@ class View:
     """
 
     __slots__ = (
-        "_chance",
         "_commit",
         "_engine",
         "_live",
         "_live_bytes",
         "_memory",
+        "_random",
         "_settling",
         "ahead_ms",
         "expired",
@@ -61,7 +61,7 @@ class View:
     )  # fmt: skip
 
     def __init__(
-        self, engine: Engine, settling: CommitQueue, keyspace: int, chance: Chance
+        self, engine: Engine, settling: CommitQueue, keyspace: int, random: Random
     ) -> None:
         """chance: what draw() asks."""
         self._engine = engine
@@ -78,7 +78,7 @@ class View:
         self.expired: list[tuple[int, bytes]] = []
         self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}  # collections of tables
         self._live_bytes = 0
-        self._chance = chance
+        self._random = random
 
     def begin(self, now_ms: int) -> None:
         """Start a command: the time it runs at, nothing read yet."""
@@ -241,9 +241,9 @@ class View:
             return False
         return deadline_ms >= 0
 
-    def draw(self, count: int) -> int:
+    def random_below(self, count: int) -> int:
         """A number in [0, count), each as likely (chance.py)."""
-        return self._chance.draw(count)
+        return self._random.below(count)
 
     # -- ranges: they depend on every write so far -------------------------------------------------
 
@@ -354,7 +354,7 @@ class _Sibling(View):
     def __init__(self, origin: View, keyspace: int) -> None:
         self._origin = origin
         view = self._origin
-        super().__init__(view._engine, view._settling, keyspace, view._chance)
+        super().__init__(view._engine, view._settling, keyspace, view._random)
         self.now_ms = origin.now_ms
         self.ahead_ms = origin.ahead_ms
         self.served = origin.served

@@ -70,14 +70,14 @@ def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | Non
 
 
 def some(
-    engine: LsmEngine, physical: int, count: int, draw: Callable[[int], int], among: int
+    engine: LsmEngine, physical: int, count: int, random_below: Callable[[int], int], among: int
 ) -> list[tuple[bytes, int]]:
     """See contract.Space.some(); where few keys have a deadline, it may find none of them."""
     tree = engine.tree
     places = _places(tree, physical)
     total = sum([size for size, _ in places])
     found: dict[bytes, int] = {}
-    for at in range(total) if total <= count else _drawn(total, count, draw):
+    for at in range(total) if total <= count else _drawn(total, count, random_below):
         key = _key_at(places, engine.tables, at)
         if key not in found:
             held = _held(engine, tree, physical, key)
@@ -95,8 +95,8 @@ def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
     return _key_at(places, tables, index % total) if total else b""
 
 
-def _drawn(total: int, count: int, draw: Callable[[int], int]) -> Sequence[int]:
-    return [draw(total) for _ in range(_DRAWS * count)]
+def _drawn(total: int, count: int, random_below: Callable[[int], int]) -> Sequence[int]:
+    return [random_below(total) for _ in range(_DRAWS * count)]
 
 
 def _places(tree: Tree, physical: int) -> list[tuple[int, Recent | TableMeta]]:

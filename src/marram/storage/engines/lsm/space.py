@@ -119,9 +119,11 @@ class LsmSpace:
         following = self.keys(near, None, 1, False) or self.keys(b"", None, 1, False)
         return following[0]
 
-    def some(self, count: int, draw: Callable[[int], int], among: int) -> list[tuple[bytes, int]]:
+    def some(
+        self, count: int, random_below: Callable[[int], int], among: int
+    ) -> list[tuple[bytes, int]]:
         """See contract.Space."""
-        return some(self._engine, self.number, count, draw, among)
+        return some(self._engine, self.number, count, random_below, among)
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
         """See contract.Space: only a scan of all tables would tell."""

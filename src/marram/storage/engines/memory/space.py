@@ -106,16 +106,18 @@ class Space(Keyspace):
         """A key about at `index` in key order, in [0, len)."""
         return self.map.near((index + 0.5) / max(1, self.map.count))
 
-    def some(self, count: int, draw: Callable[[int], int], among: int) -> list[tuple[bytes, int]]:
+    def some(
+        self, count: int, random_below: Callable[[int], int], among: int
+    ) -> list[tuple[bytes, int]]:
         """See contract.Space."""
         if among == VOLATILE:
             size = self.map.volatile
-            places = range(size) if size <= count else [draw(size) for _ in range(count)]
+            places = range(size) if size <= count else [random_below(size) for _ in range(count)]
             return [self.map.volatile_at(at) for at in places]
         if self.map.count <= count:
             keys = self.keys(b"", None, count, False)
         else:
-            keys = [self.map.drawn(draw) for _ in range(count)]
+            keys = [self.map.drawn(random_below) for _ in range(count)]
         return [(key, self.map.deadline(key)) for key in keys]
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
