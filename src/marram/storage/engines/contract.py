@@ -66,7 +66,7 @@ class Origin(NamedTuple):
     chain: int = 0
 
 
-class Home(NamedTuple):
+class EngineContext(NamedTuple):
     """Where an engine's files are, and what it shares with the store: its lock, its clock.
 
     now_ms: the deadline up to which rows are gone for everybody.
@@ -394,11 +394,11 @@ class Engine(Protocol):
         """All was read and found good: begin to change files; returns names it removed."""
         ...
 
-    def open(self, home: Home, fail: Callable[[BaseException], None]) -> None:
+    def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start background work. fail: latches the store (P4)."""
         ...
 
-    def begin_generation(self, home: Home, number: int, position: int) -> NewGeneration:
+    def begin_generation(self, context: EngineContext, number: int, position: int) -> NewGeneration:
         """Pin the present state, which generation `number` will start from."""
         ...
 
@@ -410,7 +410,7 @@ class Engine(Protocol):
         """
         ...
 
-    def begin_replacement(self, home: Home, number: int, origin: Origin) -> Replacement:
+    def begin_replacement(self, context: EngineContext, number: int, origin: Origin) -> Replacement:
         """Make generation `number` from the rows of another store. Raises OSError.
 
         Snapshots taken before show what they showed; whatever they read counts as changed.
@@ -429,7 +429,7 @@ class Engine(Protocol):
         """How much of the disk what adds data has to leave, so that the engine can make room."""
         ...
 
-    def generation_due(self, log_bytes: int, home: Home) -> bool:
+    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether a new generation should be begun. log_bytes: in the live logs."""
         ...
 

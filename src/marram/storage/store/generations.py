@@ -37,7 +37,7 @@ from marram.storage.engines.contract import (
     SLICE_KEYS,
     SPACE_ERRORS,
     Engine,
-    Home,
+    EngineContext,
     Origin,
     Progress,
     Replacement,
@@ -100,7 +100,7 @@ class Generations:
         self._commit = commit
         self._clock = clock
         self._history = history
-        self.home: Home = Home(
+        self.context: EngineContext = EngineContext(
             env, directory, options, commit.lock, commit.expiry.passed_ms, self._written_bytes,
             self._flush,
         )  # fmt: skip
@@ -147,7 +147,7 @@ class Generations:
         return self._earlier_log_bytes + self._commit.log.end
 
     def _written_bytes(self) -> int:
-        """See Home."""
+        """See EngineContext."""
         return self._former_log_bytes + self._commit.log.end
 
     def due(self) -> bool:
@@ -159,7 +159,7 @@ class Generations:
         """
         self._watch_disk(self._commit.log)
         log_bytes = self.log_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
-        if self._queued or not self._engine.generation_due(log_bytes, self.home):
+        if self._queued or not self._engine.generation_due(log_bytes, self.context):
             return False
         return (
             not self._pause_s
@@ -168,7 +168,7 @@ class Generations:
         )
 
     def _flush(self) -> bool:
-        """See Home. After a checkpoint that failed, only one that is due is tried."""
+        """See EngineContext. After a checkpoint that failed, only one that is due is tried."""
         return not self._pause_s and self.start()
 
     def _start_if_due(self) -> None:
@@ -673,7 +673,7 @@ class Generations:
         """Have the engine write its present state and switch to it. Raises OSError."""
         directory, commit = self._directory, self._commit
         with commit.lock:
-            work = self._engine.begin_generation(self.home, generation, commit.last)
+            work = self._engine.begin_generation(self.context, generation, commit.last)
             unwritten = commit.unwritten()
             # Of the same moment: once reopened, the store's clock is no earlier than this state.
             now_ms = self._clock.now_ms()

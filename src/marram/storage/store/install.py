@@ -57,7 +57,7 @@ class Installation:
             _check_origin(store, origin)
             self._number = store.commit.log.number + _ROOM
             self._replacement = store.engine.begin_replacement(
-                store.generations.home, self._number, origin
+                store.generations.context, self._number, origin
             )
             store.installation = self
 

@@ -173,7 +173,7 @@ class Store:
             store.serve(None, int(entry_of(since).value))
         store.watch_clocks()
         store.generations.open()
-        store.engine.open(store.generations.home, store.commit.fail)
+        store.engine.open(store.generations.context, store.commit.fail)
         return store
 
     def set_address(self, address: str) -> None:

@@ -33,7 +33,7 @@ KIB = 1024
 def freeze(db: DB) -> LsmGeneration:
     with db.store.lock:
         return engine_of(db).begin_generation(
-            db.store.generations.home, db.store.generations.number + 1, db.store.last
+            db.store.generations.context, db.store.generations.number + 1, db.store.last
         )
 
 
@@ -220,22 +220,22 @@ def test_numbers_that_cannot_be_are_not_written_down() -> None:
 
 def test_a_flush_is_due_by_memory_by_log_and_by_ranges() -> None:
     db = open_lsm(memtable_bytes=64 * KIB)
-    engine, home = engine_of(db), db.store.generations.home
-    assert not engine.generation_due(0, home)
-    assert not engine.generation_due(128 * KIB - 1, home)
-    assert engine.generation_due(128 * KIB, home)
+    engine, context = engine_of(db), db.store.generations.context
+    assert not engine.generation_due(0, context)
+    assert not engine.generation_due(128 * KIB - 1, context)
+    assert engine.generation_due(128 * KIB, context)
 
     db.put(b"k", bytes(63 * KIB))
-    assert not engine.generation_due(0, home)
+    assert not engine.generation_due(0, context)
     db.put(b"l", bytes(1 * KIB))
-    assert engine.generation_due(0, home)
+    assert engine.generation_due(0, context)
 
     db.checkpoint()
     for n in range(MAX_RANGES):
         db.commit([delete_range(0, b"%06d" % n, b"%06dx" % n)])
-    assert not engine.generation_due(0, home)
+    assert not engine.generation_due(0, context)
     db.commit([delete_range(0, b"z", b"zz")])
-    assert engine.generation_due(0, home)
+    assert engine.generation_due(0, context)
 
 
 def test_writers_wait_only_while_one_memtable_is_flushed_and_the_next_is_full() -> None:

@@ -156,8 +156,8 @@ def test_s7_a_checkpoint_has_the_state_it_pinned_whatever_is_written_meanwhile(
 
     for _ in range(30):
         write_some()
-    home: Any = None
-    pin = engine.begin_generation(home, 1, sequence)._pin
+    context: Any = None
+    pin = engine.begin_generation(context, 1, sequence)._pin
     expected = rows_at(pin)
 
     env = MemoryEnv()

@@ -40,7 +40,7 @@ from marram.errors import (
     UnsupportedFormat,
 )
 from marram.foundation.env.api import Task as Background
-from marram.storage.engines.contract import SPACE_ERRORS, Home, Progress
+from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
 from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task, numbers_needed
 from marram.storage.engines.lsm.flush import remove_tables, table_options
 from marram.storage.engines.lsm.job import MERGE, Job
@@ -81,7 +81,7 @@ class Compactor:
     """Keeps a tree in shape."""
 
     def __init__(
-        self, engine: LsmEngine, home: Home, fail: Callable[[BaseException], None]
+        self, engine: LsmEngine, context: EngineContext, fail: Callable[[BaseException], None]
     ) -> None:
         self.figures: Figures = Figures()
         self.error: str = ""  # why compactions stopped, or wait
@@ -89,11 +89,11 @@ class Compactor:
         self.paused: bool = False
         self.options: LevelOptions = LevelOptions.for_memtable(engine.budget.memtable_bytes)
         self._engine = engine
-        self._home = home
+        self._context = context
         self._fail = fail
-        self._runner = Runner(home.env)
-        self._rest = Rest(home, self.poke)
-        self._readers = Readers(home.env, self._block_reads)
+        self._runner = Runner(context.env)
+        self._rest = Rest(context, self.poke)
+        self._readers = Readers(context.env, self._block_reads)
         self._turn = threading.Lock()  # one job at a time (Z1)
         self._gate = threading.RLock()  # a finalizer may poke in the middle of a poke
         self._task: Background | None = None  # guarded by _gate
@@ -120,7 +120,7 @@ class Compactor:
                 return
             self._busy = True
             try:
-                self._task = self._home.env.start("marram-compaction", self._in_background)
+                self._task = self._context.env.start("marram-compaction", self._in_background)
             except BaseException as error:
                 self._busy = False  # whatever it was: somebody pokes again
                 if not isinstance(error, RuntimeError):  # a signal handler's
@@ -138,7 +138,7 @@ class Compactor:
 
     def try_again(self) -> None:
         """poke(), where the last job found no room, and that is a while ago."""
-        if self.error and self._home.env.monotonic_ns() >= self._retry_at_ns:
+        if self.error and self._context.env.monotonic_ns() >= self._retry_at_ns:
             self.poke()
 
     def pause(self) -> None:
@@ -199,7 +199,7 @@ class Compactor:
         done = 0
         while True:
             while self._holds and not self._closing:  # who needs the files for a moment goes first
-                self._home.env.wait(_HELD_WAIT_S)
+                self._context.env.wait(_HELD_WAIT_S)
             with self._turn:
                 self._check()
                 expired_ms = self._expired_ms()
@@ -276,17 +276,17 @@ class Compactor:
 
     def _tidy_a_while(self) -> None:
         """_tidy() beside a merge, whose end must not wait for it."""
-        until_ns = self._home.env.monotonic_ns() + _TIDY_NS
+        until_ns = self._context.env.monotonic_ns() + _TIDY_NS
 
         def is_over() -> bool:
-            return self._is_stopped() or self._home.env.monotonic_ns() >= until_ns
+            return self._is_stopped() or self._context.env.monotonic_ns() >= until_ns
 
         self._engine.tables.collect(is_over)
         self._engine.tables.warm(self._engine.tree.version, is_over)
 
     def _work(self) -> None:
         while not (self._is_stopped() or self._broken):
-            if self.error and self._home.env.monotonic_ns() < self._retry_at_ns:
+            if self.error and self._context.env.monotonic_ns() < self._retry_at_ns:
                 return
             job: Job | None = None
             try:
@@ -300,7 +300,7 @@ class Compactor:
                         self._rest.note_done()
                 if self._runner.pid is None:  # then nothing is tidied beside merges
                     self._engine.tables.collect()
-                self._home.env.pause()  # compact() may wait for its turn
+                self._context.env.pause()  # compact() may wait for its turn
             except (Cancelled, Closed):
                 if job is not None and job.reason == "rest":
                     self._rest.give_up()
@@ -337,13 +337,13 @@ class Compactor:
         if not self._rest.is_here():
             self._rest.await_it()
             return None
-        if is_flush and self._home.flush():
+        if is_flush and self._context.flush():
             return None  # the end of it pokes
         return job
 
     def _run(self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None) -> None:
         """Run a job, install it. Raises OSError, Error, Cancelled; the inputs are as they were."""
-        engine, home = self._engine, self._home
+        engine, context = self._engine, self._context
         self.running = job
         try:
             if job.kind != MERGE:
@@ -358,7 +358,7 @@ class Compactor:
                         self._install(job.edit(added), outcome.gone, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
                     # The manifest is as it was: where that cannot be told, it is StoreFailed.
-                    remove_tables(home.env, home.directory, task.outputs)
+                    remove_tables(context.env, context.directory, task.outputs)
                     raise
                 self._count(outcome)
             self.figures.merges += job.kind == "merge"
@@ -373,7 +373,7 @@ class Compactor:
         with engine.editing():
             first = engine.allot(count)
         return Task(
-            self._home.directory, engine.store_id, job, first, count, expired_ms,
+            self._context.directory, engine.store_id, job, first, count, expired_ms,
             table_options(engine.options), engine.options.compaction_rate,
         )  # fmt: skip
 
@@ -398,11 +398,11 @@ class Compactor:
         if newest:
             # Who read the clock before the job did, and took the lock after it, comes late; not so
             # late, one trusts, as to come while the edit is written, with the merge in between.
-            with self._home.lock:
+            with self._context.lock:
                 if self._engine.spare_ms(expired_ms) < expired_ms:
                     raise Cancelled
         try:
-            self._engine.install(edit, newest, self._home.lock)
+            self._engine.install(edit, newest, self._context.lock)
         except OSError as error:
             # Whether a crash would find the edit is not known: nothing may go, and no edit follow.
             self._fail(error)
@@ -428,7 +428,7 @@ class Compactor:
     def _note(self, error: Exception) -> None:
         self.figures.failures += 1
         self.error = str(error) or type(error).__name__
-        self._retry_at_ns = self._home.env.monotonic_ns() + _RETRY_NS
+        self._retry_at_ns = self._context.env.monotonic_ns() + _RETRY_NS
         self._broken = isinstance(error, Corruption | UnsupportedFormat | StoreFailed)
         _logger.error("compaction failed: %s", error)
 
@@ -444,8 +444,8 @@ class Compactor:
     def _expired_ms(self) -> int:
         """The deadline up to which rows may go now (Z4)."""
         # Under the lock: who changes a key under it looked at its deadline by an earlier clock.
-        with self._home.lock:
+        with self._context.lock:
             return self._engine.spare_ms(self._now_ms())
 
     def _now_ms(self) -> int:
-        return self._home.now_ms()
+        return self._context.now_ms()

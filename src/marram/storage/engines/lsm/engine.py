@@ -55,7 +55,7 @@ from marram.foundation.coding.live import THAWED, edit_bytes, edit_in_place, edi
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
-from marram.storage.engines.contract import Home, Lock, Origin, Progress, Range
+from marram.storage.engines.contract import EngineContext, Lock, Origin, Progress, Range
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
 from marram.storage.engines.lsm import counts, manifest
 from marram.storage.engines.lsm.budget import Budget
@@ -173,10 +173,10 @@ class LsmEngine(EngineBase):
         self._loaded = None
         return remove_orphans(self.env, self.directory, self.tree.version)
 
-    def open(self, home: Home, fail: Callable[[BaseException], None]) -> None:
+    def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """Start compacting. fail: latches the store (P4)."""
-        self.now_ms = home.now_ms
-        self.compactor = Compactor(self, home, fail)
+        self.now_ms = context.now_ms
+        self.compactor = Compactor(self, context, fail)
         self.compactor.poke()
 
     def close(self) -> None:
@@ -428,7 +428,7 @@ class LsmEngine(EngineBase):
         """Room for the next log and manifest, to flush the memtables, and for a compaction."""
         return _RESERVE_MIN + 2 * self.generation_bytes()
 
-    def generation_due(self, log_bytes: int, home: Home) -> bool:
+    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether the memtable should be flushed: it is full, or the disk will soon be."""
         memtable = self.tree.active
         limit = self.budget.memtable_bytes
@@ -438,11 +438,11 @@ class LsmEngine(EngineBase):
             or len(memtable.ranges.deletions) > MAX_RANGES
             or (
                 (log_bytes >= GROW_MIN or bool(memtable.ranges))
-                and home.env.free_bytes(home.directory) < 2 * self.reserve_bytes()
+                and context.env.free_bytes(context.directory) < 2 * self.reserve_bytes()
             )
         )
 
-    def begin_generation(self, home: Home, number: int, position: int) -> LsmGeneration:
+    def begin_generation(self, context: EngineContext, number: int, position: int) -> LsmGeneration:
         """Freeze the active memtable; what is frozen is what generation `number` flushes."""
         active, frozen, version = self.tree
         self._pinned = [pinned for pinned in self._pinned if pinned[1]]
@@ -454,7 +454,7 @@ class LsmEngine(EngineBase):
             self.tree = Tree(Memtable(position), frozen, version)
         asked, self.count_asked = self.count_asked, False
         spaces = tuple(space.number for space in self.spaces)
-        return LsmGeneration(self, home, number, position, frozen, spaces, asked)
+        return LsmGeneration(self, context, number, position, frozen, spaces, asked)
 
     def go_back(self, earlier: LsmEngine) -> None:
         """Have another one's memtable in front of the same tables."""
@@ -466,9 +466,11 @@ class LsmEngine(EngineBase):
             self.course += 1
             self._prepared = {}
 
-    def begin_replacement(self, home: Home, number: int, origin: Origin) -> LsmReplacement:
+    def begin_replacement(
+        self, context: EngineContext, number: int, origin: Origin
+    ) -> LsmReplacement:
         """Make generation `number` from the rows of another store."""
-        return LsmReplacement(self, home, number, origin)
+        return LsmReplacement(self, context, number, origin)
 
     def replace(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
         """Go on in a generation of another store's rows; returns the old manifest, to be closed.

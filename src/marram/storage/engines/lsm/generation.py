@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
-from marram.storage.engines.contract import Home, Origin, Progress
+from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.flush import flush, remove_tables, separation, table_options
 from marram.storage.engines.lsm.manifest import Listing, new_manifest
@@ -42,7 +42,7 @@ class LsmGeneration:
     def __init__(
         self,
         engine: LsmEngine,
-        home: Home,
+        context: EngineContext,
         number: int,
         position: int,
         memtables: Sequence[Memtable],
@@ -51,7 +51,7 @@ class LsmGeneration:
     ) -> None:
         self.position = position
         self._engine = engine
-        self._home = home
+        self._context = context
         self._number = number
         self._memtables = memtables
         self._spaces = spaces
@@ -82,8 +82,8 @@ class LsmGeneration:
             self._numbers.append(number)
             bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
             table = flush(
-                self._home.env, self._home.directory, engine.store_id, number, memtable,
-                table_options(engine.options), self._home.lock, check, told, hidden, bottom=bottom,
+                self._context.env, self._context.directory, engine.store_id, number, memtable,
+                table_options(engine.options), self._context.lock, check, told, hidden, bottom=bottom,
                 blob=separation(engine.options, self._allot_blob),
             )  # fmt: skip
             if table is not None:
@@ -97,7 +97,7 @@ class LsmGeneration:
     @contextlib.contextmanager
     def switching(self) -> Iterator[None]:
         """Write the new manifest; go on in it if `version` was switched."""
-        engine, home = self._engine, self._home
+        engine, context = self._engine, self._context
         assert self._origin is not None
         with engine.editing():
             version = engine.tree.version.apply(
@@ -105,21 +105,21 @@ class LsmGeneration:
             )
             base = engine.settled_counts(self._memtables)
             listing = Listing(self._origin, self._spaces, version, engine.next_table, base)
-            with new_manifest(home, self._number, listing) as new:
+            with new_manifest(context, self._number, listing) as new:
                 self._attempted = True
                 try:
                     yield
                 except OSError:  # `version` is as it was
                     self._attempted = False
                     raise
-            engine.adopt(self._number, new, listing, self._tables, home.lock)
+            engine.adopt(self._number, new, listing, self._tables, context.lock)
         if engine.compactor is not None:
             engine.compactor.retry()
 
     def end(self) -> None:
         """Remove the tables that did not become part of a generation."""
         if not self._attempted:
-            remove_tables(self._home.env, self._home.directory, self._numbers)
+            remove_tables(self._context.env, self._context.directory, self._numbers)
 
     def _allot_blob(self) -> int:
         """A number for the blob of the table under way."""
@@ -150,4 +150,4 @@ class LsmGeneration:
                         with engine.counting:
                             for key, value in zip(some, held, strict=True):
                                 counts.settle(memtable, keyspace, key, value)
-                    self._home.env.pause()
+                    self._context.env.pause()

@@ -33,7 +33,7 @@ from marram.errors import Corruption, InvalidArgument, StoreFailed, StoreFull, U
 from marram.foundation.coding.batch import DATABASES, KEYSPACES, OWN_KEYSPACE
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
-from marram.storage.engines.contract import SPACE_ERRORS, Home, Origin
+from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Origin
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.version import Version, VersionEdit
 from marram.storage.engines.sstable.format import MAGIC as TABLE_MAGIC
@@ -307,23 +307,23 @@ def write_manifest(env: Env, directory: str, number: int, listing: Listing) -> M
 
 
 @contextlib.contextmanager
-def new_manifest(home: Home, number: int, listing: Listing) -> Iterator[Manifest]:
+def new_manifest(context: EngineContext, number: int, listing: Listing) -> Iterator[Manifest]:
     """write_manifest(), around the switch of `version` to it (engine.NewGeneration.switching).
 
     It is closed if the switch fails, and removed if that says that `version` is as it was.
     """
     manifest: Manifest | None = None
     try:
-        manifest = write_manifest(home.env, home.directory, number, listing)
+        manifest = write_manifest(context.env, context.directory, number, listing)
         yield manifest
     except BaseException as error:
         if manifest is not None:
             manifest.close()
         if manifest is None or isinstance(error, OSError):
-            path = checkpoint_path(home.directory, number)
+            path = checkpoint_path(context.directory, number)
             with contextlib.suppress(OSError):  # recovery removes it as well
-                if home.env.exists(path):
-                    home.env.remove(path)
+                if context.env.exists(path):
+                    context.env.remove(path)
         raise
 
 

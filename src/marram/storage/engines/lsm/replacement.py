@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.env import layout
-from marram.storage.engines.contract import Home, Origin
+from marram.storage.engines.contract import EngineContext, Origin
 from marram.storage.engines.lsm.flush import remove_tables
 from marram.storage.engines.lsm.loading import Loader
 from marram.storage.engines.lsm.manifest import Listing, Manifest, new_manifest
@@ -32,13 +32,20 @@ if TYPE_CHECKING:
 class LsmReplacement:
     """An engine.Replacement."""
 
-    def __init__(self, engine: LsmEngine, home: Home, number: int, origin: Origin) -> None:
+    def __init__(
+        self, engine: LsmEngine, context: EngineContext, number: int, origin: Origin
+    ) -> None:
         self._engine = engine
-        self._home = home
+        self._context = context
         self._number = number
         self._origin = origin
         self._loader = Loader(
-            home.env, home.directory, home.options, origin.store_id, origin.sequence, self._allot
+            context.env,
+            context.directory,
+            context.options,
+            origin.store_id,
+            origin.sequence,
+            self._allot,
         )
         self._version = Version()
         self._is_attempted = False
@@ -46,7 +53,7 @@ class LsmReplacement:
     def add(self, rows: list[Row]) -> None:
         """Write the next rows. Raises InvalidArgument, OSError."""
         self._loader.add(rows)
-        self._home.env.pause()
+        self._context.env.pause()
 
     def finish(self) -> None:
         """Make the last table durable. Raises OSError."""
@@ -55,7 +62,7 @@ class LsmReplacement:
     @contextlib.contextmanager
     def switching(self) -> Iterator[Callable[[], None]]:
         """Write the manifest; what is given changes the tree."""
-        engine, home = self._engine, self._home
+        engine, context = self._engine, self._context
         with engine.held():
             listing = Listing(
                 self._origin, tuple(range(KEYSPACES)), self._version, engine.next_table,
@@ -67,7 +74,7 @@ class LsmReplacement:
                 nonlocal old
                 old = engine.replace(self._number, new, listing)
 
-            with new_manifest(home, self._number, listing) as new:
+            with new_manifest(context, self._number, listing) as new:
                 self._is_attempted = True
                 try:
                     yield take_over
@@ -81,7 +88,7 @@ class LsmReplacement:
         """Names of the files begun."""
         numbers = list(self._loader.numbers)
         return frozenset(
-            path(self._home.directory, number).rpartition("/")[2]
+            path(self._context.directory, number).rpartition("/")[2]
             for number in numbers
             for path in (layout.table_path, layout.blob_path)
         )
@@ -91,7 +98,7 @@ class LsmReplacement:
         with contextlib.suppress(OSError):
             self._loader.close()
         if not self._is_attempted:
-            remove_tables(self._home.env, self._home.directory, self._loader.numbers)
+            remove_tables(self._context.env, self._context.directory, self._loader.numbers)
 
     def _allot(self) -> int:
         with self._engine.editing():

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from weakref import WeakMethod
 
 from marram.foundation.env.api import Timer
-from marram.storage.engines.contract import Home
+from marram.storage.engines.contract import EngineContext
 
 PAUSE_S = 2
 """How long nobody has to write before the store is taken to be at rest."""
@@ -40,10 +40,10 @@ _logger = logging.getLogger("marram.lsm")
 class Rest:
     """Tells when a store is at rest."""
 
-    def __init__(self, home: Home, come: Callable[[], None]) -> None:
+    def __init__(self, context: EngineContext, come: Callable[[], None]) -> None:
         """come: called in the background when the rest that await_it() asked for has come."""
-        self._env = home.env
-        self._written_bytes = home.written_bytes
+        self._env = context.env
+        self._written_bytes = context.written_bytes
         self._come = come
         self._lock = threading.RLock()  # a finalizer may come in between
         self._timer: Timer | None = None  # guarded by _lock

@@ -22,7 +22,7 @@ from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
-from marram.storage.engines.contract import SLICE_KEYS, Home, Lock, Origin, Progress
+from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import RowColumns, Snapshot
 from marram.storage.engines.memory.space import Space
@@ -50,14 +50,14 @@ class MemoryGeneration:
 
     def __init__(
         self,
-        home: Home,
+        context: EngineContext,
         number: int,
         pin: Snapshot,
         release: Callable[[Snapshot], list[dict[bytes, Link]]],
     ) -> None:
         """pin: the state to write; release: unpins it."""
         self.position: int = pin.position
-        self._home = home
+        self._context = context
         self._number = number
         self._pin = pin
         self._release = release
@@ -65,7 +65,7 @@ class MemoryGeneration:
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Stream the pinned state to checkpoint.N. Raises OSError."""
-        env, directory, options, lock, *_ = self._home
+        env, directory, options, lock, *_ = self._context
         compression = options.compression
         copies = compression == "none" and state() == "compiled"
         # Expired rows, too (0): a command that began earlier may yet take a deadline away.
@@ -85,7 +85,7 @@ class MemoryGeneration:
 
     def end(self) -> None:
         """Unpin the state; remove what did not become a generation."""
-        env, directory, _, lock, *_ = self._home
+        env, directory, _, lock, *_ = self._context
         if self._is_ours:
             path = checkpoint_path(directory, self._number)
             with contextlib.suppress(OSError):  # recovery removes it as well
@@ -107,21 +107,21 @@ class MemoryReplacement:
 
     def __init__(
         self,
-        home: Home,
+        context: EngineContext,
         number: int,
         origin: Origin,
         into: list[Space],
         take_over: Callable[[], None],
     ) -> None:
         """into: empty spaces, which are filled with them; take_over: makes them the map."""
-        self._home = home
+        self._context = context
         self._number = number
         self._origin = origin
         self._into = into
         self._take_over = take_over
         self._is_ours = True  # whether checkpoint.N is to be removed where this fails
         self._writer = CheckpointWriter(
-            home.env, home.directory, number, origin, home.options.compression
+            context.env, context.directory, number, origin, context.options.compression
         )
 
     def add(self, rows: list[Row]) -> None:
@@ -131,8 +131,8 @@ class MemoryReplacement:
     def finish(self) -> None:
         """Make the checkpoint durable, and read the map from it. Raises OSError, Corruption."""
         self._writer.finish()
-        home, origin = self._home, self._origin
-        load_checkpoint(home.env, home.directory, self._number, origin.store_id, self._into)
+        context, origin = self._context, self._origin
+        load_checkpoint(context.env, context.directory, self._number, origin.store_id, self._into)
         for space in self._into:
             space.map.end_loading()
 
@@ -155,7 +155,7 @@ class MemoryReplacement:
         with contextlib.suppress(OSError):  # recovery removes it as well
             self._writer.close()
             if self._is_ours:
-                self._home.env.remove(checkpoint_path(self._home.directory, self._number))
+                self._context.env.remove(checkpoint_path(self._context.directory, self._number))
 
 
 class CheckpointWriter:

@@ -34,7 +34,7 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.entry import stored
 from marram.foundation.native.packed import KEY_BYTES
-from marram.storage.engines.contract import Home, Origin, Progress, Range
+from marram.storage.engines.contract import EngineContext, Origin, Progress, Range
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
 from marram.storage.engines.memory.checkpoint import MemoryGeneration, MemoryReplacement
 from marram.storage.engines.memory.keyspace import Link
@@ -202,19 +202,23 @@ class MemoryEngine(EngineBase):
         """There is nothing to clear up."""
         return []
 
-    def open(self, home: Home, fail: Callable[[BaseException], None]) -> None:
+    def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
         """There is no background work but generations."""
 
-    def begin_generation(self, home: Home, number: int, position: int) -> MemoryGeneration:
+    def begin_generation(
+        self, context: EngineContext, number: int, position: int
+    ) -> MemoryGeneration:
         """Pin the present state, which generation `number` will start from."""
         for space in self.spaces:
             space.map.hide_from(position + 1)
-        return MemoryGeneration(home, number, self.snapshot(position), self.release)
+        return MemoryGeneration(context, number, self.snapshot(position), self.release)
 
-    def begin_replacement(self, home: Home, number: int, origin: Origin) -> MemoryReplacement:
+    def begin_replacement(
+        self, context: EngineContext, number: int, origin: Origin
+    ) -> MemoryReplacement:
         """Make generation `number` from the rows of another store."""
         into = MemoryEngine()
-        return MemoryReplacement(home, number, origin, into.spaces, lambda: self.go_back(into))
+        return MemoryReplacement(context, number, origin, into.spaces, lambda: self.go_back(into))
 
     def go_back(self, earlier: MemoryEngine) -> None:
         """Hold what another one holds, which is given up. Snapshots keep the spaces of before."""
@@ -231,19 +235,19 @@ class MemoryEngine(EngineBase):
         """None: it writes all anew, so that would be half of the disk."""
         return 0
 
-    def generation_due(self, log_bytes: int, home: Home) -> bool:
+    def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
         """Whether the log has outgrown both the option's bytes and its ratio to the data.
 
         Sooner where the disk will soon have no room for a checkpoint, and that would make some.
         """
-        options = home.options
+        options = context.options
         minimum = options.checkpoint_log_bytes
         data_bytes = self.data_bytes()
         if not minimum or log_bytes < min(minimum, data_bytes + GROW_MIN):
             return False
         if log_bytes >= max(minimum, options.checkpoint_log_ratio * data_bytes):
             return True
-        free_bytes = home.env.free_bytes(home.directory)
+        free_bytes = context.env.free_bytes(context.directory)
         return log_bytes >= data_bytes + GROW_MIN and free_bytes < data_bytes + 2 * GROW_MAX
 
     def close(self) -> None:
