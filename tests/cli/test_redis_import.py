@@ -20,7 +20,7 @@ from marram.cli.imports.redis_source import RedisSource
 from marram.cli.imports.redis_values import value_of
 from marram.cli.sink import ServerSink, StoreSink
 from marram.foundation.coding.entry import Entry
-from marram.foundation.coding.live import thawed
+from marram.foundation.coding.live import decoded
 from marram.foundation.coding.streams import STREAM
 from tests.cli.redis_process import RedisProcess, certificates, redis_process
 from tests.cli.running import Cli
@@ -269,7 +269,7 @@ def test_messages_that_xnack_released_stay_pending():
     reply = [b"last-generated-id", b"3-1", b"entries", entries, b"groups", [group]]
     value = value_of(STREAM, reply)
     assert value
-    stream: Any = thawed(Entry(value, 0, STREAM), STREAM, 0)
+    stream: Any = decoded(Entry(value, 0, STREAM), STREAM, 0)
     found = stream.groups[b"g"].pending.values()
     assert [(it.consumer, it.count) for it in found] == [(b"", 0), (b"", 1), (b"c1", 1)]
 

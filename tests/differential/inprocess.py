@@ -90,7 +90,7 @@ class InProcess:
         view = self.view
         view.begin(self.now_ms)
         result = row.run(self if row.control else view, args)
-        changes = self._expiry.burials(self.engine.spaces, view.expired, self.now_ms)
+        changes = self._expiry.expire_deletes(self.engine.spaces, view.expired, self.now_ms)
         if isinstance(result, Batch):
             assert row.writes or row.name == "pfcount", f"{row.name} is not marked as writing"
             self.changes = changes_of(result)

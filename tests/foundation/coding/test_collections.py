@@ -40,11 +40,11 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.entry import MAX_MS, Entry
 from marram.foundation.coding.live import (
     check_steps,
+    decoded,
     edit_in_place,
     edited,
     live_in,
     made_by,
-    thawed,
 )
 from marram.foundation.coding.streams import (
     ACK,
@@ -139,7 +139,7 @@ def content(held: object) -> object:
 @pytest.mark.parametrize("type_", STEPS)
 @given(data=st.data())
 def test_a_collection_and_its_bytes_say_the_same(type_: int, data: st.DataObject) -> None:
-    live = thawed(None, type_, 1)
+    live = decoded(None, type_, 1)
     for kind, items in data.draw(st.lists(STEPS[type_], max_size=8)):
         steps = step(kind, items)
         check_steps(type_, steps)
@@ -147,7 +147,7 @@ def test_a_collection_and_its_bytes_say_the_same(type_: int, data: st.DataObject
         live.apply(steps)
         assert content(older) == before
         assert len(live) == (len(bytes(live)) if live.count() or type_ == STREAM else 0)  # V2
-    again = thawed(Entry(bytes(live), 0, type_), type_, 3)
+    again = decoded(Entry(bytes(live), 0, type_), type_, 3)
     assert content(again) == content(live)  # V1
     assert bytes(again) == bytes(live)
 
@@ -159,11 +159,11 @@ def test_what_is_checked_can_be_applied(type_: int, steps: bytes) -> None:
         check_steps(type_, steps)
     except ValueError:
         return
-    thawed(None, type_, 1).apply(steps)  # V3
+    decoded(None, type_, 1).apply(steps)  # V3
 
 
 def test_a_list_does_what_a_list_does() -> None:
-    live = thawed(None, LIST, 1)
+    live = decoded(None, LIST, 1)
     for kind, items in (
         (PUSH_TAIL, [b"c", b"d"]),
         (PUSH_HEAD, [b"b", b"a"]),
@@ -177,7 +177,7 @@ def test_a_list_does_what_a_list_does() -> None:
 
 
 def test_f3_a_hash_says_when_its_first_field_is_due() -> None:
-    live = thawed(None, HASH, 1)
+    live = decoded(None, HASH, 1)
     live.apply(step(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
     assert first_due_of(live, HASH) == first_due_of(bytes(live), HASH) == 0
     live.apply(step(UNTIL, [number(9), b"a", number(5), b"b", number(2), b"missing"]))

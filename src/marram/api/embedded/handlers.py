@@ -113,7 +113,9 @@ class Handlers:
         found, store = dict.fromkeys(self.view.expired), self._store
         if found and not store.read_only:
             with suppress(StoreFull, StoreFailed):
-                self.append(store.expiry.burials(store.engine.spaces, found, self.view.now_ms))
+                self.append(
+                    store.expiry.expire_deletes(store.engine.spaces, found, self.view.now_ms)
+                )
 
     def _depend_on(self, position: int) -> None:
         self._position = max(self._position, position)

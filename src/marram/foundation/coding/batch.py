@@ -339,7 +339,7 @@ def delete(keyspace: int, key: bytes) -> Change:
     return (DELETE, keyspace, key, b"", 0, 0)
 
 
-def bury(keyspace: int, key: bytes) -> Change:
+def expire_delete(keyspace: int, key: bytes) -> Change:
     """delete(), of a key whose deadline has passed."""
     return (DELETE, keyspace, key, b"", 0, 1)
 

@@ -6,7 +6,7 @@ one field, whatever the hash has (batch.py EDIT).
 
     steps    (kind u8, count u32, then each item: size u32, its bytes) once or more
 
-V1  the bytes of a collection are the steps that make it from nothing: bytes(thawed(t, b)) == b.
+V1  the bytes of a collection are the steps that make it from nothing: bytes(decoded(t, b)) == b.
 V2  len() of one is the length of its bytes, and takes no time.
 V3  apply() never fails for steps that check() let pass, and gives the same everywhere.
 

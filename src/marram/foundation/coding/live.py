@@ -26,7 +26,7 @@ TYPE_NAMES: Final = {
     Hash.type: "hash", Stream.type: "stream",
 }  # fmt: skip
 """What Redis calls the types."""
-THAWED: Final = 4
+DECODED: Final = 4
 """How many times its bytes a live value takes, about."""
 _ELEMENT_BYTES: Final = 100  # what an element takes beside its bytes, at the most
 
@@ -63,7 +63,7 @@ def live_in(held: Stored | None, type_: int) -> Collection | None:
     return value if isinstance(value, Collection) else None
 
 
-def thawed(held: Stored | None, type_: int, since: int) -> Collection:
+def decoded(held: Stored | None, type_: int, since: int) -> Collection:
     """A live value that is nobody else's: of what a key holds, or an empty one.
 
     Raises ValueError: what it holds is damaged.
@@ -86,7 +86,7 @@ def is_gone(held: Stored, now_ms: int) -> bool:
     if entry.type != Hash.type or not 0 < first_due_of(entry.value, Hash.type) <= now_ms:
         return False
     live = live_in(held, Hash.type)
-    fields = thawed(held, Hash.type, 0) if live is None else live
+    fields = decoded(held, Hash.type, 0) if live is None else live
     assert isinstance(fields, Hash)
     return not remaining(fields, now_ms).count()
 
@@ -96,14 +96,14 @@ def next_due(held: Stored, now_ms: int) -> int:
     if type(held) is not Entry or not first_due_of(held.value, held.type):
         return 0
     live = live_in(held, Hash.type)
-    fields = thawed(held, Hash.type, 0) if live is None else live
+    fields = decoded(held, Hash.type, 0) if live is None else live
     assert isinstance(fields, Hash)
     return fields.first_due(now_ms)
 
 
 def edited(held: Stored | None, type_: int, steps: bytes, sequence: int) -> Entry:
     """What a key holds after an EDIT, as a new entry; its deadline stays."""
-    live = thawed(held, type_, sequence)
+    live = decoded(held, type_, sequence)
     live.apply(steps)
     deadline_ms = held.deadline_ms if type(held) is Entry and held.type == type_ else 0
     return Entry(live, deadline_ms, type_)  # type: ignore[arg-type]

@@ -563,7 +563,7 @@ class Node(Pipeline):
 
     def _burials(self, view: View) -> list[Change]:
         found, view.expired = dict.fromkeys(view.expired), []
-        return self.store.expiry.burials(self.store.engine.spaces, found, view.now_ms)
+        return self.store.expiry.expire_deletes(self.store.engine.spaces, found, view.now_ms)
 
     def _check_sizes(self, changes: list[Change]) -> None:
         limit = self.store.options.max_value_bytes

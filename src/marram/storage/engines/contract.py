@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, Protocol
 from marram.foundation.coding.batch import KEYSPACES, Batch
 from marram.foundation.coding.collections import HASH, Hash, remaining
 from marram.foundation.coding.entry import Stored, entry_of, flat
-from marram.foundation.coding.live import live_in, thawed
+from marram.foundation.coding.live import decoded, live_in
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.sstable.block import Row
@@ -98,7 +98,7 @@ class DueFields(NamedTuple):
     def of(cls, key: bytes, held: Stored, now_ms: int, limit: int) -> DueFields | None:
         """Up to `limit` of a key's hash, or all if it has no others; None: none is due."""
         live = live_in(held, HASH)
-        fields = thawed(held, HASH, 0) if live is None else live
+        fields = decoded(held, HASH, 0) if live is None else live
         assert isinstance(fields, Hash)
         due = fields.due(now_ms, limit)
         if not due:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from marram.foundation.coding.batch import Batch, Change, bury, edit
+from marram.foundation.coding.batch import Batch, Change, edit, expire_delete
 from marram.foundation.coding.collections import HASH, REMOVE
 from marram.foundation.coding.entry import NEVER_MS, Entry, is_expired
 from marram.foundation.native.elements import step
@@ -84,7 +84,7 @@ class Expiry:
         commit.write(Batch(None, changes))
         return self._count(keys, hashes)
 
-    def burials(
+    def expire_deletes(
         self, spaces: Sequence[Space], found: Iterable[tuple[int, bytes]], now_ms: int
     ) -> list[Change]:
         """The changes that remove what a command found: keys past their deadlines, or hashes with
@@ -102,7 +102,7 @@ class Expiry:
                 if due is not None:
                     hashes.append((keyspace, due))
             else:
-                keys.append(bury(keyspace, key))
+                keys.append(expire_delete(keyspace, key))
         self._count(keys, hashes)
         return self._told(keys, hashes)
 
@@ -117,14 +117,14 @@ class Expiry:
         for keyspace, space in enumerate(spaces):
             if len(keys) < limit:
                 for key in space.due(now_ms, limit - len(keys)):
-                    keys[bury(keyspace, key)] = None
+                    keys[expire_delete(keyspace, key)] = None
         limit -= len(keys)
         hashes: list[tuple[int, DueFields]] = []
         for keyspace, space in enumerate(spaces):
             for found in space.due_fields(now_ms, limit) if limit > 0 else ():
                 limit -= found.gone or 1
                 if not found.gone:  # the lsm engine's due() knows nothing of keys in tables
-                    keys[bury(keyspace, found.key)] = None
+                    keys[expire_delete(keyspace, found.key)] = None
                 elif found.key not in but:
                     hashes.append((keyspace, found))
         return [change for change in keys if change[2] not in but], hashes
@@ -133,7 +133,7 @@ class Expiry:
         """The changes that remove them all; who listens is told."""
         removals = [
             edit(keyspace, key, HASH, step(REMOVE, fields), takes_away=True)
-            if fields else bury(keyspace, key)  # Y4
+            if fields else expire_delete(keyspace, key)  # Y4
             for keyspace, (key, fields, _) in hashes
         ]  # fmt: skip
         if keys and self.tell is not None:

@@ -23,7 +23,7 @@ from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
 from marram.errors import Closed, Forked, OutOfMemory, StoreFailed, StoreFull
-from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, bury
+from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
 from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
@@ -386,7 +386,7 @@ class Store:
             held = self.engine.spaces[keyspace].get(key)
             if held is None or not is_gone(held, self.now_ms()) or self.read_only:
                 return 0
-            sequence = self.write(Batch(None, [bury(keyspace, key)]))
+            sequence = self.write(Batch(None, [expire_delete(keyspace, key)]))
             self.expiry.count += 1
             return sequence
 

@@ -24,7 +24,7 @@ from marram.foundation.coding.entry import (
     entry_of,
     is_expired,
 )
-from marram.foundation.coding.live import thawed
+from marram.foundation.coding.live import decoded
 from marram.foundation.coding.slots import slot_of
 from marram.storage.engines.contract import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
@@ -210,7 +210,7 @@ class View:
         known = self._live.pop(place, (b"", None))
         self._live_bytes += len(held.value) - len(known[0])
         if known[1] is None or known[0] != held.value:
-            known = (held.value, thawed(held, held.type, 0))
+            known = (held.value, decoded(held, held.type, 0))
         self._live[place] = known
         while self._live_bytes > _LIVE_BYTES and len(self._live) > 1:
             oldest = next(iter(self._live))

@@ -20,7 +20,7 @@ cdef class Tree:
     cdef readonly Version version
 
 cdef class LsmEngine(EngineBase):
-    cdef public object base, budget, compactor, count_asked, counting, course, directory, env
+    cdef public object base, budget, compactor, count_asked, counting, incarnation, directory, env
     cdef public object flushed_bytes, generation, next_table, now_ms, options, store_id
     cdef public list spaces
     cdef readonly dict hashes

@@ -51,7 +51,7 @@ from marram.foundation.coding.batch import (
 )
 from marram.foundation.coding.collections import first_due_of
 from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, entry_of, patched, stored
-from marram.foundation.coding.live import THAWED, edit_bytes, edit_in_place, edited, live_in
+from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited, live_in
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
@@ -105,10 +105,33 @@ class LsmEngine(EngineBase):
     """A tree of tables, and what was not flushed to it yet."""
 
     __slots__ = (
-        "_edits", "_kept_since_ms", "_listed_spaces", "_loaded", "_manifest", "_numbers", "_origin",
-        "_pinned", "_prepared", "base", "budget", "compactor", "count_asked", "counting", "course",
-        "directory", "env", "flushed_bytes", "generation", "hashes", "next_table", "now_ms",
-        "options", "spaces", "store_id", "tables", "tree",
+        "_edits",
+        "_kept_since_ms",
+        "_listed_spaces",
+        "_loaded",
+        "_manifest",
+        "_numbers",
+        "_origin",
+        "_pinned",
+        "_prepared",
+        "base",
+        "budget",
+        "compactor",
+        "count_asked",
+        "counting",
+        "directory",
+        "env",
+        "flushed_bytes",
+        "generation",
+        "hashes",
+        "incarnation",
+        "next_table",
+        "now_ms",
+        "options",
+        "spaces",
+        "store_id",
+        "tables",
+        "tree",
     )  # fmt: skip
 
     name = "lsm"
@@ -133,7 +156,7 @@ class LsmEngine(EngineBase):
         self.count_asked: bool = False  # since the last flush
         self.next_table: int = loaded.next_table
         self.generation: int = 0
-        self.course: int = 0  # how often the state of another store took the place of this one
+        self.incarnation: int = 0  # how often the state of another store took the place of this one
         self._origin = loaded.origin  # of the generation, as are:
         self._listed_spaces = loaded.spaces
         self.flushed_bytes: int = 0  # since it was opened
@@ -228,7 +251,7 @@ class LsmEngine(EngineBase):
             return max(held_bytes, offset + len(value))
         live = live_in(held, type_)
         if live is None:
-            return THAWED * held_bytes
+            return DECODED * held_bytes
         memtable = self.tree.active
         own: Recent = memtable.spaces[place[0]]
         is_own = own.map.get(place[1]) is held  # else it is copied (_edit())
@@ -311,7 +334,7 @@ class LsmEngine(EngineBase):
             tree.version,
             self._numbers,
             position,
-            self.course,
+            self.incarnation,
         )
 
     def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
@@ -335,7 +358,7 @@ class LsmEngine(EngineBase):
         has_expired: Callable[[int, bytes], bool],
     ) -> bool:
         """See contract.Engine."""
-        if pin.course != self.course:
+        if pin.incarnation != self.incarnation:
             return bool(keys or ranges)
         return any(
             self.spaces[keyspace].number != pin.numbers[keyspace]
@@ -463,7 +486,7 @@ class LsmEngine(EngineBase):
             self.tree = Tree(earlier.tree.active, (), self.tree.version)
             self.spaces[:] = [LsmSpace(self, space.number) for space in earlier.spaces]
             self._numbers = ()
-            self.course += 1
+            self.incarnation += 1
             self._prepared = {}
 
     def begin_replacement(
@@ -489,7 +512,7 @@ class LsmEngine(EngineBase):
             self.tree = Tree(Memtable(listing.origin.sequence), (), version)
             self.spaces[:] = [LsmSpace(self, physical) for physical in listing.spaces]
             self._numbers = ()
-            self.course += 1
+            self.incarnation += 1
             self._prepared = {}
             self.hashes = {}
         self._manifest, self.generation = new, number

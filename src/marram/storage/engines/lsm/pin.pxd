@@ -15,7 +15,7 @@ cdef class LsmPin:
     cdef Version _version
     cdef readonly Memtable memtable
     cdef readonly tuple numbers, spaces
-    cdef readonly object position, course
+    cdef readonly object position, incarnation
 
     cpdef let_go(self)
     cpdef get(self, Py_ssize_t keyspace, bytes key)

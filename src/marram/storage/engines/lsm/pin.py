@@ -60,7 +60,7 @@ class LsmPin:
     """
 
     __slots__ = (
-        "_frozen", "_ranges", "_tables", "_version", "course", "memtable", "numbers", "position",
+        "_frozen", "_ranges", "_tables", "_version", "incarnation", "memtable", "numbers", "position",
         "spaces",
     )  # fmt: skip
 
@@ -72,9 +72,9 @@ class LsmPin:
         version: Version,
         numbers: tuple[int, ...],
         position: int,
-        course: int = 0,
+        incarnation: int = 0,
     ) -> None:
-        self.course: int = course
+        self.incarnation: int = incarnation
         self._tables = tables
         self._frozen = frozen
         self._version = version

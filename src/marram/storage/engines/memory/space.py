@@ -32,7 +32,7 @@ from marram.foundation.coding.entry import (
     patched,
     stored,
 )
-from marram.foundation.coding.live import THAWED, edit_bytes, edit_in_place, edited, thawed
+from marram.foundation.coding.live import DECODED, decoded, edit_bytes, edit_in_place, edited
 from marram.foundation.native.packed import KEY_BYTES, Packed
 from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
 from marram.storage.engines.memory.hashes import Hashes
@@ -356,7 +356,7 @@ class Space(Keyspace):
         if live is not None:
             return edit_bytes(live, steps_bytes, pinned)
         found = self.map.weigh(key)
-        return 0 if found is None else THAWED * found[0]
+        return 0 if found is None else DECODED * found[0]
 
     def edit(self, key: bytes, type_: int, steps: bytes, sequence: int, pinned: int) -> None:
         """Change a collection's elements."""
@@ -379,7 +379,7 @@ class Space(Keyspace):
         """What a key holds; a collection is a live one from now on."""
         held = self.map.get(key)
         if type(held) is Entry and held.type != TYPE_STRING and type(held.value) is bytes:
-            held = held._replace(value=thawed(held, held.type, 0))  # type: ignore[arg-type]
+            held = held._replace(value=decoded(held, held.type, 0))  # type: ignore[arg-type]
             self.map.put(key, held)
         return held  # type: ignore[no-any-return]
 
