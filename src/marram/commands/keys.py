@@ -280,20 +280,20 @@ def object_freq(view: View, args: Args) -> Reply:
     """OBJECT FREQ key: Redis's logarithmic counter."""
     if not view.exists(args[2]):
         return None
-    uses = view.uses()
-    if not uses.by_frequency:
+    usage = view.usage()
+    if not usage.by_frequency:
         raise CommandError(_NO_FREQUENCY)
-    return uses.frequency(args[2])
+    return usage.frequency(args[2])
 
 
 def object_idletime(view: View, args: Args) -> Reply:
     """OBJECT IDLETIME key."""
     if not view.exists(args[2]):
         return None
-    uses = view.uses()
-    if uses.by_frequency:
+    usage = view.usage()
+    if usage.by_frequency:
         raise CommandError(_NO_TIME)
-    return uses.idle_ms(args[2]) // 1000
+    return usage.idle_ms(args[2]) // 1000
 
 
 def object_refcount(view: View, args: Args) -> Reply:

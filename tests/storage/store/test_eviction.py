@@ -17,7 +17,7 @@ from marram.foundation.coding.batch import put_of
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.options import EVICTIONS
 from marram.storage.store import eviction
-from marram.storage.store.key_usage import FREQUENCY_NEW, Uses
+from marram.storage.store.key_usage import FREQUENCY_NEW, KeyUsage
 from tests.depth import SEED
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put, read_all
@@ -291,7 +291,7 @@ def keys_of(count: int) -> list[bytes]:
 
 
 def test_u1_uses_by_time_keep_their_order_while_keys_come() -> None:
-    uses = Uses(1000, by_frequency=False)
+    uses = KeyUsage(1000, by_frequency=False)
     keys = keys_of(40_000)
     for number, key in enumerate(keys):
         uses.write(key)
@@ -308,7 +308,7 @@ def test_u1_uses_by_time_keep_their_order_while_keys_come() -> None:
 
 def test_uses_by_frequency_grow_slowly_and_decay() -> None:
     def after(count: int, log_factor: int) -> int:
-        uses = Uses(0, by_frequency=True, log_factor=log_factor)
+        uses = KeyUsage(0, by_frequency=True, log_factor=log_factor)
         uses.write(b"k")
         for _ in range(count):
             uses.touch(b"k")
@@ -318,7 +318,7 @@ def test_uses_by_frequency_grow_slowly_and_decay() -> None:
     assert after(100, 10) < after(10_000, 10) < after(10_000, 1) <= 255
     assert after(300, 0) == 255
 
-    uses = Uses(0, by_frequency=True, decay_minutes=2)
+    uses = KeyUsage(0, by_frequency=True, decay_minutes=2)
     for _ in range(1000):
         uses.touch(b"k")
     before = uses.frequency(b"k")

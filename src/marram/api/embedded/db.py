@@ -231,11 +231,11 @@ class DB(Points, OwnElements, Shelf[Transaction], WholeStore):
         store = self._store
         committed = store.commit.committed
         found = store.engine.spaces[self._keyspace].get_many(wanted)
-        uses = store.commit.uses
-        if uses is not None:
+        usage = store.commit.usage
+        if usage is not None:
             for key, held in zip(wanted, found, strict=True):
                 if held is not None:
-                    uses.touch(key)
+                    usage.touch(key)
         if store.commit.last != committed:
             found = [
                 settled(store, self._keyspace, key, held, committed)

@@ -84,8 +84,8 @@ class Points:
         commit = self._commit
         committed = commit.committed
         held = newest(commit, self._keyspace, key)
-        if commit.uses is not None and held is not None:
-            commit.uses.touch(key)
+        if commit.usage is not None and held is not None:
+            commit.usage.touch(key)
         if commit.last != committed:
             held = settled(self._store, self._keyspace, key, held, committed)
         if type(held) is bytes:

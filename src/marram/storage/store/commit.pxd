@@ -10,7 +10,7 @@ from marram.foundation.native.marks cimport Marks
 from marram.storage.store.clock cimport StoreClock, ask
 from marram.storage.store.group cimport Group, Pending, new_group
 from marram.storage.store.eviction cimport Eviction
-from marram.storage.store.key_usage cimport Uses
+from marram.storage.store.key_usage cimport KeyUsage
 from marram.storage.store.wait_queue cimport WaitQueue, Turn
 
 cdef long long _RESERVE
@@ -43,7 +43,7 @@ cdef class CommitQueue:
     cdef readonly int64_t groups
     cdef readonly object expiry
     cdef readonly Eviction eviction
-    cdef readonly Uses uses
+    cdef readonly KeyUsage usage
     cdef public object touching
     cdef StoreClock _clock
     cdef readonly object now_ms

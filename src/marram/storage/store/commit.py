@@ -63,7 +63,7 @@ from marram.storage.store.expiry import PAID_KEYS, Expiry
 from marram.storage.store.frames import batches_of, check_follows
 from marram.storage.store.group import OWN_TIME, Group, Point, check_size, new_group
 from marram.storage.store.invalidation import touch
-from marram.storage.store.key_usage import Uses
+from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.memory import check_memory
 from marram.storage.store.uncommitted import HeldKeys
 from marram.storage.store.wait_queue import Turn, WaitQueue, told
@@ -127,7 +127,7 @@ class CommitQueue:
         "sync_within_ns",
         "synced_ns",
         "touching",
-        "uses",
+        "usage",
         "wait_queue",
     )  # fmt: skip
 
@@ -160,7 +160,7 @@ class CommitQueue:
         self.groups: int = 0  # how many were committed
         self.expiry: Expiry = Expiry(clock.now_ms)
         self.eviction: Eviction = Eviction(clock.now_ms)
-        self.uses: Uses | None = None  # the eviction's, again: readers look here
+        self.usage: KeyUsage | None = None  # the eviction's, again: readers look here
         self._clock = clock
         self.now_ms: Callable[[], int] = clock.now_ms  # what frames are given
         # Set by generations.py, which makes checkpoints:
@@ -302,7 +302,7 @@ class CommitQueue:
         epoch that ended; StoreFull, Corruption, OSError; all of these change nothing. StoreFailed,
         Closed.
         """
-        batches = batches_of(frame, self.touching is not None or self.uses is not None)
+        batches = batches_of(frame, self.touching is not None or self.usage is not None)
         self.hold_back()
         with self.lock:
             self.check_open()
@@ -350,7 +350,7 @@ class CommitQueue:
             if group.mark(batch, len(batches) > 1):
                 self.stepwise = self.last
             self.engine.apply(batch, self.last)
-            if self.uses is not None:
+            if self.usage is not None:
                 self.eviction.note(batch)
 
     # -- units -----------------------------------------------------------------------------------
@@ -428,8 +428,8 @@ class CommitQueue:
         """Refuse all writes for this reason, or take them again: ""."""
         self.read_only = reason
         self.eviction.recount()
-        self.uses = self.eviction.uses
-        self._limited = bool(reason or self.uses or self.eviction.max_bytes)
+        self.usage = self.eviction.usage
+        self._limited = bool(reason or self.usage or self.eviction.max_bytes)
 
     def hold_back(self, *, adds: bool = True) -> None:
         """Wait until the engine can take more; a little where it is only getting late.

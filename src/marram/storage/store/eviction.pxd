@@ -4,7 +4,7 @@ cimport cython
 
 from marram.foundation.coding.batch cimport adds_data
 from marram.foundation.coding.batch cimport Batch, Delete, Put, Puts, Single
-from marram.storage.store.key_usage cimport Uses
+from marram.storage.store.key_usage cimport KeyUsage
 
 
 @cython.locals(put=Put)
@@ -13,7 +13,7 @@ cdef long long _most_added(Batch batch, long long key_bytes) except -1
 
 cdef class Eviction:
     cdef public object rules, served, tell
-    cdef public Uses uses
+    cdef public KeyUsage usage
     cdef public long long max_bytes, count
     cdef public list planned
     cdef object _policy, _now_ms
@@ -24,5 +24,5 @@ cdef class Eviction:
     @cython.locals(size_bytes="long long")
     cpdef admit(self, commit, Batch batch, bint is_part)
 
-    @cython.locals(uses=Uses, single=Single, puts=Puts)
+    @cython.locals(usage=KeyUsage, single=Single, puts=Puts)
     cpdef note(self, Batch batch)

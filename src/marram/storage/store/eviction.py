@@ -47,7 +47,7 @@ from marram.foundation.coding.slots import slot_of
 from marram.foundation.options import Options
 from marram.storage.engines.contract import ANY, VOLATILE, Engine
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.key_usage import Uses
+from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.random_numbers import Random
 
 if TYPE_CHECKING:
@@ -141,14 +141,14 @@ class Eviction:
         "rules",
         "served",
         "tell",
-        "uses",
+        "usage",
     )  # fmt: skip
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         """now_ms: the store's clock."""
         self.rules: Rules = Rules()
         self.max_bytes: int = 0
-        self.uses: Uses | None = None
+        self.usage: KeyUsage | None = None
         self.count: int = 0
         self.served: bytes | None = None
         self.planned: list[Change] = []
@@ -169,20 +169,20 @@ class Eviction:
         self.recount()
         self._pool = []
         if policy is not None and policy.by_uses:
-            if self.uses is None or self.uses.by_frequency != policy.by_frequency:
-                self.uses = Uses(self._now_ms(), by_frequency=policy.by_frequency)
-        elif self.uses is not None and self.uses.by_frequency:
-            self.uses = None
-        if self.uses is not None:
-            self.uses.log_factor = rules.lfu_log_factor
-            self.uses.decay_minutes = rules.lfu_decay_minutes
+            if self.usage is None or self.usage.by_frequency != policy.by_frequency:
+                self.usage = KeyUsage(self._now_ms(), by_frequency=policy.by_frequency)
+        elif self.usage is not None and self.usage.by_frequency:
+            self.usage = None
+        if self.usage is not None:
+            self.usage.log_factor = rules.lfu_log_factor
+            self.usage.decay_minutes = rules.lfu_decay_minutes
 
-    def remember(self, commit: CommitQueue) -> Uses:
+    def remember(self, commit: CommitQueue) -> KeyUsage:
         """The uses of keys, by time from now on where no policy has asked for them."""
-        if self.uses is None:
-            self.uses = Uses(self._now_ms(), by_frequency=False)
+        if self.usage is None:
+            self.usage = KeyUsage(self._now_ms(), by_frequency=False)
             commit.refuse(commit.read_only)
-        return self.uses
+        return self.usage
 
     def recount(self) -> None:
         """Something was written past this: count the bytes before the next write."""
@@ -207,7 +207,7 @@ class Eviction:
                     self._plan(commit, batch, size_bytes)
                 else:
                     self._granted -= size_bytes
-        if self.uses is not None:
+        if self.usage is not None:
             self.note(batch)
 
     def admit_unit(self, commit: CommitQueue) -> None:
@@ -240,21 +240,21 @@ class Eviction:
 
     def note(self, batch: Batch) -> None:
         """A batch's keys are used."""
-        uses = self.uses
-        if uses is None:
+        usage = self.usage
+        if usage is None:
             return
         if isinstance(batch, Single):
             if type(batch) is not Delete:
-                uses.write(batch.key)
+                usage.write(batch.key)
             return
         if type(batch) is Puts:
             puts: Puts = batch
             for key in puts.keys:
-                uses.write(key)
+                usage.write(key)
             return
         for change in batch.changes:
             if change[0] in (PUT, PATCH, EDIT, EXPIRE):
-                uses.write(change[2])
+                usage.write(change[2])
 
     def keep_up(self, engine: Engine) -> None:
         """Time went on, keys came and went: to be called now and then."""
@@ -262,9 +262,9 @@ class Eviction:
             self._missing(engine, 0)
         keys = sum([space.about() for space in engine.spaces])
         self._spare_bytes = self.max_bytes >> _SPARE_SHIFT if keys > FEW else 0
-        if self.uses is not None:
-            self.uses.tell_time(self._now_ms())
-            self.uses.fit(keys)
+        if self.usage is not None:
+            self.usage.tell_time(self._now_ms())
+            self.usage.fit(keys)
 
     def _plan(self, commit: CommitQueue, batch: Batch, size_bytes: int) -> None:
         """admit(), where the bytes have to be counted."""
@@ -446,8 +446,8 @@ class Eviction:
     def _worth(self, key: bytes, deadline_ms: int) -> int:
         """What is evicted first has least of it."""
         assert self._policy is not None
-        if self._policy.by_uses and self.uses is not None:
-            return self.uses.worth(key)
+        if self._policy.by_uses and self.usage is not None:
+            return self.usage.worth(key)
         return deadline_ms if self._policy.by_deadline else 0
 
     def _may_go(self, key: bytes) -> bool:

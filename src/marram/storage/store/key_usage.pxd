@@ -10,7 +10,7 @@ cdef unsigned long long _NEW
 
 
 @cython.final
-cdef class Uses:
+cdef class KeyUsage:
     cdef readonly bint by_frequency
     cdef public unsigned long long log_factor, decay_minutes
     cdef long long _start_ms

@@ -37,7 +37,7 @@ _SLOTS_MAX: Final = 1 << 27
 _MINUTE_MS: Final = 60_000
 
 
-class Uses:
+class KeyUsage:
     """The uses of one store's keys.
 
     by_frequency: else by time. log_factor, decay_minutes: how slowly the counter grows, and after

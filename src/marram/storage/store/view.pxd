@@ -4,7 +4,7 @@ from marram.foundation.coding.collections cimport Hash, remaining
 from marram.foundation.coding.entry cimport entry_of, is_expired
 from marram.storage.store.random_numbers cimport Random
 from marram.storage.store.commit cimport CommitQueue
-from marram.storage.store.key_usage cimport Uses
+from marram.storage.store.key_usage cimport KeyUsage
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 
@@ -33,9 +33,9 @@ cdef class View:
     cdef _held(self, bytes key)
     @cython.locals(space=Space)
     cpdef Py_ssize_t expect(self, list requests, Py_ssize_t at) except -1
-    @cython.locals(uses=Uses, space=Space)
+    @cython.locals(usage=KeyUsage, space=Space)
     cpdef string(self, key)
-    @cython.locals(uses=Uses)
+    @cython.locals(usage=KeyUsage)
     cpdef stored(self, key)
     cdef _stored(self, key)
     cdef bint _is_gone(self, key, held) except -1

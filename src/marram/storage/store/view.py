@@ -30,7 +30,7 @@ from marram.storage.engines.contract import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.commit import CommitQueue
-from marram.storage.store.key_usage import Uses
+from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.random_numbers import Random
 
 _HASH = HASH  # again, which compiled code has without a look-up by name
@@ -110,9 +110,9 @@ class View:
                 held = space.map.get(key)
         if self._is_unsettled():
             self._note(key)
-        uses = None if self._commit is None else self._commit.uses
-        if uses is not None and held is not None:
-            uses.touch(key)
+        usage = None if self._commit is None else self._commit.usage
+        if usage is not None and held is not None:
+            usage.touch(key)
         if held is None or type(held) is bytes:
             return held
         if self._is_gone(key, held):
@@ -124,10 +124,10 @@ class View:
 
     def stored(self, key: bytes) -> Stored | None:
         """What the map holds at `key`: a string without a deadline as its bytes, or an Entry."""
-        uses = None if self._commit is None else self._commit.uses
+        usage = None if self._commit is None else self._commit.usage
         held = self._stored(key)
-        if uses is not None and held is not None:
-            uses.touch(key)
+        if usage is not None and held is not None:
+            usage.touch(key)
         return held
 
     def _stored(self, key: bytes) -> Stored | None:
@@ -182,8 +182,8 @@ class View:
             if live is not None:
                 if self._is_unsettled():
                     self._note(key)
-                if self._commit is not None and self._commit.uses is not None:
-                    self._commit.uses.touch(key)
+                if self._commit is not None and self._commit.usage is not None:
+                    self._commit.usage.touch(key)
                 if type_ == _HASH:
                     fields: Hash = live
                     if fields.deadlines is not None:
@@ -217,11 +217,11 @@ class View:
             self._live_bytes -= len(self._live.pop(oldest)[0])
         return known[1]
 
-    def uses(self) -> Uses:
+    def usage(self) -> KeyUsage:
         """When, or how often, keys are used. The first who asks begins it if no policy needs it."""
-        uses: Uses = self._settling.eviction.remember(self._settling)
-        uses.tell_time(self.now_ms)
-        return uses
+        usage: KeyUsage = self._settling.eviction.remember(self._settling)
+        usage.tell_time(self.now_ms)
+        return usage
 
     def exists(self, key: bytes) -> bool:
         """Whether the key exists now; no use of it."""
