@@ -212,8 +212,8 @@ def unchanged() -> SimpleNamespace:
 
 
 def test_n3_what_is_read_often_stays_within_the_limit() -> None:
-    touches: Any = unchanged()
-    near = Near(touches, 100_000, tells_uses=False)
+    versions: Any = unchanged()
+    near = Near(versions, 100_000, tells_uses=False)
     for number in range(1000):
         near.asked(b"%d" % number).read([bytes(1000)])
         near.get(b"0")
@@ -225,9 +225,9 @@ def test_n3_what_is_read_often_stays_within_the_limit() -> None:
 
 
 def test_n4_an_owner_that_evicts_by_uses_hears_of_them() -> None:
-    touches: Any = unchanged()
+    versions: Any = unchanged()
     now_ns = 1
-    near = Near(touches, 100_000, tells_uses=True, now_ns=lambda: now_ns)
+    near = Near(versions, 100_000, tells_uses=True, now_ns=lambda: now_ns)
     near.asked(b"k").read([b"v"])
     now_ns += int(AGAIN_S * 1e9) - 1
     assert near.get(b"k") == b"v"

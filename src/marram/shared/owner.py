@@ -191,11 +191,11 @@ class Owner:
 
     def _has_lost_place(self, server: Server) -> bool:
         """Whether O4 asks for the end. Then nothing is read from a client-side cache any more."""
-        touching = server.store.commit.touching
-        if self._turn.is_as_written() and (touching is None or touching.is_in_place()):
+        version_writer = server.store.commit.version_writer
+        if self._turn.is_as_written() and (version_writer is None or version_writer.is_in_place()):
             return False
-        if touching is not None:
-            touching.touch_all()
+        if version_writer is not None:
+            version_writer.invalidate_all()
         return True
 
     def _note(self, engine: str | None) -> None:

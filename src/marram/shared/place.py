@@ -33,7 +33,7 @@ from marram import errors
 from marram.api.client.near_cache import Near
 from marram.errors import ConnectionLost, Error, Locked, ReadOnly, Unsupported
 from marram.foundation.env import posix_env
-from marram.foundation.env.key_versions import Touches
+from marram.foundation.env.key_versions import KeyVersions
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
 from marram.foundation.env.lock import stopped
 from marram.foundation.env.ownership import explain
@@ -112,14 +112,14 @@ class Place:
         if not self.near_bytes:
             return None
         try:
-            touches = Touches(self.name)
+            versions = KeyVersions(self.name)
         except FileNotFoundError:
             return None
-        if before is not None and before.touches.identity == touches.identity:
+        if before is not None and before.versions.identity == versions.identity:
             return before
         policy = POLICIES.get(self.running_options().get("eviction", "none"))
         tells_uses = policy is not None and policy.by_uses
-        return Near(touches, self.near_bytes, tells_uses=tells_uses)
+        return Near(versions, self.near_bytes, tells_uses=tells_uses)
 
     def running_options(self) -> dict[str, Any]:
         """What the present owner was started with, as far as this version knows it."""

@@ -12,12 +12,12 @@ import pytest
 
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch, mark_thread_end
-from marram.foundation.env.key_versions import Touches, Touching
+from marram.foundation.env.key_versions import KeyVersions, KeyVersionWriter
 
 OWNER = """
 import sys
 from marram.foundation.env.key_versions import Touching
-touching = Touching(sys.argv[1])
+touching = KeyVersionWriter(sys.argv[1])
 print(flush=True)
 sys.stdin.read()
 """
@@ -28,12 +28,12 @@ def test_t3_a_killed_owner_leaves_no_count_as_it_was(tmp_path: Path) -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
         assert owner.stdout is not None
         owner.stdout.readline()
-        touches = Touches(str(tmp_path))
+        versions = KeyVersions(str(tmp_path))
         (tmp_path / "owner.touches").unlink()  # so no later owner counts there
-        before = touches.count_of(b"k")
+        before = versions.count_of(b"k")
         owner.kill()
         owner.wait()
-    assert touches.count_of(b"k") != before
+    assert versions.count_of(b"k") != before
 
 
 @pytest.mark.parametrize("in_place", [True, False])
@@ -43,24 +43,24 @@ def test_t3_an_owner_that_ends_touches_all_keys(
     monkeypatch.setattr(
         "marram.foundation.env.key_versions.writes_in_place", lambda device: in_place
     )
-    touching = Touching(str(tmp_path))
-    touches = Touches(str(tmp_path))
-    counts = [touches.count_of(b"k")]
-    touching.touch(b"k")
-    counts.append(touches.count_of(b"k"))
+    touching = KeyVersionWriter(str(tmp_path))
+    versions = KeyVersions(str(tmp_path))
+    counts = [versions.count_of(b"k")]
+    touching.invalidate(b"k")
+    counts.append(versions.count_of(b"k"))
     assert touching.is_in_place()
     (tmp_path / "owner.touches").unlink()
     assert not touching.is_in_place()
     touching.close()
     touching.close()
-    counts.append(touches.count_of(b"k"))
+    counts.append(versions.count_of(b"k"))
     assert counts == [counts[0], counts[0] + 1, counts[0] + 2]
 
 
 def test_a_watch_wakes_for_a_file_and_the_directories_above_it(tmp_path: Path) -> None:
     above, path = tmp_path / "above", tmp_path / "above" / "data" / "file"
     path.parent.mkdir(parents=True)
-    path.touch()
+    path.invalidate()
     watch = FileWatch(str(path))
 
     def woke() -> bool:

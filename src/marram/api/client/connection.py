@@ -90,7 +90,7 @@ class Connection:
         "seat",
         "timeout_s",
         "told",
-        "touches",
+        "versions",
     )
 
     def __init__(
@@ -106,7 +106,7 @@ class Connection:
         self.timeout_s: float | None = timeout_s
         self.forks: int = forks  # of the pool, when this was made (pools.py N3)
         self.seat: Any = None  # while it is in use
-        self.touches: tuple[int, int] | None = None  # the pool's, when this was made
+        self.versions: tuple[int, int] | None = None  # the pool's, when this was made
         self._socket = _connected(target, timeout_s)
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)

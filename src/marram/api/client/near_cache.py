@@ -26,7 +26,7 @@ from typing import Final
 
 from marram.api.client.calls import Call, optional_bytes
 from marram.foundation.env import posix_env
-from marram.foundation.env.key_versions import ALL, Touches, index_of
+from marram.foundation.env.key_versions import ALL, KeyVersions, index_of
 from marram.foundation.protocol.replies import Reply
 
 AGAIN_S: Final = 10.0
@@ -68,20 +68,20 @@ class Near:
     """What was read of one keyspace."""
 
     __slots__ = (
-        "_again_ns", "_counts", "_held", "_lock", "_most_bytes", "_now_ns", "size_bytes", "touches",
+        "_again_ns", "_counts", "_held", "_lock", "_most_bytes", "_now_ns", "size_bytes", "versions",
     )  # fmt: skip
 
     def __init__(
         self,
-        touches: Touches,
+        versions: KeyVersions,
         most_bytes: int,
         *,
         tells_uses: bool,
         now_ns: Callable[[], int] | None = None,
     ) -> None:
         """tells_uses: as N4 says."""
-        self.touches: Touches = touches
-        self._counts = touches.counts
+        self.versions: KeyVersions = versions
+        self._counts = versions.counts
         self.size_bytes: int = 0
         self._most_bytes = most_bytes
         self._again_ns = int(AGAIN_S * 1e9) if tells_uses else 0
@@ -104,10 +104,10 @@ class Near:
 
     def asked(self, key: bytes) -> Call[bytes | None]:
         """GET, whose answer is remembered."""
-        touches, asked_ns = self.touches, self._now_ns()
-        count = touches.count_of(key)
+        versions, asked_ns = self.versions, self._now_ns()
+        count = versions.count_of(key)
         commands = [(b"GET", key)]
-        if touches.has_deadlines():
+        if versions.has_deadlines():
             commands.append((b"PTTL", key))
 
         def read(replies: list[Reply]) -> bytes | None:
@@ -121,7 +121,7 @@ class Near:
                     until_ns = min(until_ns or ends_ns, ends_ns)
                 elif left_ms != -1 and value is not None:
                     return value  # it has just expired
-            elif touches.has_deadlines():
+            elif versions.has_deadlines():
                 return value  # and this key may have one: nobody has asked
             self._keep(key, value, count, until_ns)
             return value
@@ -132,12 +132,12 @@ class Near:
         """A put without a deadline, whose value is remembered."""
         key, value = call.key, call.commands[-1][2]
         assert key is not None
-        touches, before = self.touches, self.touches.count_of(key)
+        versions, before = self.versions, self.versions.count_of(key)
         until_ns = self._now_ns() + self._again_ns if self._again_ns else 0
 
         def read(replies: list[Reply]) -> None:
             call.read(replies)
-            if touches.count_of(key) == before + 1:
+            if versions.count_of(key) == before + 1:
                 self._keep(key, value, before + 1, until_ns)
 
         return Call(call.commands, read, writes=True, key=key)

@@ -266,15 +266,15 @@ class Pool:
         way = self.route.target.way
         if way is not None:
             self.near = way.near(self.near)
-            made.touches = self._touches()
+            made.versions = self._versions()
         return made
 
-    def _touches(self) -> tuple[int, int] | None:
+    def _versions(self) -> tuple[int, int] | None:
         """Which file of counters says that the values in `near` are current
         (foundation/env/key_versions.py).
         """
         near = self.near
-        return None if near is None else near.touches.identity
+        return None if near is None else near.versions.identity
 
     def _wait(self) -> _Seat:
         """A seat, in turn. Raises ConnectionLost: all are in use for longer than the time limit."""
@@ -316,7 +316,7 @@ class Pool:
             is_there = connection.address == self.route.target.address
             # Else it leads to the owner of a directory that was replaced: what that one answers
             # must not be remembered as the new owner's.
-            is_there = is_there and connection.touches == self._touches()
+            is_there = is_there and connection.versions == self._versions()
             if is_there and (not quiet or connection.quiet):
                 return connection
             connection.close()

@@ -4,7 +4,7 @@ Owns the file owner.touches: 65,536 counters, by the checksum of a key, and one 
 what is remembered by them (api/client/near_cache.py), nor which changes there are
 (store/commit.py).
 
-    who changes a key      touch(), then change it
+    who changes a key      invalidate(), then change it
     who wants to know it   count = count_of(key), then ask for its value
 
 T1  while count_of() says the same as before the value was asked for, nobody has changed the key. So
@@ -52,7 +52,7 @@ def index_of(key: bytes) -> int:
     return crc32(key) & _MASK
 
 
-def touch_all(env: Env, directory: str) -> None:
+def invalidate_all(env: Env, directory: str) -> None:
     """Touch all keys of a directory that was ever shared: for whoever takes it (T2).
 
     Raises OSError.
@@ -68,7 +68,7 @@ def touch_all(env: Env, directory: str) -> None:
         file.close()
 
 
-class Touches:
+class KeyVersions:
     """The counters, for those who ask."""
 
     __slots__ = ("counts", "identity")
@@ -96,7 +96,7 @@ class Touches:
         return self.counts[_DEADLINES] != 0
 
 
-class Touching:
+class KeyVersionWriter:
     """The counters, for the owner, made on a thread that lives as long as its process."""
 
     __slots__ = ("_counts", "_fd", "_is_mapped", "_place")
@@ -123,11 +123,11 @@ class Touching:
             os.close(fd)
             raise
 
-    def touch(self, key: bytes) -> None:
+    def invalidate(self, key: bytes) -> None:
         """This key is about to change."""
         self._add(crc32(key) & _MASK)
 
-    def touch_all(self) -> None:
+    def invalidate_all(self) -> None:
         """Any key may be about to change."""
         self._add(ALL)
 
@@ -144,7 +144,7 @@ class Touching:
         """Touch all keys for the last time (T3), and count no more; idempotent."""
         if self._fd != NO_FD:
             with suppress(OSError):  # a full disk: the end of the thread touches them
-                self.touch_all()
+                self.invalidate_all()
             fd, self._fd = self._fd, NO_FD
             os.close(fd)
 

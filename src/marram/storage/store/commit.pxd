@@ -44,7 +44,7 @@ cdef class CommitQueue:
     cdef readonly object expiry
     cdef readonly Eviction eviction
     cdef readonly KeyUsage usage
-    cdef public object touching
+    cdef public object version_writer
     cdef StoreClock _clock
     cdef readonly object now_ms
     cdef public object log_has_grown

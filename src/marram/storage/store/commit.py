@@ -48,7 +48,7 @@ from marram.foundation.coding.batch import (
     largest,
 )
 from marram.foundation.env.api import Env
-from marram.foundation.env.key_versions import Touching
+from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.native.guard import Guard
 from marram.foundation.native.marks import Marks
 from marram.storage.engines.contract import SPACE_ERRORS, Engine, Pin
@@ -62,7 +62,7 @@ from marram.storage.store.eviction import Eviction
 from marram.storage.store.expiry import PAID_KEYS, Expiry
 from marram.storage.store.frames import batches_of, check_follows
 from marram.storage.store.group import OWN_TIME, Group, Point, check_size, new_group
-from marram.storage.store.invalidation import touch
+from marram.storage.store.invalidation import invalidate
 from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.memory import check_memory
 from marram.storage.store.uncommitted import HeldKeys
@@ -126,8 +126,8 @@ class CommitQueue:
         "sync_each",
         "sync_within_ns",
         "synced_ns",
-        "touching",
         "usage",
+        "version_writer",
         "wait_queue",
     )  # fmt: skip
 
@@ -168,7 +168,7 @@ class CommitQueue:
         self.make_room: Callable[[OSError], bool] = lambda error: False
         self.hold_writer: Callable[[bool], bool] = lambda adds: False
         self.wait_queue: WaitQueue = WaitQueue()
-        self.touching: Touching | None = None  # where processes share the directory
+        self.version_writer: KeyVersionWriter | None = None  # where processes share the directory
         self._past = 0  # what was committed of the history whose place this one took
         self._limited = False  # every write is looked at before
         self._pressed = False  # the engine was behind when it was last asked
@@ -243,8 +243,8 @@ class CommitQueue:
     def _enter(self, batch: Batch, data: bytes) -> int:
         """Number a batch, queue its bytes `data` for the log, and apply it."""
         try:
-            if self.touching is not None:
-                touch(self.touching, batch)
+            if self.version_writer is not None:
+                invalidate(self.version_writer, batch)
             group, unit = self._open, self._unit
             sequence = self.last if unit else self.last + 1
             is_first = self.holds_back and unit is None and group.last < group.first
@@ -302,7 +302,7 @@ class CommitQueue:
         epoch that ended; StoreFull, Corruption, OSError; all of these change nothing. StoreFailed,
         Closed.
         """
-        batches = batches_of(frame, self.touching is not None or self.usage is not None)
+        batches = batches_of(frame, self.version_writer is not None or self.usage is not None)
         self.hold_back()
         with self.lock:
             self.check_open()
@@ -345,8 +345,8 @@ class CommitQueue:
         group.last = self.last
         # As one batch: nobody can take a snapshot in between.
         for batch in batches:
-            if self.touching is not None:
-                touch(self.touching, batch)
+            if self.version_writer is not None:
+                invalidate(self.version_writer, batch)
             if group.mark(batch, len(batches) > 1):
                 self.stepwise = self.last
             self.engine.apply(batch, self.last)

@@ -49,7 +49,7 @@ from marram.storage.log.writer import GROW_MAX, GROW_MIN, LAST_RESERVE, RESERVE,
 from marram.storage.store.clock import StoreClock
 from marram.storage.store.commit import CommitQueue
 from marram.storage.store.history import History, mark_of
-from marram.storage.store.invalidation import touching_all
+from marram.storage.store.invalidation import invalidating_all
 from marram.storage.store.recovery import (
     Recovered,
     continue_log,
@@ -373,7 +373,7 @@ class Generations:
             with work.switching() as take_over:
                 self._switch_version(number)
                 with (
-                    commit.lock, touching_all(commit.touching),
+                    commit.lock, invalidating_all(commit.version_writer),
                     self._history.restarting(header) as old_logs,
                 ):  # fmt: skip
                     take_over()
@@ -453,7 +453,7 @@ class Generations:
                 raise Corruption(f"the logs end at batch {state.sequence}, not {after}", directory)
             new = continue_log(env, directory, header, state)
             self._set_up(new)
-            with commit.lock, touching_all(commit.touching):
+            with commit.lock, invalidating_all(commit.version_writer):
                 engine.go_back(earlier)
                 self._history.cut(header)
                 commit.restart(new, after, header.epoch, is_committed=is_committed)

@@ -7,8 +7,8 @@ scripts, evictions and the batches of a primary.
 A key that expires changes without a batch. So whoever remembers a value has to know its deadline,
 and asks for it only if there are deadlines at all.
 
-U1  one thread applies batches and reads for clients, so nobody reads between touch() and the
-    change. Where that is not so, touching_all() counts on both sides of it.
+U1  one thread applies batches and reads for clients, so nobody reads between invalidate() and the
+    change. Where that is not so, invalidating_all() counts on both sides of it.
 
 Threading: under the store's lock.
 """
@@ -20,56 +20,56 @@ from contextlib import contextmanager
 
 from marram.foundation.coding.batch import DELETE_RANGE, EXPIRE, PUT, SWAP, Batch, Put, Puts, Single
 from marram.foundation.env.api import Env
-from marram.foundation.env.key_versions import Touching
+from marram.foundation.env.key_versions import KeyVersionWriter
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.storage.engines.contract import Engine
 
 
-def touching_for(env: Env, directory: str, engine: Engine) -> Touching | None:
+def version_writer_for(env: Env, directory: str, engine: Engine) -> KeyVersionWriter | None:
     """The counters of a store that was just opened; None if there is no room for them.
 
     Then there is no such file, and nobody remembers anything. Raises OSError.
     """
     try:
-        touching = Touching(directory)
+        version_writer = KeyVersionWriter(directory)
     except OSError:
         path = f"{directory}/{OWNER_TOUCHES}"
         if env.exists(path):
             env.remove(path)
         return None
     if any(space.volatile for space in engine.spaces):
-        touching.note_deadline()
-    return touching
+        version_writer.note_deadline()
+    return version_writer
 
 
 @contextmanager
-def touching_all(touching: Touching | None) -> Iterator[None]:
+def invalidating_all(version_writer: KeyVersionWriter | None) -> Iterator[None]:
     """Touch all keys before and after what happens within: others may read meanwhile."""
-    if touching is not None:
-        touching.touch_all()
+    if version_writer is not None:
+        version_writer.invalidate_all()
     yield
-    if touching is not None:
-        touching.note_deadline()
-        touching.touch_all()
+    if version_writer is not None:
+        version_writer.note_deadline()
+        version_writer.invalidate_all()
 
 
-def touch(touching: Touching, batch: Batch) -> None:
+def invalidate(version_writer: KeyVersionWriter, batch: Batch) -> None:
     """Touch the keys that a batch is about to change."""
     if isinstance(batch, Single):
-        touching.touch(batch.key)
+        version_writer.invalidate(batch.key)
         if type(batch) is Put and batch.deadline_ms:
-            touching.note_deadline()
+            version_writer.note_deadline()
         return
     if type(batch) is Puts:
         for key, held in zip(batch.keys, batch.values, strict=True):
-            touching.touch(key)
+            version_writer.invalidate(key)
             if type(held) is not bytes:
-                touching.note_deadline()
+                version_writer.note_deadline()
         return
     for kind, _, key, _, number, _ in batch.changes:
         if kind in (DELETE_RANGE, SWAP):
-            touching.touch_all()
+            version_writer.invalidate_all()
         else:
-            touching.touch(key)
+            version_writer.invalidate(key)
         if number and kind in (PUT, EXPIRE):
-            touching.note_deadline()
+            version_writer.note_deadline()

@@ -28,7 +28,7 @@ from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
-from marram.foundation.env.key_versions import touch_all
+from marram.foundation.env.key_versions import invalidate_all
 from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.foundation.native.guard import Guard
@@ -45,7 +45,7 @@ from marram.storage.store.eviction import Eviction, Rules, rules_of
 from marram.storage.store.expiry import Expiry
 from marram.storage.store.generations import Generations
 from marram.storage.store.history import History, Mark, mark_of
-from marram.storage.store.invalidation import touching_for
+from marram.storage.store.invalidation import version_writer_for
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.upgrade import readable, upgrade
 from marram.storage.store.view import View
@@ -142,7 +142,7 @@ class Store:
         env = lock.env  # from here on: no other directory at that path is touched
         try:
             if writes:
-                touch_all(env, directory)
+                invalidate_all(env, directory)
             note = lock.read_note()
             if not recovery.is_store(env, directory):
                 if note is not None:  # of a store that somebody removed
@@ -186,7 +186,7 @@ class Store:
 
         For a store that one thread reads and writes (touching.py). Raises OSError.
         """
-        self.commit.touching = touching_for(self.env, self.directory, self.engine)
+        self.commit.version_writer = version_writer_for(self.env, self.directory, self.engine)
 
     @property
     def engine(self) -> Engine:
@@ -529,8 +529,8 @@ class Store:
         finally:
             self.engine.close()
             self.commit.engine = _ClosedEngine(Closed("the store is closed"))
-            if self.commit.touching is not None:
-                self.commit.touching.close()
+            if self.commit.version_writer is not None:
+                self.commit.version_writer.close()
             self._directory_lock.release()
 
     def forget_note(self) -> None:
