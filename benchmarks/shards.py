@@ -30,7 +30,7 @@ from typing import Any
 from marram.api.client.connection import Connection
 from marram.api.client.url import parse_address
 from marram.cli.bench.comparisons.watching import cpu_seconds
-from marram.cli.cluster.local_cluster import Crew
+from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.rebalance import ask_status, leaders, moves_of, spread
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.resp_client import encode_command
@@ -41,9 +41,11 @@ _IDLE_S = 10
 
 
 @contextmanager
-def running(directory: str, groups: int, port: int = PORT, nodes: int = 1) -> Iterator[Crew]:
+def running(
+    directory: str, groups: int, port: int = PORT, nodes: int = 1
+) -> Iterator[LocalCluster]:
     """So many groups of so many servers, each with its share."""
-    crew = Crew(Path(directory), port, groups, nodes, ["--durability", "sync"])
+    crew = LocalCluster(Path(directory), port, groups, nodes, ["--durability", "sync"])
     with crew.run():
         why_not = crew.await_ready()
         if why_not:

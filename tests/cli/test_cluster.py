@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import marram
-from marram.cli.cluster.local_cluster import Crew
+from marram.cli.cluster.local_cluster import LocalCluster
 from marram.foundation.coding.batch import PUT, Batch
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.env import posix_env
@@ -110,7 +110,7 @@ def test_a_group_to_try_does_without_a_door_whose_package_is_missing(
     monkeypatch.setitem(sys.modules, "grpc", None)
     monkeypatch.setattr("signal.signal", lambda *_: None)
     monkeypatch.setattr("marram.cli.cluster.local_cluster.subprocess", SimpleNamespace(Popen=start))
-    with Crew(tmp_path, 7379, groups=1, nodes=3).run():
+    with LocalCluster(tmp_path, 7379, groups=1, nodes=3).run():
         pass
     assert [command[-6:] for command in commands] == [
         ["--http-port", str(port + 1), "--frame-port", str(port + 2), "--grpc-port", "off"]

@@ -87,9 +87,9 @@ def client_blocking() -> Iterator[str]:
 # -- what programs build on a handle ---------------------------------------------------------------
 
 
-def shelf_blocking() -> Iterator[str]:
+def recipes_blocking() -> Iterator[str]:
     face = Face("finished")
-    for method in methods(classes("api/recipes/methods.py")["AsyncShelf"], known=["run"]):
+    for method in methods(classes("api/recipes/methods.py")["AsyncRecipes"], known=["run"]):
         *imports, last = method.body[1:] or method.body
         if isinstance(last, ast.Return) and last.value is not None:
             made = [*map(ast.unparse, imports), face.given(method, ast.unparse(last.value))]
@@ -144,7 +144,7 @@ def element_method(call: Method, name: str, wait: str) -> str:
     ("path", "parts"),
     [
         ("api/client/blocking.py", client_blocking),
-        ("api/recipes/blocking.py", shelf_blocking),
+        ("api/recipes/blocking.py", recipes_blocking),
         ("api/handles/element_methods.py", element_methods),
     ],
 )

@@ -16,7 +16,7 @@ import pytest
 import marram
 from marram.api.client import calls
 from marram.api.client.calls import Call
-from marram.api.client.near_cache import AGAIN_S, Near, Unknown
+from marram.api.client.near_cache import AGAIN_S, NearCache, Unknown
 from marram.foundation.env.key_versions import ALL
 from tests.api.client.faces import open_shared, wait_ended
 from tests.shared.test_processes import kill, owner_of, until
@@ -213,7 +213,7 @@ def unchanged() -> SimpleNamespace:
 
 def test_n3_what_is_read_often_stays_within_the_limit() -> None:
     versions: Any = unchanged()
-    near = Near(versions, 100_000, tells_uses=False)
+    near = NearCache(versions, 100_000, tells_uses=False)
     for number in range(1000):
         near.asked(b"%d" % number).read([bytes(1000)])
         near.get(b"0")
@@ -227,7 +227,7 @@ def test_n3_what_is_read_often_stays_within_the_limit() -> None:
 def test_n4_an_owner_that_evicts_by_uses_hears_of_them() -> None:
     versions: Any = unchanged()
     now_ns = 1
-    near = Near(versions, 100_000, tells_uses=True, now_ns=lambda: now_ns)
+    near = NearCache(versions, 100_000, tells_uses=True, now_ns=lambda: now_ns)
     near.asked(b"k").read([b"v"])
     now_ns += int(AGAIN_S * 1e9) - 1
     assert near.get(b"k") == b"v"

@@ -76,11 +76,11 @@ def _serve_together(config: ServerConfig, port: int, count: int, arguments: Sequ
     """Run so many servers that share the keys, one directory each below the one that is named."""
     from pathlib import Path
 
-    from marram.cli.cluster.local_cluster import Crew
+    from marram.cli.cluster.local_cluster import LocalCluster
 
     host = "127.0.0.1" if config.host in ("", "0.0.0.0", "::") else config.host
     ports = {"http": config.http_port, "grpc": config.grpc_port}
-    crew = Crew(
+    crew = LocalCluster(
         Path(config.dir), port, count, 1,
         [*arguments, "--processes", "1"], host, config.password, _tls(config), config.backup_dir,
         [door for door, port in ports.items() if port == OFF],

@@ -30,7 +30,7 @@ from dataclasses import fields
 from typing import Any, Final
 
 from marram import errors
-from marram.api.client.near_cache import Near
+from marram.api.client.near_cache import NearCache
 from marram.errors import ConnectionLost, Error, Locked, ReadOnly, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.key_versions import KeyVersions
@@ -107,7 +107,7 @@ class Place:
             raise ConnectionLost(f"the owner of {self.name} ended at once; see {OWNER_LOG} there")
         return found
 
-    def near(self, before: Near | None) -> Near | None:
+    def near(self, before: NearCache | None) -> NearCache | None:
         """What to remember the owner's values in, as url.Way says."""
         if not self.near_bytes:
             return None
@@ -119,7 +119,7 @@ class Place:
             return before
         policy = POLICIES.get(self.running_options().get("eviction", "none"))
         tells_uses = policy is not None and policy.by_uses
-        return Near(versions, self.near_bytes, tells_uses=tells_uses)
+        return NearCache(versions, self.near_bytes, tells_uses=tells_uses)
 
     def running_options(self) -> dict[str, Any]:
         """What the present owner was started with, as far as this version knows it."""

@@ -13,7 +13,7 @@ import pytest
 
 import marram
 from marram.api.client.calls import Slice, Slices
-from marram.api.client.route import Member, Run, Told
+from marram.api.client.route import ClusterView, Member, Run
 from marram.api.client.shards import Groups, Merge, Part, are_whole, slot_of_range
 from marram.api.client.url import Target
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of
@@ -238,9 +238,9 @@ def test_nothing_is_lost_or_stale_while_slots_move(groups: Two) -> None:
 # -- the parts without sockets ---------------------------------------------------------------------
 
 
-def told(by: bytes, *runs: tuple[int, int, bytes]) -> Told:
+def told(by: bytes, *runs: tuple[int, int, bytes]) -> ClusterView:
     """What a server says; groups have one member each, at the port of its letter."""
-    return Told(by, [Run(a, b, [Member("h", ord(who), who)]) for a, b, who in runs])
+    return ClusterView(by, [Run(a, b, [Member("h", ord(who), who)]) for a, b, who in runs])
 
 
 @pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
@@ -299,7 +299,7 @@ def test_a_url_may_name_members_of_several_groups() -> None:
 def test_a_group_found_by_a_follower_is_one_group() -> None:
     groups = Groups(Target("h", 1))
     members = [Member("h", 2, b"leader"), Member("h", 1, b"follower")]
-    groups.learn(Told(b"leader", [Run(0, 16383, members)]))
+    groups.learn(ClusterView(b"leader", [Run(0, 16383, members)]))
     assert groups.slots is None
     assert groups.routes == [groups.home]
     groups.check_keyspace(1)

@@ -19,7 +19,7 @@ import marram
 from marram.api.client.calls import Call, Opened
 from marram.api.client.connection import Connection
 from marram.api.client.pool import Pool
-from marram.api.client.route import Elsewhere
+from marram.api.client.route import Redirected
 from marram.api.client.shards import Groups
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.url import Target
@@ -310,7 +310,7 @@ def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
             """It is open."""
 
         async def run(self, call: Any) -> Any:
-            raise Elsewhere("MOVED 0 host:7379", "host:7379")
+            raise Redirected("MOVED 0 host:7379", "host:7379")
 
     snapshot = AsyncRemoteSnapshot([Held()])  # type: ignore[list-item]
     for read in (snapshot.get(b"k"), rows(snapshot.scan())):

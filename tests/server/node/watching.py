@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from marram.api.client.feeds import Feeds, Question, places_of
-from marram.api.client.route import Elsewhere, Route, read_told
+from marram.api.client.route import Redirected, Route, read_told
 from marram.api.client.shards import Groups
 from marram.api.client.url import parse_url
 from marram.errors import ConnectionLost, Error
@@ -69,7 +69,7 @@ class Watcher:
             )
             part = world.node.replication.membership
             if not part.leads:
-                raise Elsewhere("no", part.address_of(part.leader).get("resp"))
+                raise Redirected("no", part.address_of(part.leader).get("resp"))
             self._groups.learn(told, route)
         replies = []
         for words in question.call.commands:

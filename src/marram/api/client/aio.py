@@ -41,7 +41,7 @@ from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import Opening, Wanted
 from marram.api.recipes.counting import added
-from marram.api.recipes.methods import AsyncShelf
+from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound
 from marram.foundation.arguments import check_keyspace, to_bytes
 from marram.foundation.coding.position import Position, Positions
@@ -80,7 +80,7 @@ def over_lines(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
     return AsyncRemoteDB(links, target.keyspace)
 
 
-class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncShelf[AsyncTransaction]):
+class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
     """A server's store, or one of its sixteen keyspaces, on an event loop."""
 
     __slots__ = ("_home", "_links")

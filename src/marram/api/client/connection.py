@@ -21,7 +21,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from marram.api.client.refusals import refusal
-from marram.api.client.route import LOST, Elsewhere, Route, Told, check_leads, read_told
+from marram.api.client.route import LOST, ClusterView, Redirected, Route, check_leads, read_told
 from marram.api.client.tls import connected, reason
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, ProtocolError
@@ -56,7 +56,7 @@ def handshake(target: Target) -> tuple[bytes, int]:
     return b"".join(map(encode_command, commands)), len(commands)
 
 
-def greeted(replies: list[Reply], *, leads: bool) -> Told | None:
+def greeted(replies: list[Reply], *, leads: bool) -> ClusterView | None:
     """What a server says of the groups that share the keys; None: it is in none.
 
     leads: a member of a group will do only if it leads. Raises what the server refused HELLO or
@@ -113,7 +113,7 @@ class Connection:
         self._parser = ReplyParser()
         greeting, count = handshake(target)
         try:
-            self.told: Told | None = greeted(self.exchange(greeting, count), leads=leads)
+            self.told: ClusterView | None = greeted(self.exchange(greeting, count), leads=leads)
         except ConnectionLost as error:
             if target.tls is not None and target.tls.cert is None:
                 raise ConnectionLost(f"{error}; {_NO_CERTIFICATE}") from error
@@ -237,7 +237,7 @@ def try_on(
     route: Route,
     timeout_s: float | None,
     attempt: Callable[[], T],
-    error: ConnectionLost | Elsewhere,
+    error: ConnectionLost | Redirected,
 ) -> T:
     """attempt() again, where the leader is by now; error: what it raised. Raises the last one."""
     search = route.search(timeout_s)

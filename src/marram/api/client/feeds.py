@@ -27,7 +27,7 @@ from marram.api.client import calls
 from marram.api.client.ack_levels import wait_ms_of
 from marram.api.client.calls import Call
 from marram.api.client.refusals import refusal
-from marram.api.client.route import LOST, Elsewhere, Member, Route
+from marram.api.client.route import LOST, Member, Redirected, Route
 from marram.api.client.shards import Groups, are_whole, not_whole, slots_in
 from marram.api.client.waiting import Patience
 from marram.errors import Error, InvalidArgument, InvalidType, LogGone, ProtocolError, Unsupported
@@ -436,7 +436,7 @@ def _read_standing(replies: list[Reply]) -> Standing:
     """What CLUSTER FEED, and CHANGES of what comes, say. Raises Elsewhere, ProtocolError."""
     told: Any = replies[0]
     if told is None:
-        raise Elsewhere("this member of the group does not lead", None)
+        raise Redirected("this member of the group does not lead", None)
     if isinstance(told, ErrorReply):
         if "cluster support disabled" not in told.text:
             raise refusal(told)

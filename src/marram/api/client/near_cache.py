@@ -64,7 +64,7 @@ class _Remembered:
         self.was_read = False
 
 
-class Near:
+class NearCache:
     """What was read of one keyspace."""
 
     __slots__ = (

@@ -25,8 +25,8 @@ from typing import Any, TypeVar
 from marram.api.client import calls
 from marram.api.client.calls import Call, Opened
 from marram.api.client.connection import Connection, Unsent, connect_to_leader
-from marram.api.client.near_cache import Near
-from marram.api.client.route import LOST, Route, Told
+from marram.api.client.near_cache import NearCache
+from marram.api.client.route import LOST, ClusterView, Route
 from marram.api.client.router import answer_of, in_doubt, request_of
 from marram.api.client.shards import Groups, partly
 from marram.api.client.url import Target
@@ -75,7 +75,7 @@ class Pool:
         self.forks: int = 0
         self._idle: list[Connection] = []  # the last used is the next used
         self.closed: bool = False
-        self.near: Near | None = None
+        self.near: NearCache | None = None
         self._set_up()
         _pools.add(self)
 
@@ -367,7 +367,7 @@ class Lent:
         self._pool = pool
         self._connection: Connection | None = None
         self._connection, self.was_used = pool.lend()
-        self.told: Told | None = self._connection.told
+        self.told: ClusterView | None = self._connection.told
 
     async def run(self, call: Call[T]) -> T:
         """As links.Held says; Forked: it belongs to the parent process."""

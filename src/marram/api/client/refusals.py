@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 
-from marram.api.client.route import Elsewhere
+from marram.api.client.route import Redirected
 from marram.errors import (
     Behind,
     Conflict,
@@ -54,7 +54,7 @@ def refusal(reply: ErrorReply) -> Error:
         host, _, port = address.rpartition(":")
         if ":" in host:  # "::1:7379", as Redis has it
             address = f"[{host}]:{port}"
-        return Elsewhere(reply.text, address if reply.code == "MOVED" else None)
+        return Redirected(reply.text, address if reply.code == "MOVED" else None)
     kind = StoreFull if reply.is_full else _CLASSES.get(reply.code)
     if kind is None:
         is_limit = reply.text.startswith(("ERR key is ", "ERR value is longer "))

@@ -30,7 +30,7 @@ _PATIENCE_S: Final = 10.0  # where a call has no time limit of its own
 _PAUSE_S: Final = 0.02  # between two rounds over all addresses
 
 
-class Elsewhere(NotLeader):
+class Redirected(NotLeader):
     """A member of a group does not lead. address: of the one that does; None: nobody does now."""
 
 
@@ -54,14 +54,14 @@ class Run(NamedTuple):
         return any(each.id == member for each in self.members)
 
 
-class Told(NamedTuple):
+class ClusterView(NamedTuple):
     """What a member of a group says of all groups. member: its own id."""
 
     member: bytes
     runs: list[Run]
 
 
-def read_told(hello: Reply, member: Reply, slots: Reply) -> Told | None:
+def read_told(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
     """What was answered to HELLO, CLUSTER MYID and CLUSTER SLOTS; None by a server in no group.
 
     Who may not ask that is told nothing by a member, which is not None.
@@ -70,15 +70,15 @@ def read_told(hello: Reply, member: Reply, slots: Reply) -> Told | None:
         return None
     runs: list[Run] = []
     if not isinstance(member, bytes) or not isinstance(slots, list):
-        return Told(b"", runs)
+        return ClusterView(b"", runs)
     try:
         for first, last, *nodes in slots:
             members = [Member(host.decode(), port, id_) for host, port, id_, _ in nodes]
             if 0 <= first <= last < SLOTS and members:
                 runs.append(Run(first, last, members))
     except (TypeError, ValueError, AttributeError):
-        return Told(b"", [])
-    return Told(member, runs)
+        return ClusterView(b"", [])
+    return ClusterView(member, runs)
 
 
 class Route:
@@ -88,17 +88,17 @@ class Route:
 
     def __init__(self, target: Target) -> None:
         self.target: Target = target
-        self.told: Told | None = None
+        self.told: ClusterView | None = None
         self._targets = [replace(target, host=host, port=port) for host, port in target.hosts]
 
     def go_on(self, error: Error) -> bool:
         """Whether to try again after an error, at the server that is `target` then (W1, W2)."""
-        if isinstance(error, Elsewhere) and error.address is not None:
+        if isinstance(error, Redirected) and error.address is not None:
             self.target = self.at(error.address)
             self.learn([self.target])
             return True
         others = self._targets
-        if len(others) == 1 and not isinstance(error, Elsewhere):
+        if len(others) == 1 and not isinstance(error, Redirected):
             return self.target.way is not None
         addresses = [target.address for target in others]
         at = addresses.index(self.target.address) if self.target.address in addresses else -1
@@ -186,7 +186,7 @@ class Search:
         return _PAUSE_S
 
 
-def check_leads(hello: Reply, told: Told | None) -> None:
+def check_leads(hello: Reply, told: ClusterView | None) -> None:
     """See that a server leads its group, if it is in one, by what it answers to HELLO and of the
     groups. Raises Elsewhere.
     """
@@ -194,8 +194,8 @@ def check_leads(hello: Reply, told: Told | None) -> None:
         return
     own = (run.members[0] for run in told.runs if run.has(told.member))
     leader = next((address_of(host, port) for host, port, _ in own), None)
-    raise Elsewhere("this member of the group does not lead", leader)
+    raise Redirected("this member of the group does not lead", leader)
 
 
-LOST: Final = (ConnectionLost, Elsewhere)
+LOST: Final = (ConnectionLost, Redirected)
 """After these a call may go on at another server."""

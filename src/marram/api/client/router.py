@@ -20,9 +20,9 @@ from typing import Any, Protocol, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.calls import Call, Opened
-from marram.api.client.near_cache import Near
+from marram.api.client.near_cache import NearCache
 from marram.api.client.refusals import refusal
-from marram.api.client.route import LOST, Elsewhere, Route, Search
+from marram.api.client.route import LOST, Redirected, Route, Search
 from marram.api.client.shards import Answer, Groups, are_whole, not_whole, partly
 from marram.api.client.url import Target
 from marram.api.client.waiting import PAUSE_S, Patience, outcomes, pause
@@ -89,7 +89,7 @@ class Link(Protocol):
     """
 
     groups: Groups
-    near: Near | None
+    near: NearCache | None
     route: Route
     keyspace: int
     timeout_s: float | None
@@ -255,7 +255,7 @@ class Links:
                 if isinstance(reply, ErrorReply):
                     error = refusal(reply)
                     moved.append(index)
-                    if not isinstance(error, Elsewhere) or len(moved) == len(asked):
+                    if not isinstance(error, Redirected) or len(moved) == len(asked):
                         raise error  # where none has run, the call looks for the group
             return moved
 
@@ -298,7 +298,7 @@ class Links:
             await pause(PAUSE_S)
 
     async def _look_around(
-        self, home: Link, route: Route, error: ConnectionLost | Elsewhere
+        self, home: Link, route: Route, error: ConnectionLost | Redirected
     ) -> None:
         """After an error of a group: go to another member, and hear what others know."""
         target = self.groups.whom_to_ask(route, error, is_lost=True)

@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from marram.api.client.calls import Call, Pair, Slice, Slices
-from marram.api.client.route import Elsewhere, Member, Route, Told
+from marram.api.client.route import ClusterView, Member, Redirected, Route
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, CrossSlot, Error, ProtocolError, Unsupported
 from marram.foundation.coding.position import Position
@@ -53,7 +53,7 @@ class Groups:
             return self.home
         return self.routes[0] if key is None else slots[slot_of(key)]
 
-    def learn(self, told: Told | None, route: Route | None = None) -> None:
+    def learn(self, told: ClusterView | None, route: Route | None = None) -> None:
         """Take over what a server says (G1). None: it is in no group. route: whose it is, if that
         is known.
         """
@@ -90,7 +90,7 @@ class Groups:
 
     def whom_to_ask(self, route: Route, error: Error, *, is_lost: bool) -> Target | None:
         """Who knows more after an error of a group. is_lost: all of its members were tried."""
-        if isinstance(error, Elsewhere) and error.address is not None:
+        if isinstance(error, Redirected) and error.address is not None:
             return None if route.has(error.address) else route.at(error.address)
         others = [other for other in self.routes if other is not route]
         if not is_lost or not others:
@@ -111,7 +111,7 @@ class Groups:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _learn(self, told: Told, route: Route | None) -> None:
+    def _learn(self, told: ClusterView, route: Route | None) -> None:
         own = self._by_member.get(told.member)
         if not self._by_member:
             own = self.home  # the first that tells is the group that the URL names

@@ -21,7 +21,7 @@ from weakref import WeakSet
 from marram.api.client import calls
 from marram.api.client.calls import Call, Opened
 from marram.api.client.connection import Unsent
-from marram.api.client.near_cache import Near
+from marram.api.client.near_cache import NearCache
 from marram.api.client.route import LOST, Route
 from marram.api.client.router import answer_of, in_doubt, request_of
 from marram.api.client.shards import Groups, Part, partly
@@ -54,7 +54,7 @@ class Line:
         self.keyspace: int = keyspace
         self.timeout_s: float | None = timeout_s
         self.closed: bool = False
-        self.near: Near | None = None
+        self.near: NearCache | None = None
         self._stream: Stream | None = None
         self._more: list[Stream] = []  # for more snapshots than one connection may have
         self._lones: WeakSet[Stream] = WeakSet()

@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import cast
 
 from marram.api.client.connection import Unsent, greeted, handshake
-from marram.api.client.route import Told
+from marram.api.client.route import ClusterView
 from marram.api.client.tls import arguments, reason
 from marram.api.client.url import Target, Way
 from marram.errors import ConnectionLost, ProtocolError
@@ -47,7 +47,7 @@ class Stream(asyncio.Protocol):
         self.was_used: bool = False
         self.snapshots = 0  # that live on it; lines.py counts them
         self.address = address
-        self.told: Told | None = None  # of the groups, when it was greeted
+        self.told: ClusterView | None = None  # of the groups, when it was greeted
         self._timeout_s = timeout_s
         self._loop = asyncio.get_running_loop()
         self._parser = ReplyParser()

@@ -33,7 +33,7 @@ from marram.api.handles.element_methods import Run
 from marram.api.handles.elements import Elements
 from marram.api.handles.mapping import WholeStore
 from marram.api.handles.watch import Watch
-from marram.api.recipes.blocking import Shelf
+from marram.api.recipes.blocking import Recipes
 from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
@@ -82,7 +82,7 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
     return RemoteDB(AsyncRemoteDB(links, target.keyspace), max_connections)
 
 
-class RemoteDB(RemoteMethods, Elements, WholeStore, Shelf[RemoteTransaction]):
+class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     """A server's store, or one of its sixteen keyspaces."""
 
     __slots__ = ("_db", "_home", "max_connections")

@@ -22,7 +22,7 @@ from marram.foundation.coding.batch import DATABASES
 if TYPE_CHECKING:
     import socket
 
-    from marram.api.client.near_cache import Near
+    from marram.api.client.near_cache import NearCache
 
 DEFAULT_PORT = 7379
 SCHEME = "marram"
@@ -55,7 +55,7 @@ class Way(Protocol):
         """A blocking connection. Raises ConnectionLost: another try may help; or what is wrong."""
         ...
 
-    def near(self, before: Near | None) -> Near | None:
+    def near(self, before: NearCache | None) -> NearCache | None:
         """What to remember values in that are read over a new connection; None: nothing is.
 
         before: what those were remembered in that were read over earlier ones.

@@ -22,7 +22,7 @@ from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, checked_acks
 from marram.api.client.calls import Pair, Slices, Writes
 from marram.api.client.reads import Overlay, ReadsAndWrites
-from marram.api.client.route import LOST, Elsewhere
+from marram.api.client.route import LOST, Redirected
 from marram.api.client.router import Held, Link, Links
 from marram.api.client.shards import (
     Merge,
@@ -157,7 +157,7 @@ async def _of_snapshot(reading: Awaitable[T]) -> T:
     """What a snapshot shows. Raises ConnectionLost, also where its server leads no longer (V3)."""
     try:
         return await reading
-    except Elsewhere as error:
+    except Redirected as error:
         raise ConnectionLost(f"the snapshot's server leads no longer: {error}") from error
 
 
@@ -294,7 +294,7 @@ class AsyncRemoteTransaction(AsyncTransaction):
             call = writes.commit_at(held.opened, keys, ranges, now_ms)
             try:
                 await held.end(acked(call, self._acks))
-            except Elsewhere as error:
+            except Redirected as error:
                 raise Conflict(f"its keys are served elsewhere by now: {error}") from error
 
     async def rollback(self) -> None:

@@ -32,7 +32,7 @@ from marram.api.handles.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.handles.element_methods import AsyncRun
 from marram.api.handles.opening import Opening, Pair, Wanted
 from marram.api.handles.watch import place_of
-from marram.api.recipes.methods import AsyncShelf
+from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Error
 from marram.foundation.arguments import to_bytes
@@ -167,7 +167,7 @@ class _LocalChunks(_Face):
         return await self._run(next, self._lists, None)
 
 
-class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncShelf[AsyncTransaction]):
+class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
     """An open store, or one of its sixteen keyspaces, on an event loop."""
 
     __slots__ = ("_blocking", "_db", "_worker")

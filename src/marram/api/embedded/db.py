@@ -20,12 +20,19 @@ from itertools import chain
 from typing import Any, Self
 
 from marram.api.embedded.handlers import OwnElements
-from marram.api.embedded.key_methods import Points, in_one_go, live, newest, no_replicas, settled
+from marram.api.embedded.key_methods import (
+    KeyMethods,
+    in_one_go,
+    live,
+    newest,
+    no_replicas,
+    settled,
+)
 from marram.api.embedded.snapshot import CHUNK_ROWS, Snapshot
 from marram.api.embedded.transaction import DBBatch, Transaction, WriteBatch
 from marram.api.handles.mapping import WholeStore
 from marram.api.handles.watch import LocalSource, Watch, place_of
-from marram.api.recipes.blocking import Shelf
+from marram.api.recipes.blocking import Recipes
 from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
@@ -103,7 +110,7 @@ def open_db(
     return DB(store)
 
 
-class DB(Points, OwnElements, Shelf[Transaction], WholeStore):
+class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
     """An open store, or one of its sixteen keyspaces (keyspace())."""
 
     __slots__ = ("__weakref__",)

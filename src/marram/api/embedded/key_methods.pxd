@@ -8,7 +8,7 @@ from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 
 
-cdef class Points:
+cdef class KeyMethods:
     cdef readonly object _store
     cdef CommitQueue _commit
     cdef readonly Py_ssize_t _keyspace

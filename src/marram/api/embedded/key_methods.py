@@ -48,7 +48,7 @@ class _OfStore(Protocol):
 S = TypeVar("S", bound=_OfStore)
 
 
-class Points:
+class KeyMethods:
     """The keys of one keyspace, one at a time."""
 
     __slots__ = ("_commit", "_keyspace", "_max_key", "_max_value", "_store")
@@ -149,15 +149,15 @@ def _shield() -> None:
 
     A look-up in memory alone takes no lock and changes nothing, and stays as quick as it is.
     """
-    get, get_apart = Points.get, shielded(Points.get)
+    get, get_apart = KeyMethods.get, shielded(KeyMethods.get)
 
-    def get_plainly(self: Points, key: bytes, default: Any = None, **options: Any) -> Any:
+    def get_plainly(self: KeyMethods, key: bytes, default: Any = None, **options: Any) -> Any:
         found = get if type(self._commit.engine) is MemoryEngine else get_apart
         return found(self, key, default, **options)
 
-    Points.get = wraps(get)(get_plainly)  # type: ignore
-    Points.put = shielded(Points.put)  # type: ignore
-    Points.delete = shielded(Points.delete)  # type: ignore
+    KeyMethods.get = wraps(get)(get_plainly)  # type: ignore
+    KeyMethods.put = shielded(KeyMethods.put)  # type: ignore
+    KeyMethods.delete = shielded(KeyMethods.delete)  # type: ignore
 
 
 if not cython.compiled:

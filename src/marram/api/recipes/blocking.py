@@ -27,7 +27,7 @@ T = TypeVar("T")
 Tx = TypeVar("Tx")
 
 
-class Shelf(Generic[Tx]):
+class Recipes(Generic[Tx]):
     """For a handle whose methods return when they are done. Tx: its transactions."""
 
     __slots__ = ()

@@ -24,7 +24,7 @@ T = TypeVar("T")
 Tx = TypeVar("Tx")
 
 
-class AsyncShelf(Generic[Tx]):
+class AsyncRecipes(Generic[Tx]):
     """For a handle whose methods are awaited."""
 
     __slots__ = ()

@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from marram.cli import progress
-from marram.cli.cluster.local_cluster import Crew
+from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.rebalance import ask, ask_status, beside, leaders, moves_of, spread
 from marram.cli.options import Place, json_option, print_json, server_options
 from marram.errors import InvalidArgument, NotLeader
@@ -46,7 +46,7 @@ def try_(directory: str, nodes: int, port: int, groups: int) -> int:
     Kill one of its processes, and see the others go on; start the command again, and it goes on
     where it was.
     """
-    crew = Crew(Path(directory), port, groups, nodes)
+    crew = LocalCluster(Path(directory), port, groups, nodes)
     with crew.run():
         why_not = crew.await_ready()
         if why_not:

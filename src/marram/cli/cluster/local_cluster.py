@@ -34,7 +34,7 @@ _LOOK_S: Final = 0.05
 _PR_SET_PDEATHSIG: Final = 1
 
 
-class Crew:
+class LocalCluster:
     """Groups of so many members each. port: the first one's for RESP.
 
     options: flags of `serve` for all of them; host, password, tls: as these say.

@@ -23,7 +23,7 @@ from typing import Any, Protocol
 
 from marram.api.client.connection import Connection, connect_to_leader
 from marram.api.client.refusals import refusal
-from marram.api.client.route import Elsewhere, Route
+from marram.api.client.route import Redirected, Route
 from marram.api.client.url import Target
 from marram.cli.shell.all_shards import COMMANDS, Everywhere
 from marram.errors import OutcomeUnknown
@@ -287,7 +287,7 @@ class Remote:
             if self._is_queueing or not isinstance(reply, ErrorReply):
                 return reply
             error = refusal(reply)
-            pause_s = search.pause_s(error) if isinstance(error, Elsewhere) else None
+            pause_s = search.pause_s(error) if isinstance(error, Redirected) else None
             if pause_s is None:
                 return reply
             self._drop()

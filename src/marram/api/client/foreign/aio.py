@@ -40,7 +40,7 @@ from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, 
 from marram.api.handles.opening import Opening, Wanted
 from marram.api.handles.watch import place_of
 from marram.api.recipes.counting import added
-from marram.api.recipes.methods import AsyncShelf
+from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, Conflict, Error, InvalidArgument, NotFound, Unsupported
 from marram.foundation.arguments import check_keyspace, check_seconds, to_bytes
 from marram.foundation.coding.position import Position
@@ -84,7 +84,7 @@ def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncF
     return Opening(connected)
 
 
-class AsyncForeignDB(AsyncElements, AsyncScans, AsyncShelf[AsyncTransaction]):
+class AsyncForeignDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
     """The keys below a prefix of a foreign engine, on an event loop."""
 
     __slots__ = ("_keys", "target", "timeout_s")
