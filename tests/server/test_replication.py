@@ -19,7 +19,7 @@ from marram.cluster.replication.messages import Hello
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
 from marram.foundation.protocol.replies import ErrorReply
-from marram.server.cluster import upstream_connection
+from marram.server.cluster import upstream_connection as upstream_module
 from tests.cli.redis_process import redis_process
 from tests.ports import free_port
 from tests.server.serving import DEADLINE_S, Client, GatedEnv, Running, serving
@@ -297,7 +297,7 @@ def test_acks_of_one_write_over_http_and_resp(servers: Servers) -> None:
 def test_what_a_slow_disk_has_not_taken_is_bounded(
     servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upstream_connection, "UNWRITTEN_BYTES", 1 << 20)
+    monkeypatch.setattr(upstream_module, "UNWRITTEN_BYTES", 1 << 20)
     primary, env = gated(servers)
     largest = 256 << 10
     with primary.connect() as client:
@@ -306,7 +306,7 @@ def test_what_a_slow_disk_has_not_taken_is_bounded(
             client.ask(b"SET", b"k%d" % number, bytes(largest))
     replica = servers.named["r"]
     until(lambda: replica.call(lambda s: s.store.commit.pending_bytes) > 1 << 20)
-    until(lambda: replica.call(lambda s: s.node.replication.uplink._waiting))
+    until(lambda: replica.call(lambda s: s.node.replication.upstream_connection._waiting))
     pending = replica.call(lambda s: s.store.commit.pending_bytes)
     assert pending <= (1 << 20) + largest + 4096
     env.open_gate()
@@ -444,7 +444,7 @@ def test_garbage_on_a_link_ends_that_link_alone(servers: Servers, noise: bytes) 
         assert replies[0].status is Status.OK
         client.send(noise)
         client.rest()
-        until(lambda: not primary.call(lambda s: s.node.replication.downlinks))
+        until(lambda: not primary.call(lambda s: s.node.replication.replica_connections))
 
 
 def test_replicate_has_to_be_the_first_and_only_request(servers: Servers) -> None:
@@ -461,22 +461,22 @@ def test_replicate_has_to_be_the_first_and_only_request(servers: Servers) -> Non
                 assert "has to be the first" in replies[refused].message
                 assert replies[1 - refused].status is Status.OK
                 assert frames.ask(Op.GET, b"kept").payload == b"v", "it goes on"
-        assert not primary.call(lambda s: s.node.replication.downlinks)
+        assert not primary.call(lambda s: s.node.replication.replica_connections)
 
 
 def test_a_link_that_never_logs_in_is_ended_when_it_is_silent(servers: Servers) -> None:
     primary = servers.start("p")
     with unharmed(primary), Client(primary.address("frame")) as client:
         client.send(encode_request(Op.REPLICATE, b"", HELLO))
-        until(lambda: primary.call(lambda s: s.node.replication.downlinks))
+        until(lambda: primary.call(lambda s: s.node.replication.replica_connections))
 
         def later(server: Any) -> None:
-            (link,) = server.node.replication.downlinks
+            (link,) = server.node.replication.replica_connections
             link.tick(server.env.monotonic_ns() + 16 * 10**9)
 
         primary.call(later)
         assert b"SILENT" not in client.rest()[:9]
-        assert not primary.call(lambda s: s.node.replication.downlinks)
+        assert not primary.call(lambda s: s.node.replication.replica_connections)
 
 
 # -- bad upstreams ---------------------------------------------------------------------------------
@@ -524,10 +524,10 @@ def silent(running: Running) -> str:
     """The trouble of a link whose other end has said nothing for as long as it may."""
 
     def later(server: Any) -> bool:
-        uplink = server.node.replication.uplink
-        if uplink.follower.links == 0:
+        upstream_connection = server.node.replication.upstream_connection
+        if upstream_connection.follower.links == 0:
             return False
-        uplink.tick(server.env.monotonic_ns() + 16 * 10**9)
+        upstream_connection.tick(server.env.monotonic_ns() + 16 * 10**9)
         return True
 
     until(lambda: running.call(later))
@@ -631,7 +631,9 @@ def test_a_full_disk_on_the_replica_loses_nothing_and_heals(servers: Servers) ->
         with replica.connect() as reader:
             assert reader.ask(b"GET", b"k") == b"1", "what it has it shows"
         env.clear()
-        replica.call(lambda s: s.node.replication.uplink.tick(s.env.monotonic_ns() + 11 * 10**9))
+        replica.call(
+            lambda s: s.node.replication.upstream_connection.tick(s.env.monotonic_ns() + 11 * 10**9)
+        )
         caught_up(primary, replica)
         with replica.connect() as reader:
             assert reader.ask(b"GET", b"k") == b"2"

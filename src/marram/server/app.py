@@ -478,8 +478,8 @@ def collector_tuned() -> Iterator[None]:
 def ready_line(server: Server) -> str:
     """The one line that says that every listener accepts (S1)."""
     listeners = "".join(f" {name}={at}" for name, at in server.addresses.items())
-    uplink = server.node.replication.uplink
-    role = "" if uplink is None else f" replica-of={uplink.upstream}"
+    upstream_connection = server.node.replication.upstream_connection
+    role = "" if upstream_connection is None else f" replica-of={upstream_connection.upstream}"
     return f"marram ready dir={server.directory} engine={server.store.engine.name}{listeners}{role}"
 
 

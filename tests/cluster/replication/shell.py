@@ -44,7 +44,7 @@ class Reply:
     ticket: int = 0
 
 
-class Downlink:
+class ReplicaConnection:
     """A replica's connection, at its upstream."""
 
     def __init__(self, node: Node, end: End) -> None:
@@ -167,7 +167,7 @@ class Downlink:
         self.node.gone(self)
 
 
-class Uplink:
+class UpstreamConnection:
     """The connection to the upstream, at the replica."""
 
     def __init__(self, node: Node, upstream: str, known: int) -> None:
@@ -309,8 +309,8 @@ class Node:
         self.tip = Mark(0, 0, 0)  # the last batch of its history, and
         self.marks: dict[int, Mark] = {}  # the way there, as the world saw it
         self.safe = Mark(0, 0, 0)  # its last durable batch
-        self.downlinks: list[Downlink] = []
-        self.uplink: Uplink | None = None
+        self.downlinks: list[ReplicaConnection] = []
+        self.uplink: UpstreamConnection | None = None
         self.rules = AckRules()
         self.timeline = Timeline(0, 0)
         self.replies: list[Reply] = []
@@ -447,7 +447,7 @@ class Node:
             self.store.follow()
         if not self.is_primary and self.upstream is not None:
             self.store.set_bound(0)
-            self.uplink = Uplink(self, self.upstream, known)
+            self.uplink = UpstreamConnection(self, self.upstream, known)
             self.uplink.do(self.uplink.follower.start(self.now))
         self.kick()
 
@@ -493,10 +493,10 @@ class Node:
     def accept(self, end: End) -> None:
         if not end.is_open:
             return
-        link = Downlink(self, end)
+        link = ReplicaConnection(self, end)
         self.downlinks.append(link)
 
-    def gone(self, link: Downlink) -> None:
+    def gone(self, link: ReplicaConnection) -> None:
         if link in self.downlinks:
             self.downlinks.remove(link)
         if not any(other.feed.node_id == link.feed.node_id for other in self.downlinks):

@@ -20,7 +20,7 @@ from marram.commands.spec import CommandError
 from marram.foundation.protocol.frames import FrameParser, Op, encode_error
 from marram.server.cluster.peers import Peer
 from marram.server.cluster.role import PUSH_S
-from marram.server.cluster.upstream_connection import Uplink
+from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import Client, World
 from tests.simulated.disk import MemoryEnv
@@ -112,15 +112,15 @@ class NetShell:
         self.gate = NetGate()
         self.given_up: list[tuple[int, int]] = []
 
-    def connect(self, host: str, port: int, uplink: Uplink) -> None:
-        link = uplink.link
+    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
+        link = upstream_connection.link
         near = self._dial(port)
         if near is None:
-            uplink.lost(link, "cannot connect: Connection refused")
+            upstream_connection.lost(link, "cannot connect: Connection refused")
             return
-        near.received = lambda data: uplink.received(link, data)
-        near.lost = lambda: uplink.lost(link, "the connection was closed")
-        uplink.connected(link, near)
+        near.received = lambda data: upstream_connection.received(link, data)
+        near.lost = lambda: upstream_connection.lost(link, "the connection was closed")
+        upstream_connection.connected(link, near)
 
     def meet(self, host: str, port: int, peer: Peer) -> None:
         near = self._dial(port)
@@ -326,9 +326,9 @@ class Net:
 
 def state(world: World) -> str:
     """How far a replica's link is, and what is wrong with it."""
-    uplink = world.node.replication.uplink
-    assert uplink is not None
-    return uplink.follower.trouble or uplink.follower.state.name
+    upstream_connection = world.node.replication.upstream_connection
+    assert upstream_connection is not None
+    return upstream_connection.follower.trouble or upstream_connection.follower.state.name
 
 
 def told(client: Client, *words: str | bytes) -> Any:

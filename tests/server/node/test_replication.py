@@ -347,7 +347,7 @@ def test_e2_promotion_raises_the_epoch_before_the_first_write(net: Net) -> None:
     assert replica.store.epoch == 2
     crashed = net.world("c", machine=replica.machine.crash_clone(0.0, 1))
     assert crashed.store.epoch == 2, "durable by the time it is told"
-    assert crashed.node.replication.uplink is None
+    assert crashed.node.replication.upstream_connection is None
     assert client("SET", "k", "w") == OK
 
 
@@ -409,7 +409,7 @@ def test_a_role_that_cannot_be_recorded_is_not_taken(net: Net) -> None:
     net.settle()
     assert isinstance(client.result(), ErrorReply)
     assert client("SET", "k", "v") == OK
-    assert world.node.replication.uplink is None
+    assert world.node.replication.upstream_connection is None
 
 
 @pytest.mark.parametrize("words", [("a b", "1"), ("h", "0"), ("h", "65536"), ("h", "x"), ("", "1")])
@@ -840,9 +840,9 @@ def test_a_password_that_changes_while_servers_run_counts_for_the_links_between_
             session = world.client()
             world.node.logins.accept(session.session)
             assert session("CONFIG", "SET", "requirepass", password) == OK
-        uplink = worlds[1].node.replication.uplink
-        assert uplink is not None
-        uplink.lost(uplink.link, "the network")
+        upstream_connection = worlds[1].node.replication.upstream_connection
+        assert upstream_connection is not None
+        upstream_connection.lost(upstream_connection.link, "the network")
         net.advance(1200)
         assert state(worlds[1]) == "STREAMING"
 
@@ -887,14 +887,14 @@ def test_a_replica_has_one_link(net: Net) -> None:
     primary.client()("SET", "k", "v")
     replica = net.world("b", "a")
     net.settle()
-    (first,) = primary.node.replication.downlinks
+    (first,) = primary.node.replication.replica_connections
     for wire in net.wires:  # the replica has lost its connection and the primary does not know
         if wire.host is replica:
             wire.lost()
             wire.is_open = False
     net.advance(500)
     assert state(replica) == "STREAMING"
-    (second,) = primary.node.replication.downlinks
+    (second,) = primary.node.replication.replica_connections
     assert second is not first
     assert primary.node.replication.levels.replicas == 1
     assert list(primary.store.history.stats()["followers"]) == [second.name]

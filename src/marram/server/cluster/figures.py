@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from marram.cluster.replication.replica import State
 
 if TYPE_CHECKING:
-    from marram.server.cluster.replica_connection import Downlink
+    from marram.server.cluster.replica_connection import ReplicaConnection
     from marram.server.cluster.role import Replication
-    from marram.server.cluster.upstream_connection import Uplink
+    from marram.server.cluster.upstream_connection import UpstreamConnection
 
 _LINK_STATES = {
     State.WAITING: "connect",
@@ -34,22 +34,26 @@ _LINK_STATES = {
 
 def role(part: Replication) -> list[Any]:
     """ROLE's answer."""
-    store, uplink = part.node.store, part.uplink
+    store, upstream_connection = part.node.store, part.upstream_connection
     if part.is_replica:
-        host, port = (uplink.host, uplink.port) if uplink is not None else ("", 0)
-        state = "none" if uplink is None else link_state(uplink)
+        host, port = (
+            (upstream_connection.host, upstream_connection.port)
+            if upstream_connection is not None
+            else ("", 0)
+        )
+        state = "none" if upstream_connection is None else link_state(upstream_connection)
         return [b"slave", host.encode(), port, state.encode(), store.commit.durable]
     replicas = []
-    for link in part.downlinks:
+    for link in part.replica_connections:
         if link.state == "online":
             host, port_text = _address(link)
             replicas.append([host.encode(), port_text.encode(), b"%d" % link.feed.durable])
     return [b"master", store.committed, replicas]
 
 
-def link_state(uplink: Uplink) -> str:
+def link_state(upstream_connection: UpstreamConnection) -> str:
     """How far the link to the upstream is, in Redis's words."""
-    return _LINK_STATES[uplink.follower.state]
+    return _LINK_STATES[upstream_connection.follower.state]
 
 
 def fields(part: Replication) -> dict[str, Any]:
@@ -119,14 +123,14 @@ def stats(part: Replication) -> dict[str, Any]:
         "received_batches": part.received_batches,
         "received_bytes": part.received_bytes,
         "set_aside": list(part.set_aside),
-        "replicas": [_replica(link) for link in part.downlinks if link.feed.node_id],
+        "replicas": [_replica(link) for link in part.replica_connections if link.feed.node_id],
     }
-    if part.uplink is not None:
-        found["upstream"] = _upstream(part, part.uplink)
+    if part.upstream_connection is not None:
+        found["upstream"] = _upstream(part, part.upstream_connection)
     return found
 
 
-def _replica(link: Downlink) -> dict[str, Any]:
+def _replica(link: ReplicaConnection) -> dict[str, Any]:
     host, port = _address(link)
     lag = link.lag()
     return {
@@ -141,25 +145,25 @@ def _replica(link: Downlink) -> dict[str, Any]:
     }
 
 
-def _upstream(part: Replication, uplink: Uplink) -> dict[str, Any]:
-    follower, store = uplink.follower, part.node.store
+def _upstream(part: Replication, upstream_connection: UpstreamConnection) -> dict[str, Any]:
+    follower, store = upstream_connection.follower, part.node.store
     positions = max(0, follower.upstream_newest - store.commit.durable)
     heard_s = max(0, part.node.env.monotonic_ns() - follower.heard_ns) / 1e9
     return {
-        "host": uplink.host,
-        "port": uplink.port,
-        "state": link_state(uplink),
+        "host": upstream_connection.host,
+        "port": upstream_connection.port,
+        "state": link_state(upstream_connection),
         "trouble": follower.trouble,
         "heard_s": round(heard_s, 3) if follower.links else 0.0,
         "primary": dict(part.primary),
         "lag_positions": positions,
         "lag_bytes": follower.behind.bytes if positions else 0,
-        "lag_seconds": uplink.lag_seconds(),
+        "lag_seconds": upstream_connection.lag_seconds(),
         "full_syncs": follower.full_syncs,
     }
 
 
-def _address(link: Downlink) -> tuple[str, str]:
+def _address(link: ReplicaConnection) -> tuple[str, str]:
     """Host and port by which a replica is known: where it serves RESP, or whence it came."""
     came_from = link.peer.rpartition(":")[0]
     told = dict(word.partition("=")[::2] for word in link.feed.address.split() if "=" in word)

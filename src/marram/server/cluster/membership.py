@@ -271,7 +271,7 @@ class Membership:
         The best comes first: one that has room for writes, and of those the one that has most.
         """
         voting = self.roster.members.voting - {self.node_id}
-        links = [link.feed for link in self.part.downlinks if link.feed.node_id in voting]
+        links = [link.feed for link in self.part.replica_connections if link.feed.node_id in voting]
         best = sorted((self.health.has_room(f.node_id), f.durable, f.node_id) for f in links)
         return [(durable, node_id) for _, durable, node_id in reversed(best)]
 
@@ -458,8 +458,8 @@ class Membership:
     def _known_committed(self) -> int:
         """G4."""
         part = self.part
-        if part.uplink is not None:
-            return part.uplink.follower.committed
+        if part.upstream_connection is not None:
+            return part.upstream_connection.follower.committed
         return part.standing().committed if self.leads else self._known
 
     def _settle(self) -> None:

@@ -25,7 +25,9 @@ def members_of(membership: Membership) -> list[GroupMember]:
     if membership.is_removed:
         leader = b""  # what it knew will be outdated: clients and `marram cluster` ask another one
     now_ns = membership.part.node.env.monotonic_ns()
-    links = {link.feed.node_id: link for link in membership.part.downlinks if link.feed.node_id}
+    links = {
+        link.feed.node_id: link for link in membership.part.replica_connections if link.feed.node_id
+    }
     last = membership.part.node.store.last
     found = []
     for member in sorted(roster.members.everybody, key=lambda each: (each != leader, each)):
@@ -119,10 +121,12 @@ def _advice(
         return [membership.trouble]  # it takes no part, and what it knows of others is old
     found: list[str] = []
     if not members:
-        uplink = membership.part.uplink
+        upstream_connection = membership.part.upstream_connection
         why = f"nobody has answered at {membership.contact}"
-        if uplink is not None:
-            why = uplink.follower.trouble or "its copy of the group's data is under way"
+        if upstream_connection is not None:
+            why = (
+                upstream_connection.follower.trouble or "its copy of the group's data is under way"
+            )
         return [f"this server is no member yet: {why}"]
     voters = [each for each in members if each.role != "learner"]
     troubles = {

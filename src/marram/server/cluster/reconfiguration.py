@@ -102,7 +102,7 @@ class Reconfiguration:
         last = self._store.last
         return [
             link.feed.node_id
-            for link in self._membership.part.downlinks
+            for link in self._membership.part.replica_connections
             if link.feed.phase is Phase.TAIL and last - link.feed.durable <= _CAUGHT_UP
         ]
 

@@ -43,7 +43,7 @@ _STATES: Final = {
 }
 
 
-class Downlink:
+class ReplicaConnection:
     """One replica."""
 
     def __init__(self, part: Replication, wire: Wire, feed: Feed, name: str, peer: str) -> None:
@@ -272,16 +272,16 @@ def _mark(found: Any) -> Mark | None:
     return None if found is None else Mark(*found)
 
 
-_STEPS: Final[dict[type[Any], Callable[[Downlink, Any], None]]] = {
-    fx.Close: Downlink._close,
-    fx.FindMarks: Downlink._find_marks,
-    fx.Admit: Downlink._admit,
-    fx.Hold: Downlink._hold,
-    fx.Acked: Downlink._acked,
-    fx.OpenTail: Downlink._open_tail,
-    fx.ReadTail: Downlink._read_tail,
-    fx.PinState: Downlink._pin_state,
-    fx.ReadRows: Downlink._read_rows,
-    fx.ReleaseState: Downlink._release,
-    fx.HigherEpoch: Downlink._higher_epoch,
+_STEPS: Final[dict[type[Any], Callable[[ReplicaConnection, Any], None]]] = {
+    fx.Close: ReplicaConnection._close,
+    fx.FindMarks: ReplicaConnection._find_marks,
+    fx.Admit: ReplicaConnection._admit,
+    fx.Hold: ReplicaConnection._hold,
+    fx.Acked: ReplicaConnection._acked,
+    fx.OpenTail: ReplicaConnection._open_tail,
+    fx.ReadTail: ReplicaConnection._read_tail,
+    fx.PinState: ReplicaConnection._pin_state,
+    fx.ReadRows: ReplicaConnection._read_rows,
+    fx.ReleaseState: ReplicaConnection._release,
+    fx.HigherEpoch: ReplicaConnection._higher_epoch,
 }

@@ -44,9 +44,9 @@ from marram.server.cluster.ack_levels import Levels
 from marram.server.cluster.address import join_address, read_addresses, split_address
 from marram.server.cluster.membership import Membership
 from marram.server.cluster.record import Record, read_ballot, read_record, write_record
-from marram.server.cluster.replica_connection import Downlink
+from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.secrets import Secrets
-from marram.server.cluster.upstream_connection import Uplink
+from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.cluster.waits import Waits, too_few
 from marram.server.cluster.wire import Gate, Wire
 from marram.server.node.deferred import Deferred
@@ -84,7 +84,7 @@ class Shell(Protocol):
         """Close all clients' connections, once they have their replies."""
         ...
 
-    def connect(self, host: str, port: int, uplink: Uplink) -> None:
+    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
         """Connect, and tell the uplink: connected(), or lost(), for its present link."""
         ...
 
@@ -120,8 +120,8 @@ class _Alone:
     def dismiss(self) -> None:
         """There are no connections."""
 
-    def connect(self, host: str, port: int, uplink: Uplink) -> None:
-        uplink.lost(uplink.link, "there is no network here")
+    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
+        upstream_connection.lost(upstream_connection.link, "there is no network here")
 
     def meet(self, host: str, port: int, peer: Peer) -> None:
         peer.lost("there is no network here")
@@ -149,8 +149,8 @@ class Replication:
         # Made of where the store is, not kept with it: a copied directory is another replica.
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
         self.node_id: bytes = hashlib.sha256(where).digest()[:16]
-        self.downlinks: list[Downlink] = []
-        self.uplink: Uplink | None = None
+        self.replica_connections: list[ReplicaConnection] = []
+        self.upstream_connection: UpstreamConnection | None = None
         self.is_there: bool = False
         """Whether anybody is to be told of each commit group: server/commit.py Audience."""
         self.levels: Levels = Levels(store, node.env, node.loop, self._committed_moved)
@@ -235,13 +235,13 @@ class Replication:
         self._is_stopping = True
         if self.membership is not None:
             self.membership.close()
-        for link in list(self.downlinks):
+        for link in list(self.replica_connections):
             link.stop(Code.RESTART, "the server stops")
-        uplink, self.uplink = self.uplink, None
-        if uplink is None:
+        upstream_connection, self.upstream_connection = self.upstream_connection, None
+        if upstream_connection is None:
             then()
         else:
-            uplink.stop(then)
+            upstream_connection.stop(then)
 
     def role(self) -> Any:
         """What ROLE answers, in Redis's shape."""
@@ -271,10 +271,12 @@ class Replication:
             return self.membership.address_of(self.membership.leader)
         if not self.is_replica:
             return {}
-        uplink = self.uplink
-        if uplink is None:
+        upstream_connection = self.upstream_connection
+        if upstream_connection is None:
             return {}
-        return read_addresses(uplink.follower.primary, uplink.upstream.rpartition(":")[0])
+        return read_addresses(
+            upstream_connection.follower.primary, upstream_connection.upstream.rpartition(":")[0]
+        )
 
     @property
     def is_verified(self) -> bool:
@@ -283,8 +285,10 @@ class Replication:
         An epoch is taken over from the upstream before it is known what of the own history is the
         upstream's, too.
         """
-        uplink = self.uplink
-        return not self.is_replica or (uplink is not None and uplink.follower.is_verified)
+        upstream_connection = self.upstream_connection
+        return not self.is_replica or (
+            upstream_connection is not None and upstream_connection.follower.is_verified
+        )
 
     def why_not_ready(self) -> str:
         """Why reads or writes are not taken as they should be; "" if they are."""
@@ -295,7 +299,11 @@ class Replication:
         """How far this node is."""
         store = self._store
         if self.is_replica:
-            bound = 0 if self.uplink is None else self.uplink.follower.committed
+            bound = (
+                0
+                if self.upstream_connection is None
+                else self.upstream_connection.follower.committed
+            )
             committed = min(store.committed, bound)
         else:
             rule = self.levels.rules.bound
@@ -316,8 +324,11 @@ class Replication:
     def follow(self, host: str, port: int) -> Any:
         """REPLICAOF host port. Raises CommandError."""
         self._check_change()
-        uplink = self.uplink
-        if uplink is not None and (uplink.host, uplink.port) == (host, port):
+        upstream_connection = self.upstream_connection
+        if upstream_connection is not None and (
+            upstream_connection.host,
+            upstream_connection.port,
+        ) == (host, port):
             return Simple("OK Already connected to specified master")
         deferred = Deferred()
         store, env = self._store, self._store.env
@@ -346,7 +357,7 @@ class Replication:
             return OK
         deferred = Deferred()
         store, env = self._store, self._store.env
-        upstream = "" if self.uplink is None else self.uplink.upstream
+        upstream = "" if self.upstream_connection is None else self.upstream_connection.upstream
         known = self.standing().committed
 
         def stopped() -> None:
@@ -388,7 +399,7 @@ class Replication:
         Links are closed and writes refused when this returns, and what is committed stands still.
         """
         store = self._store
-        uplink, self.uplink = self.uplink, None
+        upstream_connection, self.upstream_connection = self.upstream_connection, None
         self.look_for_audience()
         if not store.read_only:
             store.follow()
@@ -400,10 +411,10 @@ class Replication:
             self.shell.give_up(0, store.last)
         self._restart_links("another role")
         self._settle()
-        if uplink is None:
+        if upstream_connection is None:
             then()
         else:
-            uplink.stop(then)
+            upstream_connection.stop(then)
 
     def begin_following(self, host: str, port: int, known: int) -> None:
         """Follow a server, after rest(). known: up to where the history here is committed."""
@@ -412,11 +423,11 @@ class Replication:
         self._must_reach = self._must_reach and known < self._opened_at
         self.deposed_by = 0
         options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
-        self.uplink = Uplink(self, host, port, options, known)
+        self.upstream_connection = UpstreamConnection(self, host, port, options, known)
         self.look_for_audience()
-        _logger.info("follows %s", self.uplink.upstream)
+        _logger.info("follows %s", self.upstream_connection.upstream)
         self._settle()
-        self.uplink.start()
+        self.upstream_connection.start()
 
     def prepare(self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]) -> None:
         """Raise the epoch, and note() what is to survive, elsewhere; then(None, or the error)."""
@@ -482,7 +493,7 @@ class Replication:
 
     # -- links to replicas -------------------------------------------------------------------------
 
-    def accept(self, value: bytes, wire: Wire, peer: str) -> Downlink:
+    def accept(self, value: bytes, wire: Wire, peer: str) -> ReplicaConnection:
         """A connection that asked for replication; value: of the request. hello() comes next.
 
         Raises CommandError: it is refused.
@@ -492,8 +503,8 @@ class Replication:
         except ProtocolError as error:
             raise CommandError(f"ERR {error}") from None
         settings = self.node.settings.replication
-        strangers = [link for link in self.downlinks if not link.feed.node_id]
-        known = len(self.downlinks) - len(strangers)
+        strangers = [link for link in self.replica_connections if not link.feed.node_id]
+        known = len(self.replica_connections) - len(strangers)
         refusal = None
         if self._is_changing or self._is_stopping:
             refusal = Refusal(Code.RESTART, self._store.epoch, "the role is being changed")
@@ -513,37 +524,37 @@ class Replication:
         options = replace(FeedOptions(), sync_rate=settings.sync_rate)
         feed = Feed(self._host(), options, secret, self.timeline, self.node.env.monotonic_ns())
         self._links += 1
-        link = Downlink(self, wire, feed, f"{peer} #{self._links}", peer)
-        self.downlinks.append(link)
+        link = ReplicaConnection(self, wire, feed, f"{peer} #{self._links}", peer)
+        self.replica_connections.append(link)
         self.look_for_audience()
         return link
 
     def look_for_audience(self) -> None:
         """A link, or somebody who reads changes, came or went."""
-        is_linked = self.uplink is not None or bool(self.downlinks)
+        is_linked = self.upstream_connection is not None or bool(self.replica_connections)
         self.is_there = is_linked or len(self.node.feeds) > 0
 
     def _host(self) -> Host:
         store = self._store
         primary = self.address
         route: tuple[bytes, ...] = ()
-        if self.uplink is not None:
+        if self.upstream_connection is not None:
             primary = " ".join(f"{name}={at}" for name, at in self.primary.items())
-            route = self.uplink.follower.route
+            route = self.upstream_connection.follower.route
         epoch = store.epoch if self.membership is None else max(store.epoch, self.membership.epoch)
         return Host(
             store.store_id, self.run_id, epoch, not self.is_replica, self.is_verified,
             primary, route,
         )  # fmt: skip
 
-    def admit(self, link: Downlink) -> None:
+    def admit(self, link: ReplicaConnection) -> None:
         """A replica logged in: it has one link."""
-        for other in list(self.downlinks):
+        for other in list(self.replica_connections):
             if other is not link and other.feed.node_id == link.feed.node_id:
                 other.stop(Code.DISPLACED, "the replica has connected once more")
         _logger.info("replica %s logged in", link.peer)
 
-    def acked(self, link: Downlink, received: int, durable: int) -> None:
+    def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
         """A replica has come so far."""
         self.levels.acked(link.feed.node_id, received, durable)
         if self.write_refusal or self.read_refusal:
@@ -551,33 +562,33 @@ class Replication:
         if self.membership is not None:
             self.membership.acked()
 
-    def gone(self, link: Downlink, why: str) -> None:
+    def gone(self, link: ReplicaConnection, why: str) -> None:
         """A link ended."""
-        self.downlinks.remove(link)
+        self.replica_connections.remove(link)
         self.look_for_audience()
         node_id = link.feed.node_id
         if node_id:
             _logger.info("replica %s left: %s", link.peer, why)
-        if node_id and all(other.feed.node_id != node_id for other in self.downlinks):
+        if node_id and all(other.feed.node_id != node_id for other in self.replica_connections):
             self.levels.left(node_id)
             self._settle()
 
-    def note_trouble(self, link: Downlink, error: Exception) -> None:
+    def note_trouble(self, link: ReplicaConnection, error: Exception) -> None:
         """Our own files could not be read for a replica."""
         _logger.error("cannot feed replica %s: %s", link.peer, error)
 
     def _restart_links(self, why: str) -> None:
-        for link in list(self.downlinks):
+        for link in list(self.replica_connections):
             link.stop(Code.RESTART, why)
 
     # -- what the upstream says --------------------------------------------------------------------
 
     def committed_upstream(self, sequence: int) -> None:
         """The upstream's committed position; told by links whose histories agree."""
-        uplink = self.uplink
-        if uplink is not None and uplink.follower.route != self._route:
+        upstream_connection = self.upstream_connection
+        if upstream_connection is not None and upstream_connection.follower.route != self._route:
             # Replicas of ours know another one: by the new one they may be in a circle.
-            self._route = uplink.follower.route
+            self._route = upstream_connection.follower.route
             self._restart_links("another way to the primary")
         if self._store.commit.set_bound(sequence):
             self._committed_moved()
@@ -611,9 +622,9 @@ class Replication:
         """More may be durable, or committed: tell the links, not too often (PUSH_S)."""
         if self.node.feeds.is_awaited:
             self.node.feeds.advanced()
-        if self.uplink is not None:
-            self.uplink.synced()
-        if not self.downlinks:
+        if self.upstream_connection is not None:
+            self.upstream_connection.synced()
+        if not self.replica_connections:
             return
         now_ns = self.node.env.monotonic_ns()
         has_rested = now_ns - self._pushed_ns >= self._rest_ns and not self._is_push_due
@@ -635,7 +646,7 @@ class Replication:
         """Send replicas what is durable and they have not."""
         self._pushed_ns = now_ns
         self._note(now_ns)
-        for link in list(self.downlinks):
+        for link in list(self.replica_connections):
             if link.feed.node_id:
                 link.advanced()
         took_ns = self.node.env.monotonic_ns() - now_ns
@@ -652,18 +663,20 @@ class Replication:
     def _committed_moved(self) -> None:
         self.shell.committed()
         self.node.feeds.advanced()
-        if self.downlinks:  # their readers wait for it, too; mostly the next batches tell them
+        if (
+            self.replica_connections
+        ):  # their readers wait for it, too; mostly the next batches tell them
             self._push_later()
 
     def tick(self) -> None:
         """Every 100 ms."""
         now_ns = self.node.env.monotonic_ns()
         self.push(now_ns)
-        for link in list(self.downlinks):
+        for link in list(self.replica_connections):
             link.tick(now_ns)
-        if self.uplink is not None:
-            self.uplink.synced()
-            self.uplink.tick(now_ns)
+        if self.upstream_connection is not None:
+            self.upstream_connection.synced()
+            self.upstream_connection.tick(now_ns)
         self._give_up(now_ns)
         if self.membership is not None:
             self.membership.tick(now_ns)

@@ -25,8 +25,8 @@ from marram.errors import ProtocolError
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.cluster.address import join_address
 from marram.server.cluster.peers import Peer
-from marram.server.cluster.replica_connection import Downlink
-from marram.server.cluster.upstream_connection import Uplink
+from marram.server.cluster.replica_connection import ReplicaConnection
+from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.cluster.wire import Gate
 from marram.server.commit import Committer
 from marram.server.node.node import Node
@@ -106,7 +106,7 @@ class ReplicaLink(Link):
     def __init__(self, shell: LinkShell, node: Node) -> None:
         super().__init__(shell)
         self._node = node
-        self._link: Downlink | None = None
+        self._link: ReplicaConnection | None = None
 
     def begin(self, transport: asyncio.Transport, value: bytes, peer: str) -> None:
         """Take a connection over. value: of its request, which nothing came behind."""
@@ -137,26 +137,28 @@ class ReplicaLink(Link):
 class UpstreamLink(Link):
     """The connection to the upstream. link: which of the uplink's links it is."""
 
-    def __init__(self, shell: LinkShell, uplink: Uplink, link: int) -> None:
+    def __init__(
+        self, shell: LinkShell, upstream_connection: UpstreamConnection, link: int
+    ) -> None:
         super().__init__(shell)
-        self._uplink = uplink
+        self._upstream_connection = upstream_connection
         self._link = link
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """asyncio's."""
         super().connection_made(transport)
-        if not self._uplink.connected(self._link, self):
+        if not self._upstream_connection.connected(self._link, self):
             self.close()
 
     def data_received(self, data: bytes) -> None:
         """asyncio's."""
-        self._uplink.received(self._link, data)
+        self._upstream_connection.received(self._link, data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """asyncio's."""
         super().connection_lost(exc)
         why = "the connection was closed" if exc is None else f"the connection broke: {exc}"
-        self._uplink.lost(self._link, why)
+        self._upstream_connection.lost(self._link, why)
 
 
 class MemberLink(Link):
@@ -229,12 +231,12 @@ class LinkShell:
         self.links: set[Link] = set()
         self._dialling: set[asyncio.Task[None]] = set()
 
-    def connect(self, host: str, port: int, uplink: Uplink) -> None:
+    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
         """Shell's."""
-        link = uplink.link
+        link = upstream_connection.link
         self._dial(
-            host, port, lambda: UpstreamLink(self, uplink, link),
-            lambda why: uplink.lost(link, why),
+            host, port, lambda: UpstreamLink(self, upstream_connection, link),
+            lambda why: upstream_connection.lost(link, why),
         )  # fmt: skip
 
     def meet(self, host: str, port: int, peer: Peer) -> None:

@@ -62,7 +62,7 @@ _STALL_LOOK_S: Final = 0.01
 _SHOWN: Final = 60  # bytes of a strange answer
 
 
-class Uplink:
+class UpstreamConnection:
     """The link to one upstream, renewed whenever it breaks, until stop()."""
 
     def __init__(
@@ -470,19 +470,19 @@ class Uplink:
         self._work.do(abort, lambda _: None)
 
 
-_STEPS: Final[dict[type[Any], Callable[[Uplink, Any], None]]] = {
-    fx.Connect: Uplink._connect,
-    fx.Close: Uplink._close,
-    fx.Derive: Uplink._derive,
-    fx.FindMarks: Uplink._find_marks,
-    fx.RaiseEpoch: Uplink._raise_epoch,
-    fx.SetAside: Uplink._set_aside,
-    fx.Cut: Uplink._cut,
-    fx.Append: Uplink._append,
-    fx.Committed: Uplink._committed,
-    fx.FollowTime: Uplink._follow_time,
-    fx.BeginInstall: Uplink._begin_install,
-    fx.InstallRows: Uplink._install_rows,
-    fx.FinishInstall: Uplink._finish_install,
-    fx.AbortInstall: Uplink._abort_install,
+_STEPS: Final[dict[type[Any], Callable[[UpstreamConnection, Any], None]]] = {
+    fx.Connect: UpstreamConnection._connect,
+    fx.Close: UpstreamConnection._close,
+    fx.Derive: UpstreamConnection._derive,
+    fx.FindMarks: UpstreamConnection._find_marks,
+    fx.RaiseEpoch: UpstreamConnection._raise_epoch,
+    fx.SetAside: UpstreamConnection._set_aside,
+    fx.Cut: UpstreamConnection._cut,
+    fx.Append: UpstreamConnection._append,
+    fx.Committed: UpstreamConnection._committed,
+    fx.FollowTime: UpstreamConnection._follow_time,
+    fx.BeginInstall: UpstreamConnection._begin_install,
+    fx.InstallRows: UpstreamConnection._install_rows,
+    fx.FinishInstall: UpstreamConnection._finish_install,
+    fx.AbortInstall: UpstreamConnection._abort_install,
 }

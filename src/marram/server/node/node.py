@@ -793,8 +793,12 @@ class Node(Pipeline):
 
     def _upstream(self) -> str:
         """Whom this server follows, as CONFIG shows it: "host port", or ""."""
-        uplink = self.replication.uplink
-        return "" if uplink is None else " ".join(uplink.upstream.rpartition(":")[::2])
+        upstream_connection = self.replication.upstream_connection
+        return (
+            ""
+            if upstream_connection is None
+            else " ".join(upstream_connection.upstream.rpartition(":")[::2])
+        )
 
     def _kept(self, password: bytes) -> Password:
         return Password(password, self.env.random_bytes(RANDOM_BYTES))

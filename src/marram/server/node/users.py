@@ -139,7 +139,7 @@ class Users:
         replication = self._node.replication
         if self._node.settings.password is not None or user.name != DEFAULT:
             return
-        has_links = replication.membership is not None or bool(replication.downlinks)
+        has_links = replication.membership is not None or bool(replication.replica_connections)
         if has_links and self.is_open_to_all() and not self.is_open_to_all(user):
             raise CommandError(
                 "ERR replicas and members prove themselves by a password, and there is none: first "
