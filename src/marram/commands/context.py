@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from marram.commands.spec import Args, Command, Reply
 from marram.foundation.coding.batch import Change
-from marram.foundation.coding.event import Place, Scope
+from marram.foundation.coding.event import FeedPosition, Scope
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import Push
@@ -412,7 +412,7 @@ class WantedChanges(NamedTuple):
 
     scope: Scope
     after: bytes
-    place: Place | None
+    place: FeedPosition | None
     may_copy: bool
     limit: int
     wait_ms: int | None

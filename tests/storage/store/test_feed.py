@@ -19,7 +19,7 @@ from marram.foundation.coding.batch import (
     swap,
 )
 from marram.foundation.coding.entry import entry_of
-from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, read_place
+from marram.foundation.coding.event import TAKEN_KEY, Event, Scope, read_feed_position
 from marram.foundation.coding.slots import Slots
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
@@ -51,7 +51,7 @@ def some_batch(rng: random.Random) -> Batch:
 
 
 def told(store: Store, prefix: bytes, after: str) -> list[Event]:
-    feed = Feed(store, Scope(0, prefix), read_place(after))
+    feed = Feed(store, Scope(0, prefix), read_feed_position(after))
     events: list[Event] = []
     while more := feed.read(3):
         events += more
@@ -112,7 +112,7 @@ def test_a_feed_of_slots_ends_where_one_of_them_came() -> None:
     taken = put(OWN_KEYSPACE, TAKEN_KEY, b"a0 1-1 10-20")
     store.wait(store.write(Batch(None, [taken])))
     for slots, is_told in (("0-9,21-30", True), ("20-30", False)):
-        feed = Feed(store, Scope(0, slots=Slots.read(slots).flags), read_place("0-0"))
+        feed = Feed(store, Scope(0, slots=Slots.read(slots).flags), read_feed_position("0-0"))
         if is_told:
             assert feed.read(9) == []
         else:
@@ -126,7 +126,7 @@ def test_all_keys_exchanged_is_no_change_that_could_be_told() -> None:
     store.wait(store.write(Batch(None, [put(1, b"k", b"v"), swap(0, 1)])))
     with pytest.raises(LogGone, match="SWAPDB"):
         told(store, b"", "0-0")
-    feed = Feed(store, Scope(0), read_place("0-0"), may_copy=True)
+    feed = Feed(store, Scope(0), read_feed_position("0-0"), may_copy=True)
     assert [event.kind for event in feed.read(9)] == ["delete_range", "put"]
     store.close()
 

@@ -31,16 +31,16 @@ from marram.api.client.route import LOST, Member, Redirected, Route
 from marram.api.client.shards import Groups, are_whole, not_whole, slots_in
 from marram.api.client.waiting import Patience
 from marram.errors import Error, InvalidArgument, InvalidType, LogGone, ProtocolError, Unsupported
-from marram.foundation.coding.event import Event, Place, read_place
+from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
 from marram.foundation.coding.position import PartPosition, Position, Positions
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 _DIGITS: Final = 12  # of a group's id, in a position
-_FIRST: Final = Place(0, 0)
+_FIRST: Final = FeedPosition(0, 0)
 _RESTLESS_S: Final = 3.0  # after so long without a group, see whether it was removed
 
-Places = Mapping[str, Place]
+Places = Mapping[str, FeedPosition]
 """By group, the start of its id; "" for the one that had all keys when it was alone."""
 
 
@@ -53,10 +53,10 @@ class Standing(NamedTuple):
     """
 
     ids: tuple[str, ...]
-    place: Place
+    place: FeedPosition
     slots: Slots
-    origin: Place | None
-    newest: dict[str, Place]
+    origin: FeedPosition | None
+    newest: dict[str, FeedPosition]
     others: dict[str, list[Member]]
 
 
@@ -77,10 +77,10 @@ class Feed:
 
     __slots__ = ("events", "is_quiet", "name", "onward", "place", "route")
 
-    def __init__(self, name: str, route: Route | None, place: Place | None) -> None:
+    def __init__(self, name: str, route: Route | None, place: FeedPosition | None) -> None:
         self.name: str = name
         self.route: Route | None = route
-        self.place: Place | None = place
+        self.place: FeedPosition | None = place
         self.onward: bytes = b"" if place is None else str(place).encode()
         self.events: deque[Event] = deque()
         self.is_quiet: bool = route is None
@@ -90,12 +90,12 @@ class Feed:
         """Whether the next answer is a part of its first copy."""
         return not self.onward or self.onward.startswith(b"copy")
 
-    def has_told(self, place: Place) -> bool:
+    def has_told(self, place: FeedPosition) -> bool:
         """Whether all up to a place was told, its batch included."""
         if self.route is None:
             return True
         if self.events and self.events[0].position:  # the next to be told: all before it was
-            return read_place(self.events[0].position).sequence > place.sequence
+            return read_feed_position(self.events[0].position).sequence > place.sequence
         told = self.place
         return told is not None and told.sequence - bool(told.part) >= place.sequence
 
@@ -306,7 +306,7 @@ class Feeds:
         feeds = [self._feed_at(name, place) for name, place in places.items()]
         self._feeds = {feed.name: feed for feed in feeds}
 
-    def _feed_at(self, name: str, place: Place) -> Feed:
+    def _feed_at(self, name: str, place: FeedPosition) -> Feed:
         """A feed that goes on from a position's place. Raises LogGone."""
         for own, standing in self._standings.items():
             is_first = not name and standing.origin == _FIRST
@@ -357,7 +357,7 @@ class Feeds:
     def _settle(self, feed: Feed) -> None:
         """If all that came was told, it is as far as the answer said."""
         if not feed.events and not feed.is_copying:
-            feed.place = read_place(feed.onward.decode())
+            feed.place = read_feed_position(feed.onward.decode())
 
     def _tell(self, feed: Feed) -> bool:
         """Tell what came of a group, up to where another one has to go first; whether anything
@@ -379,7 +379,7 @@ class Feeds:
                 )
                 self._ready.append(event._replace(position=at))
             if event.position:
-                feed.place = read_place(event.position)
+                feed.place = read_feed_position(event.position)
             events.popleft()
         self._settle(feed)
         return len(events) < count
@@ -391,7 +391,9 @@ class Feeds:
         if event.kind == "taken":
             if other is None and name in self._gone:
                 raise LogGone(f"the group {name} is gone, and not all that it said was read")
-            return other is not None and other.has_told(read_place((event.value or b"").decode()))
+            return other is not None and other.has_told(
+                read_feed_position((event.value or b"").decode())
+            )
         if other is not None or name in self._gone:
             return True
         standing = self._standings.get(name)
@@ -441,16 +443,16 @@ def _read_standing(replies: list[Reply]) -> Standing:
         if "cluster support disabled" not in told.text:
             raise refusal(told)
         now = calls.read_changes(replies[1]).onward
-        return Standing((), read_place(now.decode()), ALL_SLOTS, _FIRST, {}, {})
+        return Standing((), read_feed_position(now.decode()), ALL_SLOTS, _FIRST, {}, {})
     try:
         ids, position, slots, origin, newest, others = told
         return Standing(
             tuple(id_.decode()[:_DIGITS] for id_ in ids),
-            read_place(position.decode()),
+            read_feed_position(position.decode()),
             slots_in(slots),
-            read_place(origin.decode()) if origin else None,
+            read_feed_position(origin.decode()) if origin else None,
             {
-                source.decode()[:_DIGITS]: read_place(place.decode())
+                source.decode()[:_DIGITS]: read_feed_position(place.decode())
                 for source, place in zip(newest[::2], newest[1::2], strict=True)
             },
             {
@@ -474,7 +476,7 @@ def places_of(after: str | Position | None) -> Places | None:
     """Where a feed is to begin; None, and "", for none. Raises InvalidArgument.
 
     >>> places_of("3f2a9c01d4e5:1-42,77aa0b12c3d4:3-7.2")["3f2a9c01d4e5"]
-    Place(epoch=1, sequence=42, part=0)
+    FeedPosition(epoch=1, sequence=42, part=0)
     """
     if after is None or after == "":
         return None
@@ -490,7 +492,7 @@ def places_of(after: str | Position | None) -> Places | None:
     for part in after.split(","):
         name, colon, place = part.rpartition(":")
         try:
-            places[name] = read_place(place)
+            places[name] = read_feed_position(place)
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         if bool(colon) != bool(name) or (not name and "," in after):

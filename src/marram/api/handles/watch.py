@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Final, Generic, Protocol, Self, TypeVar
 
 from marram.errors import InvalidArgument, InvalidType, StoreFull
-from marram.foundation.coding.event import Event, Place, Scope, read_place
+from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position
 from marram.foundation.coding.position import Position
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
@@ -88,7 +88,7 @@ class Watch(Watched[Source]):
         self.close()
 
 
-def place_of(after: str | Position | None) -> Place | None:
+def place_of(after: str | Position | None) -> FeedPosition | None:
     """Where a feed is to begin; None, and "", for none. Raises InvalidArgument."""
     if after is None or after == "":
         return None
@@ -97,7 +97,7 @@ def place_of(after: str | Position | None) -> Place | None:
     if not isinstance(after, str):
         raise InvalidType(f"after is an event's position, not {after!r}")
     try:
-        return read_place(after)
+        return read_feed_position(after)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
 
@@ -121,7 +121,7 @@ class Heard(Generic[B]):
     __slots__ = ("_feed", "_is_open", "_listener", "_looked_ns", "_store")
 
     def __init__(
-        self, store: Store, scope: Scope, after: Place | None, listener: B, *, copies: bool
+        self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
     ) -> None:
         """copies: begin with a copy of what there is, if nothing else is possible."""
         self._store = store
@@ -180,7 +180,7 @@ class LocalSource(Heard[ThreadListener]):
         self,
         store: Store,
         scope: Scope,
-        after: Place | None,
+        after: FeedPosition | None,
         listener: ThreadListener,
         *,
         copies: bool,

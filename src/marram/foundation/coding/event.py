@@ -161,7 +161,7 @@ def from_fields(fields: Sequence[Any]) -> list[Event]:
     return events
 
 
-class Place(NamedTuple):
+class FeedPosition(NamedTuple):
     """Between two changes: behind batch `sequence`, or behind the first `part` changes of it."""
 
     epoch: int
@@ -173,12 +173,12 @@ class Place(NamedTuple):
         return f"{text}.{self.part}" if self.part else text
 
 
-def read_place(text: str) -> Place:
+def read_feed_position(text: str) -> FeedPosition:
     """The place that an event's position names. Raises ValueError."""
     match = _PLACE.fullmatch(text)
     if match is None:
         raise ValueError(f"a position is epoch-sequence, for instance 1-42, not {text[:60]!r}")
-    return Place(int(match[1]), int(match[2]), int(match[3] or 0))
+    return FeedPosition(int(match[1]), int(match[2]), int(match[3] or 0))
 
 
 class Scope(NamedTuple):
@@ -195,7 +195,7 @@ class Scope(NamedTuple):
 
 
 def events_of(
-    changes: Sequence[Change], scope: Scope, place: Place, ahead_ms: int
+    changes: Sequence[Change], scope: Scope, place: FeedPosition, ahead_ms: int
 ) -> Iterator[Event]:
     """The events of a batch, those of the first place.part changes left out.
 

@@ -40,7 +40,7 @@ from marram.cluster.replication.flow import Throttle
 from marram.cluster.sharding import slot_map
 from marram.cluster.sharding.moves import Arrival
 from marram.errors import Error
-from marram.foundation.coding.event import Event, change_of, from_fields, read_place
+from marram.foundation.coding.event import Event, change_of, from_fields, read_feed_position
 from marram.foundation.coding.slots import NO_SLOTS
 from marram.foundation.protocol.replies import ErrorReply
 from marram.storage.store.clock import APART_MS
@@ -209,7 +209,10 @@ class Arriving:
             self._fetch(arrival)
         elif self._given is not None:
             position, told = self._given
-            if read_place(self._after.decode()).sequence >= read_place(position).sequence:
+            if (
+                read_feed_position(self._after.decode()).sequence
+                >= read_feed_position(position).sequence
+            ):
                 self._take(arrival, position, told)
             else:
                 self._fetch(arrival)
@@ -234,7 +237,7 @@ class Arriving:
             if reply is None or isinstance(reply, ErrorReply):
                 raise ValueError("nobody answers" if reply is None else reply.text)
             position, text = reply
-            self._given = str(read_place(position.decode())), slot_map.decode(text)
+            self._given = str(read_feed_position(position.decode())), slot_map.decode(text)
         except ValueError as error:
             self._again(arrival, str(error))
         else:

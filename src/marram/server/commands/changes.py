@@ -30,7 +30,7 @@ from marram.commands.spec import (
     flags,
     integer,
 )
-from marram.foundation.coding.event import Scope, read_place
+from marram.foundation.coding.event import Scope, read_feed_position
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import Slots
 from marram.server.commands.cluster import slots_in
@@ -77,7 +77,7 @@ def _changes(context: Context, args: Args) -> Reply:
         return [b"%d-%d" % tuple(context.position(newest)), []]
     place = None
     try:
-        place = read_place(after.decode("ascii", "replace"))
+        place = read_feed_position(after.decode("ascii", "replace"))
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None

@@ -32,7 +32,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from marram.foundation.arguments import check_key, check_value
-from marram.foundation.coding.event import Event, read_place
+from marram.foundation.coding.event import Event, read_feed_position
 from marram.foundation.coding.prefix import prefix_range
 from marram.foundation.protocol.replies import ErrorReply
 from marram.grpc import marram_pb2 as messages
@@ -151,7 +151,7 @@ class KeyValues(KVServicer):
         async with self._call(context) as call:
             with _as_refusal():
                 if request.after:
-                    read_place(request.after)
+                    read_feed_position(request.after)
             told = news(self._calls, call, request.prefix, request.after, snapshot=request.snapshot)
             has_begun = False
             async for answer in told:

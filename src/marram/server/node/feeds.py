@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram.commands.context import WantedChanges
 from marram.errors import Error, LogGone
-from marram.foundation.coding.event import Event, Place, read_place, to_fields
+from marram.foundation.coding.event import Event, FeedPosition, read_feed_position, to_fields
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.live import ByPrefix, Live
@@ -58,7 +58,7 @@ class Reading:
 
     def __init__(self, number: int, wanted: WantedChanges, now_ms: int) -> None:
         self.feed: Feed | None = None
-        self.place: Place = wanted.place or Place(0, 0)
+        self.place: FeedPosition = wanted.place or FeedPosition(0, 0)
         self.number: int = number
         self.wanted: WantedChanges = wanted
         self.token: bytes = wanted.after
@@ -165,7 +165,7 @@ class Feeds:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _has_come(self, place: Place) -> bool:
+    def _has_come(self, place: FeedPosition) -> bool:
         """Whether the store has a position, or never will: it takes writes itself, and has not
         written so many.
         """
@@ -242,9 +242,9 @@ class Feeds:
             token = feed.position.encode() or b"copy-%d" % reading.number
             self._answer(reading, outcome, token)
         elif feed.position:
-            self._catch_up(reading, read_place(feed.position))
+            self._catch_up(reading, read_feed_position(feed.position))
 
-    def _catch_up(self, reading: Reading, place: Place) -> None:
+    def _catch_up(self, reading: Reading, place: FeedPosition) -> None:
         """It was told all there is: have it follow the end of the log (D1)."""
         if not self._live.is_on:
             outcome = _outcome(lambda: self._live.begin(place))
@@ -271,13 +271,13 @@ class Feeds:
             self._look(reading)
             return
         is_cut = len(events) == limit
-        reading.place = read_place(events[-1].position) if is_cut else live.end
+        reading.place = read_feed_position(events[-1].position) if is_cut else live.end
         if events or reading.is_late:
             self._answer(reading, events, str(reading.place).encode())
         else:
             self._following.add(scope, reading)
 
-    def _go_back(self, reading: Reading, place: Place | None) -> None:
+    def _go_back(self, reading: Reading, place: FeedPosition | None) -> None:
         """Have it read from the log. place: None for a first copy."""
         self._rest(reading)
         wanted = reading.wanted

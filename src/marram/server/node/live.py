@@ -19,7 +19,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change, batch_end, decode
-from marram.foundation.coding.event import Event, Place, Scope, events_of, is_move
+from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of, is_move
 from marram.storage.store.history import LogTail
 from marram.storage.store.store import Store
 
@@ -40,21 +40,21 @@ class _Recent(NamedTuple):
 class Live:
     """The end of the log."""
 
-    end: Place
+    end: FeedPosition
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._tail: LogTail | None = None
         self._recent: deque[_Recent] = deque()
         self._size_bytes = 0
-        self._start = self.end = Place(0, 0)
+        self._start = self.end = FeedPosition(0, 0)
 
     @property
     def is_on(self) -> bool:
         """Whether it follows the log."""
         return self._tail is not None
 
-    def begin(self, place: Place) -> None:
+    def begin(self, place: FeedPosition) -> None:
         """Follow the log from there on. Raises LogGone."""
         self.stop()
         with suppress(InvalidArgument):  # the history there was is gone meanwhile
@@ -87,7 +87,7 @@ class Live:
                     at = end
         return found
 
-    def covers(self, place: Place) -> bool:
+    def covers(self, place: FeedPosition) -> bool:
         """Whether it has all that follows a place, which is of this history."""
         sequence = place.sequence - 1 if place.part else place.sequence
         if not self.is_on or not self._start.sequence <= sequence <= self.end.sequence:
@@ -96,7 +96,7 @@ class Live:
         epoch = self._start.epoch if at == 0 else self._recent[at - 1].epoch
         return epoch <= place.epoch
 
-    def since(self, place: Place, scope: Scope, limit: int) -> list[Event]:
+    def since(self, place: FeedPosition, scope: Scope, limit: int) -> list[Event]:
         """The next events behind a place that it covers. Raises LogGone: SWAPDB."""
         events: list[Event] = []
         ahead_ms = self._store.clock.ahead_ms
@@ -104,7 +104,7 @@ class Live:
         for at in range(first, len(self._recent)):
             epoch, sequence, _, changes = self._recent[at]
             seen = place.part if sequence == place.sequence else 0
-            for event in events_of(changes, scope, Place(epoch, sequence, seen), ahead_ms):
+            for event in events_of(changes, scope, FeedPosition(epoch, sequence, seen), ahead_ms):
                 events.append(event)
                 if len(events) == limit:
                     return events
@@ -113,11 +113,11 @@ class Live:
     def _add(self, recent: _Recent) -> None:
         self._recent.append(recent)
         self._size_bytes += recent.size_bytes
-        self.end = Place(recent.epoch, recent.sequence)
+        self.end = FeedPosition(recent.epoch, recent.sequence)
         while self._size_bytes > RECENT_BYTES:
             oldest = self._recent.popleft()
             self._size_bytes -= oldest.size_bytes
-            self._start = Place(oldest.epoch, oldest.sequence)
+            self._start = FeedPosition(oldest.epoch, oldest.sequence)
 
 
 class ByPrefix(Generic[T]):

@@ -51,7 +51,7 @@ class Frame(NamedTuple):
         return self.first_sequence + self.count - 1
 
 
-class Place(NamedTuple):
+class LogOffset(NamedTuple):
     """Between two frames of a log: the offset there, and the last batch before it."""
 
     offset: int
@@ -68,20 +68,22 @@ class LogScan:
     epoch: int
     chain: int
 
-    def __init__(self, file: File, header: LogHeader, place: Place | None = None) -> None:
+    def __init__(self, file: File, header: LogHeader, place: LogOffset | None = None) -> None:
         """place: where to begin; None for the log's beginning."""
         self.file = file
         if place is None:
-            place = Place(FILE_HEADER_SIZE, header.base_sequence, header.batch_epoch, header.chain)
+            place = LogOffset(
+                FILE_HEADER_SIZE, header.base_sequence, header.batch_epoch, header.chain
+            )
         self.offset, self.sequence, self.epoch, self.chain = place
         self._place = place_start(*place_of(header, LOG))  # of the file
         self._window = b""
         self._window_at = 0
 
     @property
-    def place(self) -> Place:
+    def place(self) -> LogOffset:
         """Where it is."""
-        return Place(self.offset, self.sequence, self.epoch, self.chain)
+        return LogOffset(self.offset, self.sequence, self.epoch, self.chain)
 
     def next(
         self, limit: int, room: int | None = None, ahead: int = _READ_MAX, last: int = _NO_END

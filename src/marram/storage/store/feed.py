@@ -22,7 +22,7 @@ from marram.errors import Error, LogGone, StoreFailed
 from marram.foundation.coding.batch import batch_end, decode
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
-from marram.foundation.coding.event import Event, Place, Scope, events_of
+from marram.foundation.coding.event import Event, FeedPosition, Scope, events_of
 from marram.foundation.coding.live import TYPE_NAMES
 from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import slot_of
@@ -43,7 +43,7 @@ class Feed:
         self,
         store: Store,
         scope: Scope,
-        after: Place | None,
+        after: FeedPosition | None,
         *,
         may_copy: bool = False,
         holds: bool = False,
@@ -53,7 +53,7 @@ class Feed:
         holds: have the log keep what was not told yet, while the disk has room.
         """
         if after is None and not may_copy:
-            after = Place(*store.position)
+            after = FeedPosition(*store.position)
         self.scope = scope
         self._store = store
         self._way = _Way(store, scope, after, holds=holds)
@@ -112,7 +112,9 @@ class _Way:
     """Where a feed is, and what comes next. A feed has it and not the other way round: so a feed
     that is dropped lets go of all at once."""
 
-    def __init__(self, store: Store, scope: Scope, after: Place | None, *, holds: bool) -> None:
+    def __init__(
+        self, store: Store, scope: Scope, after: FeedPosition | None, *, holds: bool
+    ) -> None:
         self._holds = holds
         self.position = "" if after is None else str(after)
         self._store = store
@@ -120,7 +122,7 @@ class _Way:
         self._name = f"feed-{id(self):x}"  # of its hold on the log
         self._pinned_ms = 0
 
-    def tell(self, after: Place | None, *, may_copy: bool) -> Telling:
+    def tell(self, after: FeedPosition | None, *, may_copy: bool) -> Telling:
         """All there is to tell, for ever. Raises as Feed.read()."""
         pin = self._pin() if after is None else None
         try:
@@ -144,7 +146,7 @@ class _Way:
                 self._store.release(pin)
             self._store.history.unhold(self._name)
 
-    def _changes(self, after: Place) -> Telling:
+    def _changes(self, after: FeedPosition) -> Telling:
         """What the log has behind a place. Ends by LogGone alone."""
         store, history = self._store, self._store.history
         epoch, sequence, part = after
@@ -172,12 +174,12 @@ class _Way:
         finally:
             tail.close()
 
-    def _events(self, frame: Frame, after: Place) -> Iterator[Event]:
+    def _events(self, frame: Frame, after: FeedPosition) -> Iterator[Event]:
         payload, at, ahead_ms = frame.payload, 0, self._store.clock.ahead_ms
         for sequence in range(frame.first_sequence, frame.last_sequence + 1):
             end = batch_end(payload, at, len(payload))
             seen = after.part if sequence == after.sequence else 0
-            place = Place(frame.epoch, sequence, seen)
+            place = FeedPosition(frame.epoch, sequence, seen)
             yield from events_of(decode(payload, at, end), self._scope, place, ahead_ms)
             at = end
 
@@ -189,7 +191,7 @@ class _Way:
         self._store.history.hold(self._name, pin.position)
         return pin
 
-    def _copy(self, pin: Pin) -> Generator[Event | None, None, Place]:
+    def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition]:
         """What there is (F3); returns the place from which the log goes on."""
         store, (keyspace, prefix, slots, _) = self._store, self._scope
         slots = slots or store.served
@@ -211,6 +213,6 @@ class _Way:
                 until_ms = wall_time(deadline_ms, ahead_ms)
                 value = by_clock(type_, value, -ahead_ms)
                 before = Event("put", key, value, until_ms, "", TYPE_NAMES[type_])
-        place = Place(*store.position_at(pin.position))
+        place = FeedPosition(*store.position_at(pin.position))
         yield before._replace(position=str(place))
         return place

@@ -36,7 +36,7 @@ from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
-from marram.storage.log.tail import Frame, LogScan, Place, chain_within, rest_of
+from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.commit import CommitQueue
 from marram.storage.store.group import Point
@@ -78,7 +78,7 @@ class KeptLog:
         self.end: int | None = None  # bytes; None for the one being written
         self.ended_ms: int = 0  # by the store's clock, where it ended
         self.is_trimmed: bool = False  # its file is known to be no longer than that
-        self.places: list[Place] = []  # some of those that were passed, ascending
+        self.places: list[LogOffset] = []  # some of those that were passed, ascending
 
     @property
     def base(self) -> Mark:
@@ -234,7 +234,7 @@ class History:
             self._first_live = header.number
             self._follow(header)
 
-    def place_of(self, sequence: int) -> tuple[LogHeader, Place, Frame | None]:
+    def place_of(self, sequence: int) -> tuple[LogHeader, LogOffset, Frame | None]:
         """Where a position is: (the log, the last place between frames up to it, the frame after
         that place where the position is within one). Raises LogGone, Corruption, OSError.
         """
@@ -391,7 +391,7 @@ class History:
             place = log.places[at - 1] if at else None
         number, end, newest, epoch, chain = self._commit.point
         if number == log.header.number and newest <= sequence:  # as whoever follows begins
-            place = Place(end, newest, epoch, chain)
+            place = LogOffset(end, newest, epoch, chain)
         scan = LogScan(file, log.header, place)
         try:
             while scan.sequence < sequence:

@@ -20,7 +20,7 @@ from marram.api.client.foreign.keys import Keys, Pages, View
 from marram.api.client.waiting import PAUSE_S, Patience, pause
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.errors import ConnectionLost, LogGone
-from marram.foundation.coding.event import Event, Place
+from marram.foundation.coding.event import Event, FeedPosition
 from marram.foundation.coding.prefix import after_prefix
 
 
@@ -31,7 +31,7 @@ class AsyncForeignSource:
         self,
         keys: Keys,
         prefix: bytes,
-        after: Place | None,
+        after: FeedPosition | None,
         *,
         copies: bool,
         patience_s: float | None,
@@ -50,7 +50,7 @@ class AsyncForeignSource:
     async def begin(self) -> None:
         """Have it begin here and now, if nothing else was said."""
         if self._after is None and not self._copies:
-            self._after = Place(*await self._keys.position())
+            self._after = FeedPosition(*await self._keys.position())
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
@@ -106,14 +106,14 @@ class AsyncForeignSource:
             changes = await self._feed.more(None)
         return self._told(changes, self._after) if changes else []
 
-    async def _follow(self, after: Place) -> Feed:
+    async def _follow(self, after: FeedPosition) -> Feed:
         """The changes behind a place. Raises LogGone."""
         newest = await self._keys.position()
         if after.epoch != newest.epoch or after.sequence > newest.sequence:
             raise LogGone(f"{after} is not here, the newest position is {newest}")
         return await self._keys.engine.watch(self._within, _whole(after))
 
-    async def _is_behind(self, after: Place) -> bool:
+    async def _is_behind(self, after: FeedPosition) -> bool:
         """Whether the feed owes something (W2)."""
         try:
             since = max(_whole(after), self._equal_at)
@@ -123,14 +123,14 @@ class AsyncForeignSource:
         self._equal_at = self._equal_at if newest is None else newest.sequence
         return newest is None
 
-    def _told(self, changes: list[Change], after: Place) -> list[Event]:
+    def _told(self, changes: list[Change], after: FeedPosition) -> list[Event]:
         """The events of whole commits; what `after` has of the first was told before."""
         events = []
         bare, number, last = len(self._keys.prefix), 0, len(changes) - 1
         for at, (key, value, sequence) in enumerate(changes):
             number += 1
             is_last = at == last or changes[at + 1].sequence != sequence
-            place = Place(after.epoch, sequence, 0 if is_last else number)
+            place = FeedPosition(after.epoch, sequence, 0 if is_last else number)
             if sequence > after.sequence or number > after.part:
                 kind = "delete" if value is None else "put"
                 events.append(Event(kind, key[bare:], value, 0, str(place)))
@@ -149,18 +149,18 @@ class _Copy:
         # One is held back: the last one has the position from which the changes go on.
         self._held = Event("delete_range", prefix, stop, 0, "", "")
 
-    async def next(self) -> tuple[list[Event], Place | None]:
+    async def next(self) -> tuple[list[Event], FeedPosition | None]:
         """The next events, and with the last ones where to go on."""
         rows = await self._pages.fetch()
         if rows is None:
             assert self._view.position is not None
-            place = Place(*self._view.position)
+            place = FeedPosition(*self._view.position)
             return [self._held._replace(position=str(place))], place
         events = [self._held, *(Event("put", key, value, 0, "") for key, value in rows)]
         self._held = events.pop()
         return events, None
 
 
-def _whole(after: Place) -> int:
+def _whole(after: FeedPosition) -> int:
     """The newest commit that was told whole."""
     return after.sequence - 1 if after.part else after.sequence

@@ -20,7 +20,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from marram.foundation.coding.event import Event, read_place
+from marram.foundation.coding.event import Event, read_feed_position
 from marram.server.listeners.feed import News, news
 from marram.server.listeners.http.bodies import key_members, value_members
 from marram.server.listeners.http.query import Watched, read_watched
@@ -43,7 +43,7 @@ async def get_watch(api: Api, request: Request) -> Response:
     after = request.headers.get("last-event-id") or wanted.after
     if after:
         try:
-            read_place(after)
+            read_feed_position(after)
         except ValueError as error:
             raise bad_request(str(error)) from None
     stream = _stream(api, request, wanted, after)
