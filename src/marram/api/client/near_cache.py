@@ -68,7 +68,8 @@ class NearCache:
     """What was read of one keyspace."""
 
     __slots__ = (
-        "_again_ns", "_counts", "_held", "_lock", "_most_bytes", "_now_ns", "size_bytes", "versions",
+        "_again_ns", "_counts", "_held", "_lock", "_most_bytes", "_now_ns", "size_bytes",
+        "versions",
     )  # fmt: skip
 
     def __init__(

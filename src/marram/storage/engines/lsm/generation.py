@@ -83,8 +83,8 @@ class LsmGeneration:
             bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
             table = flush(
                 self._context.env, self._context.directory, engine.store_id, number, memtable,
-                table_options(engine.options), self._context.lock, check, told, hidden, bottom=bottom,
-                blob=separation(engine.options, self._allot_blob),
+                table_options(engine.options), self._context.lock, check, told, hidden,
+                bottom=bottom, blob=separation(engine.options, self._allot_blob),
             )  # fmt: skip
             if table is not None:
                 self._tables.append(table)

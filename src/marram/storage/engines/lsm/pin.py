@@ -60,8 +60,8 @@ class LsmPin:
     """
 
     __slots__ = (
-        "_frozen", "_ranges", "_tables", "_version", "incarnation", "memtable", "numbers", "position",
-        "spaces",
+        "_frozen", "_ranges", "_tables", "_version", "incarnation", "memtable", "numbers",
+        "position", "spaces",
     )  # fmt: skip
 
     def __init__(
