@@ -60,7 +60,7 @@ def site() -> Iterator[None]:
 class TestMarramCache(BaseCacheTests, TestCase):
     """All of them, and what is ours alone."""
 
-    def test_g2_a_counter_that_is_missing_is_not_created(self) -> None:
+    def test_a_counter_that_is_missing_is_not_created(self) -> None:
         name = cache._location.view.key(":1:count")
         for count, total in (
             (cache.incr, 4), (cache.decr, -2),

@@ -75,7 +75,7 @@ def site(directory: Path, db: Any, tmp_path_factory: pytest.TempPathFactory) -> 
             yield tasks_work
 
 
-def test_t1_what_came_of_a_task_is_there_for_every_process(site: Any) -> None:
+def test_what_came_of_a_task_is_there_for_every_process(site: Any) -> None:
     result = site.add.enqueue(1, two=2)
     backend = site.add.get_backend()
     assert site.add.get_result(result.id).status == "READY"
@@ -86,7 +86,7 @@ def test_t1_what_came_of_a_task_is_there_for_every_process(site: Any) -> None:
     assert not backend.work("default", 0.0)
 
 
-def test_t2_a_task_that_raises_has_failed_and_says_why(site: Any) -> None:
+def test_a_task_that_raises_has_failed_and_says_why(site: Any) -> None:
     result = site.fail.enqueue()
     assert site.fail.get_backend().work("default", 30.0)
     result.refresh()
@@ -119,7 +119,7 @@ def test_a_task_waits_until_it_is_due(site: Any) -> None:
     assert site.add.get_result(later.id).task.run_after == later.task.run_after
 
 
-def test_t2_a_task_that_kills_its_workers_fails_in_the_end(site: Any) -> None:
+def test_a_task_that_kills_its_workers_fails_in_the_end(site: Any) -> None:
     result = site.fall.enqueue()
     worker = [sys.executable, "-m", "marram.adapters.django_tasks"]
     for _ in range(2):

@@ -34,7 +34,7 @@ def leave(servers):
 # -- servers ---------------------------------------------------------------------------------------
 
 
-def test_s1_a_set_is_ready_when_its_replica_has_what_the_primary_has(tmp_path):
+def test_a_set_is_ready_when_its_replica_has_what_the_primary_has(tmp_path):
     with servers_in(tmp_path, 1) as servers:
         assert servers.replicas[0].inquiry.ask(b"GET", b"ready") == b"1"
         told = servers.primary.inquiry.replication()
@@ -50,7 +50,7 @@ def test_s1_a_set_is_ready_when_its_replica_has_what_the_primary_has(tmp_path):
             os.kill(pid, 0)
 
 
-def test_s2_a_replica_that_does_not_come_along_is_an_error(tmp_path, monkeypatch):
+def test_a_replica_that_does_not_come_along_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr(replica_set, "CATCH_UP_S", 0.05)
     with servers_in(tmp_path, 0) as servers, pytest.raises(Error, match="0 of 1 replicas"):
         servers.wait_admitted(1)
@@ -99,7 +99,7 @@ def test_a_replica_that_never_gets_the_marker_ends_the_sampling(tmp_path, monkey
 # -- failover --------------------------------------------------------------------------------------
 
 
-def test_k1_an_acknowledged_write_that_is_not_there_is_lost(tmp_path, monkeypatch):
+def test_an_acknowledged_write_that_is_not_there_is_lost(tmp_path, monkeypatch):
     monkeypatch.setattr(failover, "_ASKED", 2)
     with servers_in(tmp_path, 0) as servers:
         for writer, number in ((0, 0), (0, 1), (0, 2), (0, 3), (1, 0), (1, 2)):

@@ -60,7 +60,7 @@ def pixels(path: Path) -> tuple[int, int, bytes]:
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_r2_what_was_written_is_read_again(tmp_path, name):
+def test_what_was_written_is_read_again(tmp_path, name):
     result = SAMPLES[name]()
     path = str(tmp_path / "result.json")
     write_result(result, path)
@@ -68,7 +68,7 @@ def test_r2_what_was_written_is_read_again(tmp_path, name):
 
 
 @pytest.mark.parametrize("name", SAMPLES)
-def test_r1_a_result_says_what_it_was_measured_on_and_no_password(name):
+def test_a_result_says_what_it_was_measured_on_and_no_password(name):
     result = SAMPLES[name]()
     text = json.dumps(result)
     assert "secret" not in text
@@ -86,7 +86,7 @@ def test_r1_a_result_says_what_it_was_measured_on_and_no_password(name):
         ({"about": {"cpu": "x"}}, "does not say its"),
     ],
 )
-def test_r2_what_is_no_result_is_refused_with_a_reason(tmp_path, change, message):
+def test_what_is_no_result_is_refused_with_a_reason(tmp_path, change, message):
     path = tmp_path / "result.json"
     path.write_text(json.dumps({**load_sample(), **change}))
     with pytest.raises(InvalidArgument, match=message):
@@ -94,7 +94,7 @@ def test_r2_what_is_no_result_is_refused_with_a_reason(tmp_path, change, message
 
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", "no JSON"])
-def test_r2_any_other_file_is_refused(tmp_path, text):
+def test_any_other_file_is_refused(tmp_path, text):
     path = tmp_path / "other.json"
     path.write_text(text)
     with pytest.raises(InvalidArgument, match=r"other\.json: "):
@@ -102,7 +102,7 @@ def test_r2_any_other_file_is_refused(tmp_path, text):
 
 
 @pytest.mark.parametrize("member", ["settings", "histogram", "latency_ms", "target"])
-def test_r2_a_result_without_a_member_is_refused(member):
+def test_a_result_without_a_member_is_refused(member):
     result = load_sample()
     del result[member]
     with pytest.raises(InvalidArgument, match=member):

@@ -50,13 +50,13 @@ def test_a_store_answers_right_in_every_phase(tmp_path: Path, name):
     ("method", "answer"),
     [("get_all", lambda self, keys: [b"wrong" for _ in keys]), ("rows", lambda self: iter(()))],
 )
-def test_e2_a_store_that_answers_wrong_is_no_result(tmp_path, monkeypatch, method, answer):
+def test_a_store_that_answers_wrong_is_no_result(tmp_path, monkeypatch, method, answer):
     monkeypatch.setattr(Dict, method, answer)
     with pytest.raises(WrongAnswer, match="dict: "):
         run(Dict(64 * MIB), Work(TINY), str(tmp_path), print)
 
 
-def test_e1_rounds_alternate_and_ratios_are_theirs(tmp_path):
+def test_rounds_alternate_and_ratios_are_theirs(tmp_path):
     said: list[str] = []
     chosen, _ = make_stores(64 * MIB, ["marram-memory", "sqlite3", "dict"])
     plan = Plan(keys=200, rounds=2, directory=str(tmp_path), reads=50, cold_reads=5, seeks=2,

@@ -87,7 +87,7 @@ def sentences(draw: st.DrawFn) -> tuple[tuple[Arg, ...], list[str]]:
 
 
 @given(sentences())
-def test_g1_every_sentence_of_every_command_is_accepted(found):
+def test_every_sentence_of_every_command_is_accepted(found):
     args, sentence = found
     _, complete = grammar_of(args).after(sentence)
     assert complete, (syntax_text(args), sentence)
@@ -139,7 +139,7 @@ def test_suggestions(line, included, excluded):
 
 
 @pytest.mark.parametrize("line", ["", "se", "GET ", "GET u", "SET k v e", "config g", "DEL a "])
-def test_c1_a_suggestion_fits_where_it_is_put(line):
+def test_a_suggestion_fits_where_it_is_put(line):
     for suggestion in suggest(line, KEYS_SEEN):
         completed = line[: suggestion.start] + suggestion.text
         assert split(completed)[-1].start == suggestion.start
@@ -152,7 +152,7 @@ def test_any_line_can_be_asked_about(line):
     assert all(isinstance(piece.text, str) for piece in pieces)
 
 
-def test_c2_the_latest_keys_come_first_and_the_oldest_go():
+def test_the_latest_keys_come_first_and_the_oldest_go():
     seen = SeenKeys()
     seen.add([b"a", b"b", None, b"", b"x" * 1000, 5])
     seen.add([b"a"])

@@ -47,7 +47,7 @@ def test_a_line_is_split_at_blanks_and_quotes_hold_together(line, expected):
         ('GET "\\x"', 5, "two hexadecimal"),
     ],
 )
-def test_l2_a_wrong_line_is_refused_with_its_column(line, column, message):
+def test_a_wrong_line_is_refused_with_its_column(line, column, message):
     with pytest.raises(BadLine, match=message) as caught:
         split(line)
     assert caught.value.column == column
@@ -57,7 +57,7 @@ def test_l2_a_wrong_line_is_refused_with_its_column(line, column, message):
 
 
 @given(st.lists(st.one_of(st.binary(), st.text().map(str.encode))))
-def test_l1_quoted_bytes_read_back_as_they_were(values):
+def test_quoted_bytes_read_back_as_they_were(values):
     assert words(" ".join(map(quote, values))) == values
 
 

@@ -76,7 +76,7 @@ def test_serve_needs_no_package(tmp_path):
         assert "marram[server]" in errors
 
 
-def test_e3_get_loads_neither_an_event_loop_nor_a_server(tmp_path):
+def test_get_loads_neither_an_event_loop_nor_a_server(tmp_path):
     with marram.open(tmp_path / "d") as db:
         db.put(b"k", b"v")
     code = (

@@ -128,7 +128,7 @@ def test_fields_of_hashes_keep_their_deadlines(cli, tmp_path):
 @pytest.mark.redis
 @pytest.mark.parametrize("sink", ["directory", "server"])
 @pytest.mark.parametrize("mode", ["--replace", "--keep-existing"])
-def test_i2_times_to_live_are_kept_and_never_grow(cli, source, tmp_path, monkeypatch, sink, mode):
+def test_times_to_live_are_kept_and_never_grow(cli, source, tmp_path, monkeypatch, sink, mode):
     source.client.mset({"for ever": "1", "large for ever": "1" * 5_000_000})
     source.client.set("a day", "2", px=DAY_MS)
     source.client.set("large for a day", "2" * 5_000_000, px=DAY_MS)
@@ -215,7 +215,7 @@ def test_keys_that_are_there_are_replaced_or_kept(cli, source, tmp_path):
 
 
 @pytest.mark.redis
-def test_k2_a_key_that_comes_meanwhile_is_kept_too(cli, source, tmp_path, monkeypatch):
+def test_a_key_that_comes_meanwhile_is_kept_too(cli, source, tmp_path, monkeypatch):
     source.client.mset({"a": "theirs", "b": "theirs"})
     with serving(tmp_path) as running:
         there = ":".join(map(str, running.address()))
@@ -287,7 +287,7 @@ def mixed(source: RedisProcess, monkeypatch: pytest.MonkeyPatch) -> RedisProcess
 
 
 @pytest.mark.redis
-def test_i3_other_types_are_named_and_fail_the_command_at_its_end(cli, mixed, tmp_path):
+def test_other_types_are_named_and_fail_the_command_at_its_end(cli, mixed, tmp_path):
     done = cli("import", mixed.url, "--dir", tmp_path / "d")
     assert (done.code, done.out) == (1, b"2 keys copied, 6 bytes\n")
     assert done.error.startswith("Error: 7 keys cannot be kept here and were left: ")
@@ -299,7 +299,7 @@ def test_i3_other_types_are_named_and_fail_the_command_at_its_end(cli, mixed, tm
 
 
 @pytest.mark.redis
-def test_i3_skipping_other_types_succeeds_and_still_names_them(cli, mixed, tmp_path):
+def test_skipping_other_types_succeeds_and_still_names_them(cli, mixed, tmp_path):
     out = cli.ok("import", mixed.url, "--dir", tmp_path / "d", "--skip-other-types")
     assert out.startswith("OK (2 keys copied, 6 bytes; left: ")
     assert "5 hash (hash:" in out
@@ -314,7 +314,7 @@ def test_i3_skipping_other_types_succeeds_and_still_names_them(cli, mixed, tmp_p
 
 @pytest.mark.redis
 @pytest.mark.parametrize("sink", ["directory", "server"])
-def test_i3_strings_that_do_not_fit_are_named_even_when_other_types_are_skipped(
+def test_strings_that_do_not_fit_are_named_even_when_other_types_are_skipped(
     cli, source, tmp_path, sink, monkeypatch
 ):
     source.client.mset({"": "empty", "k" * 70_000: "v", "k" * 65_536: "v", "big": "x" * 5001})
@@ -342,7 +342,7 @@ def test_i3_strings_that_do_not_fit_are_named_even_when_other_types_are_skipped(
 
 
 @pytest.mark.redis
-def test_i3_keys_that_change_under_the_copy_are_counted_for_what_they_became(
+def test_keys_that_change_under_the_copy_are_counted_for_what_they_became(
     cli, source, tmp_path, monkeypatch
 ):
     source.client.mset(dict.fromkeys(("stays", "goes", "expires", "turns", "changes"), "old"))
@@ -367,7 +367,7 @@ def test_i3_keys_that_change_under_the_copy_are_counted_for_what_they_became(
 
 
 @pytest.mark.parametrize("as_json", [(), ("--json",)])
-def test_i5_a_source_that_breaks_off_leaves_what_was_copied(cli, tmp_path, monkeypatch, as_json):
+def test_a_source_that_breaks_off_leaves_what_was_copied(cli, tmp_path, monkeypatch, as_json):
     with serving(tmp_path / "one") as one:
         with redis.Redis(port=one.address()[1]) as client:
             pairs = fill(client)
@@ -386,7 +386,7 @@ def test_i5_a_source_that_breaks_off_leaves_what_was_copied(cli, tmp_path, monke
 
 
 @pytest.mark.redis
-def test_i5_it_goes_on_where_it_broke_off(cli, source, tmp_path, monkeypatch):
+def test_it_goes_on_where_it_broke_off(cli, source, tmp_path, monkeypatch):
     pairs = fill(source.client)
     with monkeypatch.context() as patched:
 
@@ -446,7 +446,7 @@ def test_progress_runs_from_nothing_to_all(cli, source, tmp_path, monkeypatch, p
 
 
 @pytest.mark.redis
-def test_i4_large_values_come_in_small_company(cli, source, tmp_path, monkeypatch):
+def test_large_values_come_in_small_company(cli, source, tmp_path, monkeypatch):
     monkeypatch.setattr(redis_import, "_PIECE_BYTES", 100_000)
     sizes = [30_000] * 7 + [250_000] + [99_000] * 2 + [200] * 50
     source.client.mset({f"{at}": "x" * size for at, size in enumerate(sizes)})
@@ -622,7 +622,7 @@ START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
         ((*START, b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n", b":1\r\n"), "answered TYPE in a way"),
     ],
 )  # fmt: skip
-def test_s3_what_is_not_a_redis_is_told_in_one_line(cli, tmp_path, answers, said):
+def test_what_is_not_a_redis_is_told_in_one_line(cli, tmp_path, answers, said):
     with answering(*answers) as url:
         done = cli("import", url, "--dir", tmp_path / "d")
     assert done.code == 1
@@ -641,7 +641,7 @@ def test_s3_what_is_not_a_redis_is_told_in_one_line(cli, tmp_path, answers, said
         (b"+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n-ERR x\r\n:-1\r\n$1\r\nv\r\n", "ERR x"),
     ],
 )  # fmt: skip
-def test_s3_a_read_that_is_refused_or_odd_copies_nothing(cli, tmp_path, answer, said):
+def test_a_read_that_is_refused_or_odd_copies_nothing(cli, tmp_path, answer, said):
     scan, types = b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n", b"+string\r\n"
     with answering(*START, scan, types, answer) as url:
         done = cli("import", url, "--dir", tmp_path / "d")

@@ -44,7 +44,7 @@ def test_the_examples_are_true():
     assert doctest.testmod(redis_source).failed == 0
 
 
-def test_s1_requests_and_replies_larger_than_all_buffers_pass(tmp_path):
+def test_requests_and_replies_larger_than_all_buffers_pass(tmp_path):
     # The server stops reading while its replies are not taken, so sending all first would hang.
     with serving(tmp_path) as running:
         host, port = running.address()
@@ -73,7 +73,7 @@ def test_hashes_are_not_read_without_the_deadlines_of_their_fields(tmp_path):
 
 @pytest.mark.redis
 @pytest.mark.parametrize("command", [b"STRLEN", b"PTTL", b"GETRANGE"])
-def test_s2_a_key_that_changes_between_two_commands_is_read_before_or_after(
+def test_a_key_that_changes_between_two_commands_is_read_before_or_after(
     tmp_path, monkeypatch, command
 ):
     start = b"$%d\r\n%b\r\n" % (len(command), command)

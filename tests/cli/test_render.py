@@ -35,7 +35,7 @@ def shown(reply: object, limit: int | None = None) -> list[str]:
 
 
 @given(VALUES, st.none() | st.integers(1, 20), st.booleans())
-def test_r1_no_control_character_gets_out(data, limit, inline):
+def test_no_control_character_gets_out(data, limit, inline):
     text = value_text(data, limit, inline=inline)
     allowed = "" if inline else "\n\t"
     for char in text:

@@ -298,7 +298,7 @@ def test_monitor_shows_what_others_do(tmp_path):
         remote.close()
 
 
-def test_b2_a_lost_server_is_told_and_a_new_one_is_found(tmp_path):
+def test_a_lost_server_is_told_and_a_new_one_is_found(tmp_path):
     with serving(tmp_path) as running:
         host, port = running.address()
         talk = Talk(Remote(Target(host, port)))
@@ -326,7 +326,7 @@ def test_a_wrong_server_is_told_at_once():
         Remote(Target("127.0.0.1", 1))
 
 
-def test_b1_a_failed_log_is_an_error_and_not_an_answer(tmp_path, monkeypatch):
+def test_a_failed_log_is_an_error_and_not_an_answer(tmp_path, monkeypatch):
     env = FaultyEnv(posix_env())
     monkeypatch.setattr("marram.cli.shell.backends.posix_env", lambda: env)
     backend = Embedded(str(tmp_path / "d"), 0, create=True)

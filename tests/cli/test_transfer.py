@@ -97,7 +97,7 @@ def test_a_dump_replaces_no_file(cli, store, tmp_path):
     assert (tmp_path / "there").read_text() == "precious"
 
 
-def test_t3_half_a_dump_never_has_the_files_name(cli, store, tmp_path, monkeypatch):
+def test_half_a_dump_never_has_the_files_name(cli, store, tmp_path, monkeypatch):
     (tmp_path / "file.part").write_text("left by a crash")
 
     def fail(row: Any) -> bytes:
@@ -125,7 +125,7 @@ def test_records_overwrite_and_others_stay_and_the_past_is_left_out(cli, tmp_pat
 
 
 @pytest.mark.parametrize("where", ["directory", "server"])
-def test_t2_a_bad_line_stops_before_its_batch(cli, tmp_path, monkeypatch, where):
+def test_a_bad_line_stops_before_its_batch(cli, tmp_path, monkeypatch, where):
     monkeypatch.setattr(sink, "BATCH_ROWS", 10)
     good = [b'{"key":"%03d","value":"v"}' % number for number in range(35)]
     lines = b"\n".join([*good, b'{"key":"x"}', b'{"key":"y","value":"z"}'])
@@ -145,7 +145,7 @@ def test_t2_a_bad_line_stops_before_its_batch(cli, tmp_path, monkeypatch, where)
         assert done.error == "Error: line 1: a record is a JSON object; nothing was loaded"
 
 
-def test_t2_a_batch_is_one_commit(cli, tmp_path, monkeypatch):
+def test_a_batch_is_one_commit(cli, tmp_path, monkeypatch):
     monkeypatch.setattr(sink, "BATCH_ROWS", 10)
     lines = b"".join(b'{"key":"%03d","value":"v"}\n' % number for number in range(35))
     lines += b'{"key":"k","value":"v","keyspace":1}\n'

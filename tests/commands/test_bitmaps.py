@@ -227,7 +227,7 @@ class FieldModel:
 
 @settings(max_examples=deep(300))
 @given(STRINGS, OPERATIONS)
-def test_f1_operations_see_what_earlier_ones_wrote(
+def test_operations_see_what_earlier_ones_wrote(
     value: bytes, operations: list[tuple[str, tuple[str, int, int], int, str]]
 ) -> None:
     server = InProcess()
@@ -245,7 +245,7 @@ def test_f1_operations_see_what_earlier_ones_wrote(
     assert bits_of(server.ask(b"GET", b"k")) == model.bits
 
 
-def test_f2_the_string_grows_even_where_nothing_is_written(server: InProcess) -> None:
+def test_the_string_grows_even_where_nothing_is_written(server: InProcess) -> None:
     command = b"BITFIELD k OVERFLOW FAIL SET u8 16 1000".split()
     assert server.ask(*command) == [None]
     assert server.ask(b"GET", b"k") == b"\0\0\0"

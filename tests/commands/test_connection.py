@@ -113,7 +113,7 @@ def test_auth_refuses_after_a_while(locked: World, words: list[str]) -> None:
     assert client.error("GET", "k") == "NOAUTH Authentication required."
 
 
-def test_a2_each_failure_takes_longer_up_to_a_bound(locked: World) -> None:
+def test_each_failure_takes_longer_up_to_a_bound(locked: World) -> None:
     client = locked.client()
     for expected_ms in (100, 200, 400, 800, 1600, 3000, 3000):
         client("AUTH", "wrong")
@@ -124,14 +124,14 @@ def test_a2_each_failure_takes_longer_up_to_a_bound(locked: World) -> None:
     assert client("AUTH", PASSWORD) is OK
 
 
-def test_a2_a_right_password_lets_in_at_once_whoever_else_tries(locked: World) -> None:
+def test_a_right_password_lets_in_at_once_whoever_else_tries(locked: World) -> None:
     strangers = [locked.client() for _ in range(200)]
     assert all(stranger("AUTH", "wrong") is PENDING for stranger in strangers)
     for _ in range(200):
         assert locked.client()("AUTH", PASSWORD) is OK
 
 
-def test_a1_who_is_logged_in_stays_so_when_the_password_changes(world: World) -> None:
+def test_who_is_logged_in_stays_so_when_the_password_changes(world: World) -> None:
     client = world.client()
     assert client("CONFIG", "SET", "requirepass", "new") is OK
     assert client("SET", "k", "v") is OK

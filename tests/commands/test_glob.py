@@ -70,7 +70,7 @@ def test_matches_what_the_model_matches(pattern: bytes, string: bytes) -> None:
 
 @settings(max_examples=deep(500))
 @given(PATTERNS.map(b"".join), STRINGS.map(b"".join))
-def test_g3_what_matches_starts_with_the_prefix(pattern: bytes, string: bytes) -> None:
+def test_what_matches_starts_with_the_prefix(pattern: bytes, string: bytes) -> None:
     glob = Glob(pattern)
     if glob.matches(string):
         assert string.startswith(glob.prefix)
@@ -128,7 +128,7 @@ def test_bytes_are_bytes() -> None:
         (b"[^a]" * (1 << 18), b"b"),
     ],
 )
-def test_g1_no_pattern_backtracks(pattern: bytes, string: bytes) -> None:
+def test_no_pattern_backtracks(pattern: bytes, string: bytes) -> None:
     begun = time.process_time()
     matched = Glob(pattern).matches(string)
     # A backtracking matcher needs hours for the first of them; these need a second at most.
@@ -136,7 +136,7 @@ def test_g1_no_pattern_backtracks(pattern: bytes, string: bytes) -> None:
     assert matched == (pattern.strip(b"*") == b"")
 
 
-def test_g2_patterns_are_refused_one_byte_past_the_limit() -> None:
+def test_patterns_are_refused_one_byte_past_the_limit() -> None:
     assert Glob(b"*" * MAX_PATTERN_BYTES).matches(b"")
     with pytest.raises(CommandError, match="at most 1048576 bytes"):
         Glob(b"*" * (MAX_PATTERN_BYTES + 1))

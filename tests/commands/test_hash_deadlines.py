@@ -107,7 +107,7 @@ def test_refusals_are_redis_s(server: InProcess, line: str, text: str) -> None:
     assert server.changes == []
 
 
-def test_f2_who_sets_a_field_takes_its_deadline_and_who_counts_leaves_it(
+def test_who_sets_a_field_takes_its_deadline_and_who_counts_leaves_it(
     server: InProcess,
 ) -> None:
     for line, left in {
@@ -132,7 +132,7 @@ def test_a_deadline_is_logged_alone(server: InProcess) -> None:
     assert server.changes == [delete(0, b"h")]
 
 
-def test_f4_no_command_shows_a_field_that_is_due(server: InProcess) -> None:
+def test_no_command_shows_a_field_that_is_due(server: InProcess) -> None:
     says(server, "HPEXPIRE h 5 FIELDS 2 a b")
     server.now_ms += 5
     for line, reply in {

@@ -26,7 +26,7 @@ def refused(reply: object) -> str:
 
 
 @pytest.mark.parametrize("name", [b"DEL", b"UNLINK"])
-def test_k1_a_key_is_deleted_once_however_often_it_is_named(server: InProcess, name: bytes) -> None:
+def test_a_key_is_deleted_once_however_often_it_is_named(server: InProcess, name: bytes) -> None:
     server.ask(b"MSET", b"a", b"1", b"b", b"2")
     assert server.ask(name, b"a", b"a", b"missing", b"b", b"a") == 2
     assert server.changes == [delete(0, b"a"), delete(0, b"b")]
@@ -38,7 +38,7 @@ def test_a_key_named_twice_exists_twice(server: InProcess, name: bytes) -> None:
     assert server.ask(name, b"a", b"b", b"a") == 2
 
 
-def test_k1_renaming_a_key_to_itself_keeps_it(server: InProcess) -> None:
+def test_renaming_a_key_to_itself_keeps_it(server: InProcess) -> None:
     server.ask(b"SET", b"a", b"1", b"PX", b"500")
     assert server.ask(b"RENAME", b"a", b"a") == OK
     assert server.ask(b"RENAMENX", b"a", b"a") == 0
@@ -110,7 +110,7 @@ def test_flushing_names_only_what_holds_keys(server: InProcess) -> None:
 # -- deadlines -------------------------------------------------------------------------------------
 
 
-def test_x1_expire_logs_the_deadline_alone(server: InProcess) -> None:
+def test_expire_logs_the_deadline_alone(server: InProcess) -> None:
     server.ask(b"SET", b"a", b"x" * 1000)
     assert server.ask(b"EXPIRE", b"a", b"10") == 1
     assert server.changes == [expire(0, b"a", NOW_MS + 10_000)]
@@ -123,7 +123,7 @@ def test_x1_expire_logs_the_deadline_alone(server: InProcess) -> None:
     "command",
     [b"EXPIRE a 0", b"EXPIRE a -5", b"PEXPIRE a 0", b"EXPIREAT a 1000", b"PEXPIREAT a -1"],
 )
-def test_x2_a_time_that_has_come_deletes(server: InProcess, command: bytes) -> None:
+def test_a_time_that_has_come_deletes(server: InProcess, command: bytes) -> None:
     server.ask(b"SET", b"a", b"1")
     assert server.ask(*command.split()) == 1
     assert server.changes == [delete(0, b"a")]

@@ -38,7 +38,7 @@ KEYS = st.one_of(st.binary(min_size=1, max_size=3), st.sampled_from([b"-", b"+",
     st.integers(1, 40),
     st.booleans(),
 )
-def test_r1_bounds_are_keys_and_half_open(
+def test_bounds_are_keys_and_half_open(
     held: dict[bytes, bytes], start: bytes, stop: bytes, limit: int, reverse: bool
 ) -> None:
     server = InProcess()
@@ -75,7 +75,7 @@ def test_pages_cover_the_range_once(server: InProcess, order: list[bytes]) -> No
     assert len(pages(server, *order)) == 2  # without LIMIT, 1000 at a time
 
 
-def test_r2_large_values_end_an_answer_early_but_never_empty(
+def test_large_values_end_an_answer_early_but_never_empty(
     server: InProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ordered, "MAX_ANSWER_BYTES", 1000)
@@ -87,7 +87,7 @@ def test_r2_large_values_end_an_answer_early_but_never_empty(
 
 
 @pytest.mark.parametrize("order", [[], [b"REV"]])
-def test_r2_expired_keys_do_not_end_a_range(server: InProcess, order: list[bytes]) -> None:
+def test_expired_keys_do_not_end_a_range(server: InProcess, order: list[bytes]) -> None:
     for number in range(600):
         server.ask(b"SET", b"b%03d" % number, b"", b"PX", b"1")
     server.ask(b"MSET", b"a", b"1", b"c", b"2")
@@ -138,7 +138,7 @@ def test_cas_and_deadlines(server: InProcess) -> None:
 # -- COMMITIF --------------------------------------------------------------------------------------
 
 
-def test_r3_a_batch_is_written_where_all_checks_hold(server: InProcess) -> None:
+def test_a_batch_is_written_where_all_checks_hold(server: InProcess) -> None:
     server.ask(b"MSET", b"a", b"1", b"b", b"2")
     command = b"COMMITIF 4 a IFEQ 1 b IFNE 1 c IFNX b IFXX 3 PUT a 10 0 DEL b PUT c 30 1000500"
     assert server.ask(*command.split()) == 1
@@ -149,7 +149,7 @@ def test_r3_a_batch_is_written_where_all_checks_hold(server: InProcess) -> None:
 @pytest.mark.parametrize(
     "check", [b"a IFEQ 2", b"a IFNE 1", b"a IFNX", b"c IFXX", b"c IFEQ 1", b"A IFEQ 1"]
 )
-def test_r3_one_failing_check_stops_everything(server: InProcess, check: bytes) -> None:
+def test_one_failing_check_stops_everything(server: InProcess, check: bytes) -> None:
     server.ask(b"SET", b"a", b"1")
     command = b"COMMITIF 2 a IFEQ 1 " + check + b" 1 PUT a 10 0"
     assert server.ask(*command.split()) == 0

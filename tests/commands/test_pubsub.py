@@ -63,7 +63,7 @@ def test_leaving_without_names_leaves_all(world: World) -> None:
     assert client("GET", "k") is None
 
 
-def test_b2_a_message_comes_once_for_the_channel_and_once_a_pattern(world: World) -> None:
+def test_a_message_comes_once_for_the_channel_and_once_a_pattern(world: World) -> None:
     client, publisher = world.client(), world.client()
     client("SUBSCRIBE", "news.tech")
     client("PSUBSCRIBE", "news.*", "*tech", "sport.*")
@@ -77,7 +77,7 @@ def test_b2_a_message_comes_once_for_the_channel_and_once_a_pattern(world: World
     assert publisher("PUBLISH", "nobody", "x") == 0
 
 
-def test_b2_messages_keep_the_order_of_publishing(world: World) -> None:
+def test_messages_keep_the_order_of_publishing(world: World) -> None:
     client, one, two = world.client(), world.client(), world.client()
     client("SUBSCRIBE", "c", "d")
     taken(client)
@@ -86,7 +86,7 @@ def test_b2_messages_keep_the_order_of_publishing(world: World) -> None:
     assert [int(items[2]) for items in taken(client)] == list(range(10))
 
 
-def test_b2_a_message_waits_for_what_its_publisher_knew(world: World) -> None:
+def test_a_message_waits_for_what_its_publisher_knew(world: World) -> None:
     client, publisher = world.client(), world.client()
     client("SUBSCRIBE", "c")
     taken(client)

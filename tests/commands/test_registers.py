@@ -64,7 +64,7 @@ def test_an_estimate_is_right_to_a_few_percent() -> None:
 @given(st.binary(max_size=40), st.integers(0, REGISTERS - 1))
 @example(b"\x7f", 0)
 @example(b"\x7f\xff" * 20, 0)
-def test_h2_damaged_runs_are_refused(runs: bytes, index: int) -> None:
+def test_damaged_runs_are_refused(runs: bytes, index: int) -> None:
     value = EMPTY[:16] + runs
     with contextlib.suppress(Damaged):
         assert len(registers_of(value)) == REGISTERS

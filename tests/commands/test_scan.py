@@ -91,7 +91,7 @@ def test_bad_options_are_refused(server: InProcess, options: bytes) -> None:
     assert server.ask(b"SCAN", b"0", *options.split()) == ErrorReply("ERR syntax error")
 
 
-def test_c2_an_unknown_cursor_starts_from_the_beginning(server: InProcess) -> None:
+def test_an_unknown_cursor_starts_from_the_beginning(server: InProcess) -> None:
     server.ask(b"MSET", *(item for n in range(30) for item in (b"%02d" % n, b"")))
     first = server.ask(b"SCAN", b"0")
     assert server.ask(b"SCAN", b"12345") == first
@@ -100,7 +100,7 @@ def test_c2_an_unknown_cursor_starts_from_the_beginning(server: InProcess) -> No
     assert server.ask(b"SCAN", first[0]) == [b"0", [b"other"]]
 
 
-def test_c3_a_cursor_may_be_used_again(server: InProcess) -> None:
+def test_a_cursor_may_be_used_again(server: InProcess) -> None:
     server.ask(b"MSET", *(item for n in range(30) for item in (b"%02d" % n, b"")))
     cursor, _ = server.ask(b"SCAN", b"0")
     second = server.ask(b"SCAN", cursor)
@@ -138,7 +138,7 @@ def test_members_that_are_there_all_the_time_are_seen(
 # -- the cursors -----------------------------------------------------------------------------------
 
 
-def test_c4_cursors_are_bounded_in_number_and_bytes() -> None:
+def test_cursors_are_bounded_in_number_and_bytes() -> None:
     few = ScanCursors(max_cursors=3)
     numbers = [few.cursor(0, b"%d" % number) for number in range(5)]
     assert len(few) == 3
@@ -151,7 +151,7 @@ def test_c4_cursors_are_bounded_in_number_and_bytes() -> None:
     assert (len(small), small.key(0, number)) == (1, b"x" * 1000)
 
 
-def test_c4_cursors_fit_a_signed_integer_and_are_not_zero() -> None:
+def test_cursors_fit_a_signed_integer_and_are_not_zero() -> None:
     cursors = ScanCursors()
     assert all(0 < cursors.cursor(0, b"%d" % number) < 2**63 for number in range(10_000))
 
@@ -164,7 +164,7 @@ def test_the_least_recently_used_cursor_goes_first() -> None:
     assert (cursors.key(0, first), cursors.key(0, second)) == (b"1", None)
 
 
-def test_c3_two_places_never_share_a_cursor(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_places_never_share_a_cursor(monkeypatch: pytest.MonkeyPatch) -> None:
     class SameDigest:
         def __init__(self, *_: object, **__: object) -> None: ...
         def digest(self) -> bytes:

@@ -249,7 +249,7 @@ def test_a_checkpoint_answers_when_it_is_done(world: World, client: Client, name
     assert world.store.generations.number == generation + 1
 
 
-def test_u2_who_asks_during_a_checkpoint_gets_one_of_its_own(world: World) -> None:
+def test_who_asks_during_a_checkpoint_gets_one_of_its_own(world: World) -> None:
     one, two, three = (world.client() for _ in range(3))
     for client in (one, two, three):
         world.node.execute(client.session, [b"SAVE"])

@@ -24,7 +24,7 @@ def opened(client: Client) -> int:
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def test_h1_a_snapshot_stays_as_it_is(world: World, client: Client) -> None:
+def test_a_snapshot_stays_as_it_is(world: World, client: Client) -> None:
     client("MSET", "a", "1", "b", "2")
     at = opened(client)
     other = world.client()
@@ -36,7 +36,7 @@ def test_h1_a_snapshot_stays_as_it_is(world: World, client: Client) -> None:
     assert world.store.engine.pinned == -1
 
 
-def test_h1_time_stands_still_in_a_snapshot(world: World, client: Client) -> None:
+def test_time_stands_still_in_a_snapshot(world: World, client: Client) -> None:
     client("SET", "gone", "v", "PX", "5")
     client("SET", "soon", "v", "PX", "50")
     world.advance(10)
@@ -46,7 +46,7 @@ def test_h1_time_stands_still_in_a_snapshot(world: World, client: Client) -> Non
     assert client("SNAPSHOT", "SCAN", at, "", "") == [None, [b"soon", b"v"]]
 
 
-def test_h1_a_snapshot_shows_the_keyspace_it_was_opened_in(client: Client) -> None:
+def test_a_snapshot_shows_the_keyspace_it_was_opened_in(client: Client) -> None:
     client("SET", "k", "zero")
     at = opened(client)
     client("SELECT", "1")
@@ -121,7 +121,7 @@ def test_changed_tells_whether_keys_or_ranges_were_written(world: World, client:
 # -- COMMITAT --------------------------------------------------------------------------------------
 
 
-def test_h2_a_commit_is_one_batch(world: World, client: Client) -> None:
+def test_a_commit_is_one_batch(world: World, client: Client) -> None:
     client("MSET", "a", "1", "b", "2", "c1", "x", "c2", "x")
     at = opened(client)
     last = world.store.last
@@ -143,7 +143,7 @@ def test_h2_a_commit_is_one_batch(world: World, client: Client) -> None:
 @pytest.mark.parametrize(
     "write", [["SET", "k", "v"], ["DEL", "k"], ["FLUSHDB"], ["SETNX", "kk", "v"]]
 )
-def test_h2_what_was_read_and_written_since_is_a_conflict(
+def test_what_was_read_and_written_since_is_a_conflict(
     world: World, client: Client, read: list[str], write: list[str]
 ) -> None:
     client("MSET", "k", "v", "a", "v")
@@ -160,7 +160,7 @@ def test_h2_what_was_read_and_written_since_is_a_conflict(
 
 
 @pytest.mark.parametrize("read", [["GET", "k"], ["SCAN", "", ""]])
-def test_h2_what_was_shown_and_has_expired_since_is_a_conflict(
+def test_what_was_shown_and_has_expired_since_is_a_conflict(
     world: World, client: Client, read: list[str]
 ) -> None:
     client("SET", "k", "v", "PX", "20")
@@ -174,9 +174,7 @@ def test_h2_what_was_shown_and_has_expired_since_is_a_conflict(
     assert reply == ErrorReply(CONFLICT)
 
 
-def test_h2_the_deletion_of_what_had_expired_before_is_no_change(
-    world: World, client: Client
-) -> None:
+def test_the_deletion_of_what_had_expired_before_is_no_change(world: World, client: Client) -> None:
     client("SET", "k", "v", "PX", "20")
     world.advance(20)
     at = opened(client)
@@ -226,7 +224,7 @@ MALFORMED = [
 
 
 @pytest.mark.parametrize("words", MALFORMED, ids=" ".join)
-def test_h2_a_malformed_commit_changes_nothing_and_keeps_the_snapshot(
+def test_a_malformed_commit_changes_nothing_and_keeps_the_snapshot(
     world: World, client: Client, words: list[str]
 ) -> None:
     at = opened(client)

@@ -271,13 +271,13 @@ def test_incrbyfloat_refuses_infinities(server: InProcess) -> None:
 
 
 @given(st.integers(-(2**63), 2**63 - 1), st.integers(-(2**63), 2**63 - 1))
-def test_n1_integers_of_64_bits_add_exactly(one: int, other: int) -> None:
+def test_integers_of_64_bits_add_exactly(one: int, other: int) -> None:
     total = numbers.add(numbers.parse(b"%d" % one), numbers.parse(b"%d" % other))
     assert numbers.to_text(total) == b"%d" % (one + other)
 
 
 @given(st.floats(allow_nan=False, allow_infinity=False))
-def test_n1_a_double_is_held_exactly(number: float) -> None:
+def test_a_double_is_held_exactly(number: float) -> None:
     held = numbers.parse(number.hex().encode())
     numerator, denominator = number.as_integer_ratio()
     scale = 2 ** max(0, -held.exponent)
@@ -288,7 +288,7 @@ def test_n1_a_double_is_held_exactly(number: float) -> None:
 @example(2**64 + 1)
 @example(2**64 + 3)
 @example(2**65 - 1)
-def test_n1_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
+def test_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
     held = numbers.parse(f"{exact:f}".encode() if isinstance(exact, Decimal) else b"%d" % exact)
     assert abs(held.mantissa) < 2**64
     step = Fraction(2) ** held.exponent
@@ -300,7 +300,7 @@ def test_n1_a_text_becomes_the_nearest_number(exact: Decimal | int) -> None:
     assert error == 0 or abs(held.mantissa) >= 2**63
 
 
-def test_n2_any_exponent_is_settled_at_once() -> None:
+def test_any_exponent_is_settled_at_once() -> None:
     for text in (b"1e" + b"9" * 5000, b"1e-" + b"9" * 5000, b"0x1p" + b"9" * 5000, b"1" * 6000):
         with pytest.raises(ValueError):
             numbers.parse(text)
@@ -335,7 +335,7 @@ TEXTS = st.lists(st.sampled_from(b"abcd"), max_size=30).map(bytes)
 
 @settings(max_examples=deep(400))
 @given(TEXTS, TEXTS)
-def test_l1_lcs_is_the_one_that_the_walk_finds(first: bytes, second: bytes) -> None:
+def test_lcs_is_the_one_that_the_walk_finds(first: bytes, second: bytes) -> None:
     length, places = lcs_model(first, second)
     assert common_length(first, second) == length
     runs = common_runs(first, second)
@@ -352,7 +352,7 @@ def test_lcs_replies(server: InProcess) -> None:
     assert server.ask(b"LCS", b"a", b"missing") == b""
 
 
-def test_l2_lcs_refuses_a_table_beyond_the_limit(server: InProcess) -> None:
+def test_lcs_refuses_a_table_beyond_the_limit(server: InProcess) -> None:
     server.ask(b"SET", b"a", b"x" * 11_585)
     server.ask(b"SET", b"b", b"x" * 11_584)
     # 11586 * 11585 cells of four bytes pass 512 MiB, 11584 * 11585 do not.

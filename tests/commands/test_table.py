@@ -23,7 +23,7 @@ def walk(args: tuple[Arg, ...]) -> Iterator[Arg]:
         yield from walk(arg.parts)
 
 
-def test_t1_names_are_there_once_in_lower_case() -> None:
+def test_names_are_there_once_in_lower_case() -> None:
     assert all(name == row.name.encode() == name.lower() for name, row in TABLE.items())
 
 

@@ -164,7 +164,7 @@ def cut_within_a_sync(world: World, survival: float, seed: int) -> MemoryEnv:
 
 
 @pytest.mark.parametrize("survival", [0.0, 0.5, 1.0])
-def test_x1_a_crash_leaves_all_of_a_transaction_or_nothing(survival: float) -> None:
+def test_a_crash_leaves_all_of_a_transaction_or_nothing(survival: float) -> None:
     for seed in range(10):
         world = World()
         client = world.client()
@@ -178,13 +178,13 @@ def test_x1_a_crash_leaves_all_of_a_transaction_or_nothing(survival: float) -> N
         store.close()
 
 
-def test_x1_one_transaction_is_one_batch(world: World, client: Client) -> None:
+def test_one_transaction_is_one_batch(world: World, client: Client) -> None:
     last = world.store.last
     transaction(client, *[("SET", f"k{number}", "v") for number in range(50)])
     assert world.store.last == last + 1
 
 
-def test_x1_a_transaction_without_changes_is_no_batch(world: World, client: Client) -> None:
+def test_a_transaction_without_changes_is_no_batch(world: World, client: Client) -> None:
     last = world.store.last
     assert transaction(client, ("GET", "k"), ("DEL", "k")) == [None, 0]
     assert world.store.last == last
@@ -306,7 +306,7 @@ def test_unwatch_within_a_transaction_comes_too_late(world: World) -> None:
 
 
 @pytest.mark.parametrize("how", ["a tick", "a read", "nobody yet"])
-def test_k2_a_watched_key_that_expires_spoils_whoever_deletes_it(world: World, how: str) -> None:
+def test_a_watched_key_that_expires_spoils_whoever_deletes_it(world: World, how: str) -> None:
     client = watching(world, "k", "ttl")
     if how == "nobody yet":
         world.node.upkeep.active_expiry = False
@@ -318,9 +318,7 @@ def test_k2_a_watched_key_that_expires_spoils_whoever_deletes_it(world: World, h
     assert transaction(client, ("PING",)) is NULL_ARRAY
 
 
-def test_k2_a_key_that_had_expired_before_watch_spoils_nothing(
-    world: World, client: Client
-) -> None:
+def test_a_key_that_had_expired_before_watch_spoils_nothing(world: World, client: Client) -> None:
     world.node.upkeep.active_expiry = False
     client("SET", "k", "v", "PX", "5")
     world.advance(10)
@@ -333,14 +331,14 @@ def test_k2_a_key_that_had_expired_before_watch_spoils_nothing(
     assert transaction(client, ("PING",)) is not NULL_ARRAY
 
 
-def test_k2_a_new_deadline_counts_from_the_write_that_set_it(world: World) -> None:
+def test_a_new_deadline_counts_from_the_write_that_set_it(world: World) -> None:
     client = watching(world, "ttl")
     world.client()("PERSIST", "ttl")
     world.advance(200_000)
     assert transaction(client, ("PING",)) is NULL_ARRAY
 
 
-def test_k3_with_nobody_watching_the_registry_is_empty(world: World) -> None:
+def test_with_nobody_watching_the_registry_is_empty(world: World) -> None:
     client = watching(world, "k", "ttl")
     assert world.node.transactions.watches.by_key
     transaction(client, ("PING",))

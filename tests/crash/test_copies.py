@@ -62,7 +62,7 @@ def held(env: Env) -> State | None:
 
 @pytest.mark.parametrize("engine", drawn(ENGINES, "copies"))
 @pytest.mark.parametrize("way", WAYS)
-def test_d2_a_crash_leaves_a_whole_copy_or_one_that_is_made_again(way: str, engine: str) -> None:
+def test_a_crash_leaves_a_whole_copy_or_one_that_is_made_again(way: str, engine: str) -> None:
     env, state = written(engine)
     disks: list[MemoryEnv] = []
 
@@ -91,7 +91,7 @@ def test_d2_a_crash_leaves_a_whole_copy_or_one_that_is_made_again(way: str, engi
 
 @pytest.mark.parametrize("engine", drawn(ENGINES, "copies"))
 @pytest.mark.parametrize("way", WAYS)
-def test_d1_an_error_leaves_nothing(way: str, engine: str) -> None:
+def test_an_error_leaves_nothing(way: str, engine: str) -> None:
     env, state = written(engine)
     for nth in range(1, 1000):
         disk, fault = env.crash_clone(1.0, nth), Fault("*", "/copies*", nth, errno.ENOSPC)

@@ -161,7 +161,7 @@ def test_a_checkpoint_without_room_leaves_the_old_generation(engine: str) -> Non
 
 @pytest.mark.parametrize("engine", VARIANTS)
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])
-def test_g3_a_moment_without_descriptors_puts_a_checkpoint_off(code: int, engine: str) -> None:
+def test_a_moment_without_descriptors_puts_a_checkpoint_off(code: int, engine: str) -> None:
     """Whichever file it is that cannot be opened: the next checkpoint does all of it."""
     refused = 0
     for nth in itertools.count(1):

@@ -17,7 +17,7 @@ pytestmark = [
 ]
 
 
-def test_h1_the_bytes_are_equal_on_the_way_from_sparse_to_dense(tmp_path: Path) -> None:
+def test_the_bytes_are_equal_on_the_way_from_sparse_to_dense(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     marram = InProcess()
     with redis_server(tmp_path) as redis:

@@ -127,34 +127,3 @@ def test_nothing_names_a_registry_host_or_a_machine_path() -> None:
         path = ROOT / name
         if path.suffix in (".py", ".md", ".toml", ".txt", ".yml", "") and path.is_file():
             assert not hosts.search(path.read_text(errors="replace")), name
-
-
-RULE = re.compile(r"^([A-Z][0-9]{1,2})  \S", re.MULTILINE)
-CITED = re.compile(r"\((?:([\w/]+\.py),? )?([A-Z][0-9]{1,2})[),;:]")
-
-
-def rules_of(path: pathlib.Path) -> list[str]:
-    """The rules that a module states in its first lines."""
-    return RULE.findall(path.read_text().split('"""')[1])
-
-
-def cited_from(path: pathlib.Path, file: str) -> pathlib.Path:
-    """The module that a rule is cited from: in the same folder, or the only one of that name."""
-    if not file:
-        return path
-    if (path.parent / file).is_file():
-        return path.parent / file
-    found = [source for source in SOURCES if str(source).endswith(f"/{file}")]
-    assert len(found) == 1, f"{file} is {len(found)} files: name its folder, too"
-    return found[0]
-
-
-def test_a_rule_that_is_cited_is_stated_once() -> None:
-    promises = re.findall(r"^\| (P[0-9]) \|", (ROOT / "ARCHITECTURE.md").read_text(), re.MULTILINE)
-    assert promises == sorted(set(promises))
-    stated = {path: rules_of(path) for path in SOURCES}
-    for path, rules in stated.items():
-        assert len(rules) == len(set(rules)), path
-        for file, rule in CITED.findall(path.read_text()):
-            if rule not in promises:
-                assert rule in stated[cited_from(path, file)], f"{path}: {file} {rule}"

@@ -80,7 +80,7 @@ def process(directory: Path, *options: str, **how: Any) -> Iterator[Process]:
 # -- starting --------------------------------------------------------------------------------------
 
 
-def test_s1_one_ready_line_once_every_listener_accepts(tmp_path: Path) -> None:
+def test_one_ready_line_once_every_listener_accepts(tmp_path: Path) -> None:
     with process(tmp_path / "data", "http_port=0", "frame_port=0", "grpc_port=0") as running:
         fields = running.ready()
         assert list(fields) == ["dir", "engine", "resp", "http", "frame", "grpc"]
@@ -114,7 +114,7 @@ def refused(capsys: pytest.CaptureFixture[str], config: ServerConfig) -> tuple[i
     return code, line
 
 
-def test_s3_a_second_owner_is_told_who_the_first_is(
+def test_a_second_owner_is_told_who_the_first_is(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with process(tmp_path / "data") as running:
@@ -125,7 +125,7 @@ def test_s3_a_second_owner_is_told_who_the_first_is(
         assert f"resp={fields['resp']}" in line
 
 
-def test_s3_what_cannot_be_opened_or_bound_is_said_in_one_line(
+def test_what_cannot_be_opened_or_bound_is_said_in_one_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert refused(capsys, config_for(tmp_path, create=False)) == (
@@ -149,7 +149,7 @@ def test_s3_what_cannot_be_opened_or_bound_is_said_in_one_line(
         assert len(db) == 0
 
 
-def test_s3_a_second_server_that_was_told_no_port_for_grpc_starts_without_it(
+def test_a_second_server_that_was_told_no_port_for_grpc_starts_without_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     pytest.importorskip("grpc")
@@ -162,9 +162,7 @@ def test_s3_a_second_server_that_was_told_no_port_for_grpc_starts_without_it(
         assert "gRPC is off" in caplog.text
 
 
-def test_s3_a_newer_format_is_left_alone(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_newer_format_is_left_alone(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with marram.open(tmp_path / "data") as db:
         db[b"k"] = b"v"
     (tmp_path / "data" / "version").write_text("not a number")
@@ -173,7 +171,7 @@ def test_s3_a_newer_format_is_left_alone(
     assert (tmp_path / "data" / "version").read_text() == "not a number"
 
 
-def test_g4_an_open_address_without_a_password_is_bad_usage(
+def test_an_open_address_without_a_password_is_bad_usage(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     names = ("resp_port", "http_port", "frame_port", "grpc_port")
@@ -237,7 +235,7 @@ class Load:
     ("how", "durability"),
     [(signal.SIGTERM, "none"), (signal.SIGINT, "sync"), (signal.SIGKILL, "none")],
 )
-def test_s2_whatever_ends_it_what_was_acknowledged_is_there(
+def test_whatever_ends_it_what_was_acknowledged_is_there(
     tmp_path: Path, how: signal.Signals, durability: str
 ) -> None:
     with process(tmp_path / "data", f"durability={durability}") as running:
@@ -256,7 +254,7 @@ def blocked(server: Server) -> bool:
     return any(connection.session.blocked for connection in server.clients.connections)
 
 
-def test_s2_replies_in_flight_leave_and_running_commands_finish(tmp_path: Path) -> None:
+def test_replies_in_flight_leave_and_running_commands_finish(tmp_path: Path) -> None:
     env = GatedEnv()
     with (
         serving(tmp_path, env, http_port=0) as running,
@@ -277,7 +275,7 @@ def test_s2_replies_in_flight_leave_and_running_commands_finish(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("waits", [(b"WAITPOS", b"1-9", b"0"), (b"WAIT", b"1", b"0")])
-def test_s2_who_waits_for_ever_is_told_that_it_did_not_come(
+def test_who_waits_for_ever_is_told_that_it_did_not_come(
     tmp_path: Path, waits: tuple[bytes, ...]
 ) -> None:
     with serving(tmp_path) as running, running.connect() as client:
@@ -288,7 +286,7 @@ def test_s2_who_waits_for_ever_is_told_that_it_did_not_come(
         assert client.rest() == b":0\r\n"
 
 
-def test_s2_what_takes_too_long_is_cut_off(tmp_path: Path) -> None:
+def test_what_takes_too_long_is_cut_off(tmp_path: Path) -> None:
     with process(tmp_path / "data", "shutdown_timeout_s=0.2") as running:
         fields = running.ready()
         with running.connect(fields) as client:
@@ -383,7 +381,7 @@ def test_running_out_of_descriptors_refuses_some_and_harms_nobody(
 # -- secrets ---------------------------------------------------------------------------------------
 
 
-def test_g3_the_password_is_nowhere_to_be_seen(tmp_path: Path) -> None:
+def test_the_password_is_nowhere_to_be_seen(tmp_path: Path) -> None:
     secret = "canary-7f3a"
     environ = {"MARRAM_PASSWORD": secret, "MARRAM_LOG_LEVEL": "debug"}
     with process(tmp_path / "data", environ=environ) as running:

@@ -67,7 +67,7 @@ def write(store: Store, key: bytes = b"k") -> int:
     return store.write(Batch(None, [put(0, key, b"v")]))
 
 
-def test_m1_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:
+def test_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:
     told: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
@@ -92,7 +92,7 @@ def test_without_a_sync_a_group_is_written_by_the_loop(tmp_path: Path, durabilit
     on_a_store(tmp_path, scenario, durability=durability)
 
 
-def test_m3_who_would_wait_anyway_is_synced_on_the_loop(tmp_path: Path) -> None:
+def test_who_would_wait_anyway_is_synced_on_the_loop(tmp_path: Path) -> None:
     threads: list[str] = []
 
     env = MemoryEnv(threads=True)
@@ -196,7 +196,7 @@ def test_checkpoints_beside_writers_hold_nobody_up_for_ever(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("alone", [False, True])
-def test_m2_a_failure_fails_everyone_who_waits_or_will(tmp_path: Path, alone: bool) -> None:
+def test_a_failure_fails_everyone_who_waits_or_will(tmp_path: Path, alone: bool) -> None:
     env = FaultyEnv(posix_env())
     told: list[tuple[str, int]] = []
 

@@ -32,7 +32,7 @@ def toml(tmp_path: Path):  # type: ignore[no-untyped-def]
     return write
 
 
-def test_g1_flags_beat_environment_beats_file_beats_defaults(toml) -> None:  # type: ignore[no-untyped-def]
+def test_flags_beat_environment_beats_file_beats_defaults(toml) -> None:  # type: ignore[no-untyped-def]
     file = toml("resp_port = 1\nhttp_port = 1\nframe_port = 1\n")
     config = load(
         {"resp_port": "3", "host": None}, {"MARRAM_RESP_PORT": "2", "MARRAM_HTTP_PORT": "2"}, file
@@ -63,13 +63,13 @@ def test_the_file_is_named_by_flag_then_environment_then_found_here(
         ({"zzz": "1"}, {}, "unknown option --zzz"),
     ],
 )
-def test_g2_an_unknown_name_is_an_error_with_a_suggestion(
+def test_an_unknown_name_is_an_error_with_a_suggestion(
     flags: dict[str, str], environ: dict[str, str], message: str
 ) -> None:
     assert refusal(flags, environ).endswith(message)
 
 
-def test_g2_an_unknown_key_of_the_file_is_named_with_the_file(toml) -> None:  # type: ignore[no-untyped-def]
+def test_an_unknown_key_of_the_file_is_named_with_the_file(toml) -> None:  # type: ignore[no-untyped-def]
     file = toml("durabilty = 'sync'\n")
     assert refusal({}, {}, file) == (f"{file}: unknown option durabilty; did you mean durability?")
 
@@ -135,7 +135,7 @@ def test_every_option_has_help_a_flag_and_a_variable() -> None:
         assert option.convert(option.default, option.name) == option.default
 
 
-def test_g3_a_password_shows_in_no_message_and_no_repr(tmp_path: Path) -> None:
+def test_a_password_shows_in_no_message_and_no_repr(tmp_path: Path) -> None:
     config = load({}, {"MARRAM_PASSWORD": "canary"})
     assert config.password == "canary"
     assert "canary" not in repr(config)
@@ -150,7 +150,7 @@ def test_g3_a_password_shows_in_no_message_and_no_repr(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.168.1.5", "example.org"])
-def test_g4_a_network_address_needs_a_password_or_the_long_option(host: str) -> None:
+def test_a_network_address_needs_a_password_or_the_long_option(host: str) -> None:
     with pytest.raises(InvalidArgument, match="without a password"):
         ServerConfig(host=host).check_exposure()
     ServerConfig(host=host, password="x").check_exposure()
@@ -158,7 +158,7 @@ def test_g4_a_network_address_needs_a_password_or_the_long_option(host: str) -> 
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.9.9.9", "::1", "localhost", "LOCALHOST"])
-def test_g4_loopback_needs_none(host: str) -> None:
+def test_loopback_needs_none(host: str) -> None:
     assert is_loopback(host)
     ServerConfig(host=host).check_exposure()
 

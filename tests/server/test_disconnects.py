@@ -82,7 +82,7 @@ def post(*words: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("have_epoll", [True, False])
-def test_w3_an_element_is_not_given_to_a_client_that_has_disconnected(
+def test_an_element_is_not_given_to_a_client_that_has_disconnected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, have_epoll: bool
 ) -> None:
     monkeypatch.setattr(app, "HAVE_EPOLL", have_epoll and app.HAVE_EPOLL)
@@ -93,7 +93,7 @@ def test_w3_an_element_is_not_given_to_a_client_that_has_disconnected(
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "auto"])
-def test_w3_nor_with_tls(tmp_path: Path, loop: str) -> None:
+def test_nor_with_tls(tmp_path: Path, loop: str) -> None:
     authority = pytest.importorskip("trustme").CA()
     issued = authority.issue_cert("127.0.0.1")
     issued.private_key_pem.write_to_path(tmp_path / "key")
@@ -112,9 +112,7 @@ def test_w3_nor_with_tls(tmp_path: Path, loop: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["resp", "frame"])
-def test_n3_a_request_on_its_way_to_a_server_that_stops_is_answered(
-    tmp_path: Path, kind: str
-) -> None:
+def test_a_request_on_its_way_to_a_server_that_stops_is_answered(tmp_path: Path, kind: str) -> None:
     frame = encode_request(Op.PUT, b"k", b"v")
     request, answer = (
         (wire(b"SET", b"k", b"v"), b"+OK\r\n") if kind == "resp" else (frame, encode_ok())

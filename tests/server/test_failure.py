@@ -31,7 +31,7 @@ def in_doubt(reply: object) -> bool:
     return isinstance(reply, ErrorReply) and reply.code == "OUTCOMEUNKNOWN"
 
 
-def test_m2_a_failed_sync_leaves_writes_in_doubt_and_reads_of_settled_keys_answered(
+def test_a_failed_sync_leaves_writes_in_doubt_and_reads_of_settled_keys_answered(
     failing: tuple[Running, FaultyEnv],
 ) -> None:
     running, env = failing
@@ -50,7 +50,7 @@ def test_m2_a_failed_sync_leaves_writes_in_doubt_and_reads_of_settled_keys_answe
     assert running.call(lambda server: server.why_not_ready()) is not None
 
 
-def test_m2_a_read_whose_leader_was_not_confirmed_is_not_answered(
+def test_a_read_whose_leader_was_not_confirmed_is_not_answered(
     failing: tuple[Running, FaultyEnv],
 ) -> None:
     running, env = failing
@@ -63,7 +63,7 @@ def test_m2_a_read_whose_leader_was_not_confirmed_is_not_answered(
         assert in_doubt(client.reply())
 
 
-def test_m2_who_asked_for_no_replies_is_told_nothing_of_those(
+def test_who_asked_for_no_replies_is_told_nothing_of_those(
     failing: tuple[Running, FaultyEnv],
 ) -> None:
     running, env = failing
@@ -75,7 +75,7 @@ def test_m2_who_asked_for_no_replies_is_told_nothing_of_those(
         assert client.ask(b"PING") == Simple("PONG")
 
 
-def test_m2_everybody_who_waits_is_told(tmp_path: Path) -> None:
+def test_everybody_who_waits_is_told(tmp_path: Path) -> None:
     gate = GatedEnv()
     env = FaultyEnv(gate)
     with serving(tmp_path, env) as running:
@@ -124,7 +124,7 @@ def test_frames_and_http_say_it_too(failing: tuple[Running, FaultyEnv]) -> None:
     web.close()
 
 
-def test_m2_an_http_write_in_flight_is_in_doubt(failing: tuple[Running, FaultyEnv]) -> None:
+def test_an_http_write_in_flight_is_in_doubt(failing: tuple[Running, FaultyEnv]) -> None:
     running, env = failing
     env.add(Fault("sync_data", "*logfile*", times=None))
     web = http.client.HTTPConnection(*running.address("http"), timeout=20)

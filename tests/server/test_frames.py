@@ -94,7 +94,7 @@ def test_a_pipeline_is_answered_in_order_at_any_cut(running: Running) -> None:
         assert [frames.reply().payload for _ in range(2000)] == [b"%d" % n for n in range(2000)]
 
 
-def test_n1_a_put_is_answered_once_it_is_on_disk(tmp_path: Path) -> None:
+def test_a_put_is_answered_once_it_is_on_disk(tmp_path: Path) -> None:
     env = GatedEnv()
     with serving(tmp_path, env, **ON) as running, Frames(running) as frames:
         env.close_gate()
@@ -128,7 +128,7 @@ def test_a_refused_request_leaves_the_connection_usable(tmp_path: Path) -> None:
         b"GET / HTTP/1.1\r\n\r\n",
     ],
 )
-def test_n3_a_malformed_frame_is_answered_after_what_came_before_and_ends_it(
+def test_a_malformed_frame_is_answered_after_what_came_before_and_ends_it(
     running: Running, malformed: bytes
 ) -> None:
     with Frames(running) as frames:
@@ -195,7 +195,7 @@ def test_a_slow_reader_is_not_run_and_then_gets_all(running: Running) -> None:
         assert all(frames.reply().payload == value for _ in range(50))
 
 
-def test_n4_a_whole_pipeline_may_be_sent_before_a_reply_is_read(running: Running) -> None:
+def test_a_whole_pipeline_may_be_sent_before_a_reply_is_read(running: Running) -> None:
     value = bytes(1 << 20)
     pair = encode_request(Op.GET, b"big") + encode_request(Op.PUT, b"other", value)
     with Frames(running) as frames:

@@ -118,7 +118,7 @@ def test_a_scan_shows_one_moment_in_either_order(kv: KVStub) -> None:
         (lambda kv: next(kv.Watch(WatchRequest(after="7"))), "epoch-sequence"),
     ],
 )
-def test_k1_what_is_wrong_is_said(kv: KVStub, call: Callable[[KVStub], Any], said: str) -> None:
+def test_what_is_wrong_is_said(kv: KVStub, call: Callable[[KVStub], Any], said: str) -> None:
     code, text, about = refusal(lambda: call(kv))
     assert (code, about["x-marram-error"]) == (StatusCode.INVALID_ARGUMENT, "bad_request")
     assert said in text

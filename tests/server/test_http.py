@@ -129,7 +129,7 @@ def test_the_examples_of_the_contract(web: Web) -> None:
     assert web.ask("GET", "/v1/stats").body["num_keys"] == 0
 
 
-def test_u3_writes_name_their_position(web: Web) -> None:
+def test_writes_name_their_position(web: Web) -> None:
     first = web.put("a", b"1").headers["x-marram-position"]
     second = web.ask("POST", "/v1/batch", {"ops": [{"op": "delete", "key": "a"}]})
     epoch, sequence = first.split("-")
@@ -243,7 +243,7 @@ NO_OPS = b'{"ops": []}'
         ("GET", "/v1/kv?prefix_base64=@", None, {}, 400, "bad_request"),
     ],
 )  # fmt: skip
-def test_u2_what_is_refused_has_its_status_and_changes_nothing(
+def test_what_is_refused_has_its_status_and_changes_nothing(
     quick: Web,
     method: str,
     path: str,
@@ -276,7 +276,7 @@ def test_a_405_names_the_methods_there_are(quick: Web) -> None:
     assert set(allowed.split(", ")) == {"GET", "HEAD", "PUT", "DELETE"}
 
 
-def test_u4_a_body_is_read_to_its_limit_and_no_further(tmp_path: Path) -> None:
+def test_a_body_is_read_to_its_limit_and_no_further(tmp_path: Path) -> None:
     with serving(tmp_path, http_port=0, http_max_body_bytes=1000) as running, Web(running) as web:
         fits = b'{"value": ""}' + b" " * (1000 - 13)
         assert web.ask("PUT", "/v1/kv/k", fits).status == 200
@@ -311,16 +311,14 @@ def test_u4_a_body_is_read_to_its_limit_and_no_further(tmp_path: Path) -> None:
         b"Transfer-Encoding: chunked\r\n\r\nzz\r\n",
     ],
 )
-def test_l1_what_is_not_http_gets_a_400_and_the_connection_ends(
-    quick: Web, request_: bytes
-) -> None:
+def test_what_is_not_http_gets_a_400_and_the_connection_ends(quick: Web, request_: bytes) -> None:
     answer = raw(quick.running, request_)
     assert answer.startswith(b"HTTP/1.1 400 ")
     assert b'"code": "bad_request"' in answer
     assert quick.ask("GET", "/v1/health").status == 200
 
 
-def test_l1_too_many_headers_are_refused(quick: Web) -> None:
+def test_too_many_headers_are_refused(quick: Web) -> None:
     headers = b"".join(b"X-%d: 1\r\n" % n for n in range(101))
     answer = raw(quick.running, b"GET /v1/health HTTP/1.1\r\nHost: localhost\r\n" + headers)
     assert answer.startswith(b"HTTP/1.1 431 ")
@@ -344,7 +342,7 @@ def test_garbage_ends_only_its_own_connection(quick: Web) -> None:
         b'Content-Length: 13\r\n\r\n{"val',
     ],
 )
-def test_l2_a_request_that_does_not_arrive_ends_its_connection(
+def test_a_request_that_does_not_arrive_ends_its_connection(
     tmp_path: Path, beginning: bytes
 ) -> None:
     with serving(tmp_path, http_port=0, http_request_timeout_s=30) as running:
@@ -377,7 +375,7 @@ def test_l2_a_request_that_does_not_arrive_ends_its_connection(
         ("/v1/kv/" + "k" * 300_000, {}, 414),
     ],
 )
-def test_l3_who_is_refused_while_sending_can_read_why(
+def test_who_is_refused_while_sending_can_read_why(
     tmp_path: Path, loop: str, path: str, headers: dict[str, str], status: int
 ) -> None:
     options = {"password": "right", "http_max_body_bytes": 1000, "loop": loop}
@@ -386,7 +384,7 @@ def test_l3_who_is_refused_while_sending_can_read_why(
         assert web.ask("PUT", path, bytes(30 << 20), {**right, **headers}).status == status
 
 
-def test_l3_the_rest_of_a_refused_request_has_its_time(tmp_path: Path) -> None:
+def test_the_rest_of_a_refused_request_has_its_time(tmp_path: Path) -> None:
     with (
         serving(tmp_path, http_port=0, http_request_timeout_s=5) as running,
         running.connect("http") as client,
@@ -401,7 +399,7 @@ def test_l3_the_rest_of_a_refused_request_has_its_time(tmp_path: Path) -> None:
         assert running.call(lambda server: len(server._doors[0].server_state.connections)) == 0
 
 
-def test_l2_an_answer_that_is_not_taken_ends_its_connection(tmp_path: Path) -> None:
+def test_an_answer_that_is_not_taken_ends_its_connection(tmp_path: Path) -> None:
     with serving(tmp_path, http_port=0, http_request_timeout_s=5) as running, Web(running) as web:
         assert web.put("k", bytes(20 << 20)).status == 200
         with running.connect("http") as idler:
@@ -449,7 +447,7 @@ def test_too_many_connections_get_a_503(tmp_path: Path) -> None:
         ("~-._!$&'()*,=:@", b"~-._!$&'()*,=:@"),
     ],
 )
-def test_u1_a_key_is_one_segment_decoded_once(quick: Web, path: str, key: bytes) -> None:
+def test_a_key_is_one_segment_decoded_once(quick: Web, path: str, key: bytes) -> None:
     assert quick.put(path, b"v").status == 200
     with quick.running.connect() as resp:
         assert resp.ask(b"KEYS", b"*") == [key]
@@ -596,7 +594,7 @@ def test_concurrent_checks_let_one_of_them_win(web: Web) -> None:
 # -- committing ------------------------------------------------------------------------------------
 
 
-def test_u3_a_write_is_answered_once_it_is_on_disk_and_so_is_who_reads_it(tmp_path: Path) -> None:
+def test_a_write_is_answered_once_it_is_on_disk_and_so_is_who_reads_it(tmp_path: Path) -> None:
     env = GatedEnv()
     put = (
         b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
@@ -626,11 +624,11 @@ def test_u3_a_write_is_answered_once_it_is_on_disk_and_so_is_who_reads_it(tmp_pa
 @pytest.mark.parametrize(
     "host", ["localhost", "LOCALHOST:80", "127.0.0.1:1", "[::1]:5", "192.168.1.2", "a.localhost"]
 )
-def test_a1_this_machines_names_and_addresses_are_answered(quick: Web, host: str) -> None:
+def test_this_machines_names_and_addresses_are_answered(quick: Web, host: str) -> None:
     assert quick.ask("GET", "/v1/health", headers={"Host": host}).status == 200
 
 
-def test_a1_allowed_hosts_are_answered(tmp_path: Path) -> None:
+def test_allowed_hosts_are_answered(tmp_path: Path) -> None:
     named = serving(tmp_path, http_port=0, allowed_hosts=["Store.Example"])
     with named as running, Web(running) as web:
         for host, status in (("store.example:80", 200), ("other.example", 421)):
@@ -645,7 +643,7 @@ def test_a_page_of_this_very_server_may_write(quick: Web) -> None:
     assert quick.ask("PUT", "/v1/kv/k", b'{"value": ""}', same).status == 200
 
 
-def test_a2_with_a_password_everything_but_the_probes_wants_it(tmp_path: Path) -> None:
+def test_with_a_password_everything_but_the_probes_wants_it(tmp_path: Path) -> None:
     right = {"Authorization": "Basic " + base64.b64encode(b"any:ses:ame").decode()}
     bearer = {"Authorization": "Bearer ses:ame"}
     with serving(tmp_path, http_port=0, password="ses:ame") as running, Web(running) as web:
@@ -705,7 +703,7 @@ def test_connections_survive_many_requests_and_pipelining(quick: Web) -> None:
         assert client.rest().count(b"HTTP/1.1 200 OK") == 51
 
 
-def test_l4_who_offers_another_protocol_is_answered_in_this_one(quick: Web) -> None:
+def test_who_offers_another_protocol_is_answered_in_this_one(quick: Web) -> None:
     offer = b"Host: localhost\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n"
     put = b"PUT /v1/kv/k HTTP/1.1\r\nContent-Type: application/json\r\n" + offer
     body = b'{"value": "MQ=="}'

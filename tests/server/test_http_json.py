@@ -83,7 +83,7 @@ def test_put_takes_a_ttl_in_seconds() -> None:
         ({"value": "", "tll": 5}, "unknown member 'tll' in the body (known: value, encoding, ttl)"),
     ],
 )
-def test_j1_a_bad_put_is_a_400_that_says_why(body: Any, message: str) -> None:
+def test_a_bad_put_is_a_400_that_says_why(body: Any, message: str) -> None:
     status, said = refusal(put, body)
     assert (status, said[: len(message)]) == (400, message)
 
@@ -129,7 +129,7 @@ def test_a_batch_is_puts_deletes_and_checks() -> None:
         ({"op": "check", "key": "a", "exists": 1}, "ops[1]: 'exists' must be true or false"),
     ],
 )
-def test_j1_a_bad_operation_is_named_by_its_index(op: Any, message: str) -> None:
+def test_a_bad_operation_is_named_by_its_index(op: Any, message: str) -> None:
     status, said = refusal(batch, {"op": "delete", "key": "fine"}, op)
     assert (status, said[: len(message)]) == (400, message)
 
@@ -186,7 +186,7 @@ def outcome(read: Callable[..., Any], *args: Any) -> Any:
         return error
 
 
-def test_j1_j2_mutated_bodies_give_values_or_http_errors_and_nothing_else() -> None:
+def test_mutated_bodies_give_values_or_http_errors_and_nothing_else() -> None:
     draw = random.Random(SEED)
     refused = 0
     for _ in range(FUZZ_CASES):

@@ -28,7 +28,7 @@ def lines(form: str, level: str = "info") -> list[str]:
     return stream.getvalue().splitlines()
 
 
-def test_h1_json_is_one_ascii_object_a_record() -> None:
+def test_json_is_one_ascii_object_a_record() -> None:
     records = [json.loads(line) for line in lines("json")]
     assert [record["event"] for record in records] == ["client came", f"key {HOSTILE}", "broke"]
     assert records[0]["client"] == HOSTILE
@@ -40,7 +40,7 @@ def test_h1_json_is_one_ascii_object_a_record() -> None:
     assert all(line.isascii() and "\x1b" not in line for line in lines("json"))
 
 
-def test_h1_lines_for_people_escape_what_clients_sent() -> None:
+def test_lines_for_people_escape_what_clients_sent() -> None:
     shown_lines = lines("human")
     assert shown_lines[0].endswith(r"test: client came  client=a\r\nb\x1b[31m\u202ered  count=3")
     assert r"warning test: key a\r\nb\x1b[31m\u202ered" in shown_lines[1]
@@ -71,7 +71,7 @@ def test_what_was_set_up_is_taken_down() -> None:
         (b"x" * 70, "x" * 64 + "... (70 bytes)"),
     ],
 )
-def test_h3_shown_is_short_and_printable(data: bytes, text: str) -> None:
+def test_shown_is_short_and_printable(data: bytes, text: str) -> None:
     assert shown(data) == text
 
 
@@ -81,7 +81,7 @@ def record_at(second: float, name: str) -> logging.LogRecord:
     return record
 
 
-def test_h2_floods_are_cut_and_counted() -> None:
+def test_floods_are_cut_and_counted() -> None:
     repeats = RepeatFilter()
     written = sum(repeats.filter(record_at(5.0 + n / 1000, "error")) for n in range(100))
     assert written == REPEATS_MAX
@@ -94,7 +94,7 @@ def test_h2_floods_are_cut_and_counted() -> None:
     assert not hasattr(after_that, "marram_fields")
 
 
-def test_h2_different_floods_cost_bounded_memory() -> None:
+def test_different_floods_cost_bounded_memory() -> None:
     repeats = RepeatFilter()
     for number in range(5000):
         repeats.filter(record_at(5.0, f"error {number}"))

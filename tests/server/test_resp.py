@@ -120,7 +120,7 @@ def test_resetstat_forgets_the_bytes_of_clients_but_goes_on_counting(running: Ru
 # -- holding ---------------------------------------------------------------------------------------
 
 
-def test_n1_a_write_is_answered_once_it_is_on_disk(gated: tuple[Running, GatedEnv]) -> None:
+def test_a_write_is_answered_once_it_is_on_disk(gated: tuple[Running, GatedEnv]) -> None:
     running, env = gated
     with running.connect() as writer:
         env.close_gate()
@@ -132,7 +132,7 @@ def test_n1_a_write_is_answered_once_it_is_on_disk(gated: tuple[Running, GatedEn
         assert writer.reply() == OK
 
 
-def test_n1_replies_before_a_held_one_leave_and_those_behind_wait(
+def test_replies_before_a_held_one_leave_and_those_behind_wait(
     gated: tuple[Running, GatedEnv],
 ) -> None:
     running, env = gated
@@ -152,7 +152,7 @@ def test_n1_replies_before_a_held_one_leave_and_those_behind_wait(
         assert client.replies(4) == [OK, b"1", Simple("PONG"), b"later"]
 
 
-def test_n1_a_read_waits_for_the_write_it_reveals_and_no_other(
+def test_a_read_waits_for_the_write_it_reveals_and_no_other(
     gated: tuple[Running, GatedEnv],
 ) -> None:
     running, env = gated
@@ -169,7 +169,7 @@ def test_n1_a_read_waits_for_the_write_it_reveals_and_no_other(
         assert writer.reply() == OK
 
 
-def test_n1_groups_release_each_connections_replies_in_order(
+def test_groups_release_each_connections_replies_in_order(
     gated: tuple[Running, GatedEnv],
 ) -> None:
     running, env = gated
@@ -191,7 +191,7 @@ def test_n1_groups_release_each_connections_replies_in_order(
         client.socket.close()
 
 
-def test_n1_a_group_releases_its_own_replies_and_no_later_ones(
+def test_a_group_releases_its_own_replies_and_no_later_ones(
     gated: tuple[Running, GatedEnv],
 ) -> None:
     running, env = gated
@@ -235,7 +235,7 @@ def test_messages_reach_subscribers_in_order_with_their_own_replies(running: Run
         assert listener.reply() == 1
 
 
-def test_n2_a_subscriber_that_does_not_read_is_cut_off(tmp_path: Path) -> None:
+def test_a_subscriber_that_does_not_read_is_cut_off(tmp_path: Path) -> None:
     with (
         serving(tmp_path, pubsub_output_limit_bytes=MIB) as running,
         Client(running.address(), small_buffers=True) as idler,
@@ -252,7 +252,7 @@ def test_n2_a_subscriber_that_does_not_read_is_cut_off(tmp_path: Path) -> None:
         assert running.call(lambda server: server.clients.cut_off) == 1
 
 
-def test_n2_a_slow_subscriber_may_be_late_for_the_soft_time_only(tmp_path: Path) -> None:
+def test_a_slow_subscriber_may_be_late_for_the_soft_time_only(tmp_path: Path) -> None:
     options = {"pubsub_output_soft_bytes": MIB, "pubsub_output_soft_s": 5}
     with (
         serving(tmp_path, **options) as running,
@@ -282,7 +282,7 @@ def the_connection(server: Server, client: Client) -> Connection:
     return next(c for c in server.clients.connections if c.session.address == where)
 
 
-def test_n2_a_client_that_does_not_read_is_not_run_and_then_gets_all(running: Running) -> None:
+def test_a_client_that_does_not_read_is_not_run_and_then_gets_all(running: Running) -> None:
     value = bytes(MIB // 4)
     with Client(running.address(), small_buffers=True) as client:
         assert client.ask(b"SET", b"big", value) == OK
@@ -299,7 +299,7 @@ def test_n2_a_client_that_does_not_read_is_not_run_and_then_gets_all(running: Ru
         sender.join()
 
 
-def test_n4_a_whole_pipeline_may_be_sent_before_a_reply_is_read(running: Running) -> None:
+def test_a_whole_pipeline_may_be_sent_before_a_reply_is_read(running: Running) -> None:
     value = bytes(MIB)
     with running.connect() as client:
         assert client.ask(b"SET", b"big", value) == OK
@@ -310,7 +310,7 @@ def test_n4_a_whole_pipeline_may_be_sent_before_a_reply_is_read(running: Running
         assert client.ask(b"STRLEN", b"other") == MIB
 
 
-def test_n4_a_client_may_pipeline_behind_a_command_that_it_ends_elsewhere(running: Running) -> None:
+def test_a_client_may_pipeline_behind_a_command_that_it_ends_elsewhere(running: Running) -> None:
     with running.connect() as client, running.connect() as other:
         number = client.ask(b"CLIENT", b"ID")
         client.send(wire(b"WAIT", b"1", b"0") + wire(b"SET", b"k", bytes(MIB)) * 20)
@@ -318,7 +318,7 @@ def test_n4_a_client_may_pipeline_behind_a_command_that_it_ends_elsewhere(runnin
         assert client.replies(21) == [0, *[OK] * 20]
 
 
-def test_n4_past_the_limit_a_client_that_does_not_read_is_cut_off(tmp_path: Path) -> None:
+def test_past_the_limit_a_client_that_does_not_read_is_cut_off(tmp_path: Path) -> None:
     with (
         serving(tmp_path, max_request_bytes=2 * MIB) as running,
         running.connect() as client,
@@ -329,7 +329,7 @@ def test_n4_past_the_limit_a_client_that_does_not_read_is_cut_off(tmp_path: Path
         assert running.call(lambda server: server.clients.cut_off) == 1
 
 
-def test_n4_a_client_that_reads_slowly_is_held_back_and_not_cut_off(tmp_path: Path) -> None:
+def test_a_client_that_reads_slowly_is_held_back_and_not_cut_off(tmp_path: Path) -> None:
     pair = wire(b"GET", b"big") + wire(b"SET", b"other", bytes(MIB // 4))
     with (
         serving(tmp_path, max_request_bytes=16 * MIB) as running,
@@ -344,7 +344,7 @@ def test_n4_a_client_that_reads_slowly_is_held_back_and_not_cut_off(tmp_path: Pa
         sender.join()
 
 
-def test_n2_held_replies_are_bounded_and_then_all_come(gated: tuple[Running, GatedEnv]) -> None:
+def test_held_replies_are_bounded_and_then_all_come(gated: tuple[Running, GatedEnv]) -> None:
     running, env = gated
     value = bytes(MIB // 8)
     with running.connect() as client:
@@ -524,7 +524,7 @@ def test_every_connection_is_looked_at_once_a_second(count: int) -> None:
 # -- endings ---------------------------------------------------------------------------------------
 
 
-def test_n3_a_protocol_error_is_answered_after_what_came_before_and_ends_it(
+def test_a_protocol_error_is_answered_after_what_came_before_and_ends_it(
     running: Running,
 ) -> None:
     with running.connect() as client:
@@ -534,7 +534,7 @@ def test_n3_a_protocol_error_is_answered_after_what_came_before_and_ends_it(
         assert other.ask(b"GET", b"k") == b"v"
 
 
-def test_n3_quit_is_answered_and_ends_it(running: Running) -> None:
+def test_quit_is_answered_and_ends_it(running: Running) -> None:
     with running.connect() as client:
         client.send(wire(b"SET", b"k", b"v") + wire(b"QUIT") + wire(b"SET", b"k", b"w"))
         assert client.rest() == b"+OK\r\n+OK\r\n"

@@ -105,7 +105,7 @@ def test_who_is_refused_is_told_why_on_one_side_or_the_other(
         marram.connect(url(running).replace("marrams", "marram").rstrip("?"), timeout_s=5)
 
 
-def test_t1_files_that_change_count_for_who_comes_next(
+def test_files_that_change_count_for_who_comes_next(
     office: Office, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     own = office.issue("server", "elsewhere.example")
@@ -124,7 +124,7 @@ def test_t1_files_that_change_count_for_who_comes_next(
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
-def test_t1_a_session_ends_with_the_authority_that_it_was_trusted_by(
+def test_a_session_ends_with_the_authority_that_it_was_trusted_by(
     running: Running, office: Office, tmp_path: Path, version: ssl.TLSVersion
 ) -> None:
     me = office.issue("me")

@@ -108,7 +108,7 @@ ROADS: Final[dict[str, Callable[[Any], object]]] = {
 
 
 @pytest.mark.parametrize("road", ROADS)
-def test_n1_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], road: str) -> None:
+def test_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], road: str) -> None:
     db, other = both
     other.clear()
     other.put(b"k", b"1")
@@ -126,7 +126,7 @@ def test_n1_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], roa
     assert db.get(b"k") is None
 
 
-def test_n1_a_transaction_and_a_batch_are_seen(both: tuple[Any, Any]) -> None:
+def test_a_transaction_and_a_batch_are_seen(both: tuple[Any, Any]) -> None:
     db, other = both
     for number, begin in enumerate((other.transaction, other.batch)):
         assert db.get(b"t%d" % number) is None
@@ -135,7 +135,7 @@ def test_n1_a_transaction_and_a_batch_are_seen(both: tuple[Any, Any]) -> None:
         assert db.get(b"t%d" % number) == b"v"
 
 
-def test_n2_a_key_is_gone_when_its_time_is_over(both: tuple[Any, Any]) -> None:
+def test_a_key_is_gone_when_its_time_is_over(both: tuple[Any, Any]) -> None:
     db, other = both
     other.put(b"short", b"v", ttl=0.2)
     found: bytes | None = b"v"
@@ -150,7 +150,7 @@ def test_n2_a_key_is_gone_when_its_time_is_over(both: tuple[Any, Any]) -> None:
     assert db.get(b"short") == b"v"
 
 
-def test_n1_other_keyspaces_have_their_own_values(both: tuple[Any, Any]) -> None:
+def test_other_keyspaces_have_their_own_values(both: tuple[Any, Any]) -> None:
     db, other = both
     db.put(b"k", b"0")
     db.keyspace(1).put(b"k", b"1")
@@ -160,7 +160,7 @@ def test_n1_other_keyspaces_have_their_own_values(both: tuple[Any, Any]) -> None
     assert (db.get(b"k"), db.keyspace(1).get(b"k")) == (b"0", None)
 
 
-def test_t2_who_has_the_directory_alone_meanwhile_is_seen_too(tmp_path: Path) -> None:
+def test_who_has_the_directory_alone_meanwhile_is_seen_too(tmp_path: Path) -> None:
     with open_shared(tmp_path) as db:
         db.put(b"k", b"v")
         assert db.get(b"k") == b"v"
@@ -211,7 +211,7 @@ def unchanged() -> SimpleNamespace:
     return SimpleNamespace(counts=counts, count_of=lambda key: 0, has_deadlines=lambda: False)
 
 
-def test_n3_what_is_read_often_stays_within_the_limit() -> None:
+def test_what_is_read_often_stays_within_the_limit() -> None:
     versions: Any = unchanged()
     near = NearCache(versions, 100_000, tells_uses=False)
     for number in range(1000):
@@ -224,7 +224,7 @@ def test_n3_what_is_read_often_stays_within_the_limit() -> None:
     assert isinstance(near.get(b"large"), Unknown)
 
 
-def test_n4_an_owner_that_evicts_by_uses_hears_of_them() -> None:
+def test_an_owner_that_evicts_by_uses_hears_of_them() -> None:
     versions: Any = unchanged()
     now_ns = 1
     near = NearCache(versions, 100_000, tells_uses=True, now_ns=lambda: now_ns)

@@ -61,7 +61,7 @@ def test_a_stopped_owner_is_named_at_once(tmp_path: Path) -> None:
             os.kill(pid, signal.SIGCONT)
 
 
-def test_c2_what_is_wrong_with_a_store_is_raised_as_by_the_embedded_one(tmp_path: Path) -> None:
+def test_what_is_wrong_with_a_store_is_raised_as_by_the_embedded_one(tmp_path: Path) -> None:
     with pytest.raises(marram.NotAStore, match="does not exist"):
         shared(tmp_path, create=False)
     with pytest.raises(marram.InvalidArgument, match="did you mean 'durability'"):
@@ -77,7 +77,7 @@ def test_c2_what_is_wrong_with_a_store_is_raised_as_by_the_embedded_one(tmp_path
     assert caught.value.path == str(tmp_path / "data" / "version")
 
 
-def test_c2_errors_travel_with_what_they_know() -> None:
+def test_errors_travel_with_what_they_know() -> None:
     for error in (
         marram.Locked("in use", 7, "resp=1"),
         marram.Corruption("bad", "/a", 3),

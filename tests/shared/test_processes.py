@@ -92,7 +92,7 @@ def test_p1_nothing_acknowledged_is_lost_nor_read_too_old_whoever_is_killed(tmp_
     assert "Traceback" not in (directory / "owner.log").read_text()
 
 
-def test_c1_of_many_that_come_at_once_one_starts_an_owner(tmp_path: Path) -> None:
+def test_of_many_that_come_at_once_one_starts_an_owner(tmp_path: Path) -> None:
     found: list[int] = []
 
     def come(number: int) -> None:
@@ -142,7 +142,7 @@ def test_an_owner_that_ends_in_between_is_not_noticed(tmp_path: Path) -> None:
         assert db.stats()["durability"] == "none"
 
 
-def test_c4_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
+def test_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with open_shared(tmp_path, durability="none") as db:
@@ -201,7 +201,7 @@ def test_a_directory_that_is_removed_takes_no_more_writes(tmp_path: Path) -> Non
             assert list(db) == [b"new"]
 
 
-def test_h2_whoever_starts_the_next_owner_starts_it_with_the_same_options(tmp_path: Path) -> None:
+def test_whoever_starts_the_next_owner_starts_it_with_the_same_options(tmp_path: Path) -> None:
     with open_shared(tmp_path, durability="interval", interval_ms=7) as db:
         other = marram.open(tmp_path / "data", shared=True, linger_s=LINGER_S)
         db.close()

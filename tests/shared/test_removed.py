@@ -59,7 +59,7 @@ WAYS: Final = [
 
 
 @pytest.mark.parametrize(("removal", "is_killed"), WAYS)
-def test_o4_a_newcomer_is_let_in_and_nothing_older_is_read(
+def test_a_newcomer_is_let_in_and_nothing_older_is_read(
     tmp_path: Path, removal: str, is_killed: bool
 ) -> None:
     directory = tmp_path / "data"

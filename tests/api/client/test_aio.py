@@ -58,7 +58,7 @@ def test_tasks_share_one_connection(tmp_path):
         run(lambda: main(running))
 
 
-def test_s1_a_cancelled_call_takes_its_reply_with_it(tmp_path):
+def test_a_cancelled_call_takes_its_reply_with_it(tmp_path):
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"$1\r\na\r\n")
         await reader.readuntil(b"$1\r\nb\r\n")
@@ -75,7 +75,7 @@ def test_s1_a_cancelled_call_takes_its_reply_with_it(tmp_path):
     run(main)
 
 
-def test_r1_a_write_whose_connection_breaks_is_in_doubt():
+def test_a_write_whose_connection_breaks_is_in_doubt():
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"$1\r\nv\r\n")
 
@@ -87,7 +87,7 @@ def test_r1_a_write_whose_connection_breaks_is_in_doubt():
     run(main)
 
 
-def test_r2_calls_after_a_restart_go_to_the_new_server(tmp_path):
+def test_calls_after_a_restart_go_to_the_new_server(tmp_path):
     async def main() -> None:
         with Running(config_for(tmp_path)) as running:
             port = running.address()[1]
@@ -102,7 +102,7 @@ def test_r2_calls_after_a_restart_go_to_the_new_server(tmp_path):
     run(main)
 
 
-def test_r2_a_read_whose_connection_breaks_is_sent_again_once():
+def test_a_read_whose_connection_breaks_is_sent_again_once():
     seen = 0
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -265,7 +265,7 @@ async def open_snapshots(db: Any) -> int:
     return int(await db.call(Call([(b"INFO", b"marram")], read)))
 
 
-def test_v1_snapshots_that_are_dropped_or_cancelled_are_closed(tmp_path):
+def test_snapshots_that_are_dropped_or_cancelled_are_closed(tmp_path):
     async def main(running: Running) -> None:
         async with marram.connect_async(url_of(running)) as db:
             await db.put_many({b"%05d" % n: b"" for n in range(2500)})
@@ -288,7 +288,7 @@ def test_v1_snapshots_that_are_dropped_or_cancelled_are_closed(tmp_path):
         run(lambda: main(running))
 
 
-def test_s4_a_server_that_takes_nothing_holds_callers_back():
+def test_a_server_that_takes_nothing_holds_callers_back():
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await release.wait()
         while True:

@@ -79,7 +79,7 @@ REPLIES = st.recursive(
 
 @settings(max_examples=deep(400))
 @given(st.sampled_from(CALLS), REPLIES)
-def test_w3_any_reply_is_a_value_or_an_error_of_the_library(call, reply):
+def test_any_reply_is_a_value_or_an_error_of_the_library(call, reply):
     try:
         call.read([reply] * len(call.commands))
     except Error as error:
@@ -93,7 +93,7 @@ def test_an_error_reply_is_raised(call):
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.commands[0][0].decode())
-def test_w1_whatever_writes_is_one_command(call):
+def test_whatever_writes_is_one_command(call):
     if call.writes:
         assert len(call.commands) == 1
 

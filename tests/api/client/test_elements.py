@@ -396,14 +396,14 @@ CALLS = list(every_call())
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.commands[0][0].decode())
-def test_m1_at_most_one_command_of_a_call_writes(call):
+def test_at_most_one_command_of_a_call_writes(call):
     writing = [command for command in call.commands if TABLE[command[0].lower()].writes]
     assert len(writing) == call.writes
 
 
 @settings(max_examples=deep(200))
 @given(st.sampled_from(CALLS), REPLIES)
-def test_m3_any_reply_is_a_value_or_an_error_of_the_library(call, reply):
+def test_any_reply_is_a_value_or_an_error_of_the_library(call, reply):
     with contextlib.suppress(marram.Error):
         call.read([reply] * len(call.commands))
 

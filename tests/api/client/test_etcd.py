@@ -116,7 +116,7 @@ KEYS = st.binary(min_size=1, max_size=2)
     model=st.dictionaries(KEYS, st.just(b"old")),
     ops=st.lists(st.tuples(st.sampled_from(["put", "delete", "range"]), KEYS, KEYS), max_size=12),
 )
-def test_k1_a_batch_comes_to_the_same_though_each_key_is_told_once(model, ops: list[Op]) -> None:
+def test_a_batch_comes_to_the_same_though_each_key_is_told_once(model, ops: list[Op]) -> None:
     expected, changes = dict(model), Changes()
     for kind, key, other in ops:
         if kind == "put":
@@ -150,7 +150,7 @@ def ranges_of(db: Any, start: bytes, stop: bytes | None) -> list[Any]:
         ]
 
 
-def test_e3_a_range_has_the_same_keys_as_in_a_store_of_marrams_own(tmp_path):
+def test_a_range_has_the_same_keys_as_in_a_store_of_marrams_own(tmp_path):
     pairs = dict.fromkeys((b"\x00", b"\x00\x00", b"a", b"b"), b"")
     with etcd(tmp_path) as server, marram.connect(f"etcd://{server.address}") as db:
         with marram.open(tmp_path / "store") as own:
@@ -229,7 +229,7 @@ def test_a_position_of_another_cluster_is_not_taken_for_this_ones(db):
 # -- connections -----------------------------------------------------------------------------------
 
 
-def test_l1_a_write_whose_answer_is_lost_is_in_doubt_and_is_not_sent_again(db):
+def test_a_write_whose_answer_is_lost_is_in_doubt_and_is_not_sent_again(db):
     host, _, port = shared().address.rpartition(":")
     prefix = db.__reduce__()[1][0].rpartition("/")[0].rpartition("/")[2]
     failures: list[BaseException] = []
@@ -275,7 +275,7 @@ class Broken(grpc.RpcError):
         return self._answer[1]
 
 
-def test_l1_a_write_is_refused_if_etcd_says_so_and_else_in_doubt():
+def test_a_write_is_refused_if_etcd_says_so_and_else_in_doubt():
     codes, reset = grpc.StatusCode, "Received RST_STREAM with error code 2"
     unknown, refused = marram.OutcomeUnknown, marram.ServerError
     for code, text, written, read in (
@@ -308,7 +308,7 @@ def test_a_call_without_an_answer_ends_in_time():
         relay.heal()
 
 
-def test_l1_the_next_member_is_asked_if_one_is_not_there():
+def test_the_next_member_is_asked_if_one_is_not_there():
     url = shared_url().replace("etcd://", "etcd://127.0.0.1:1,")
     with marram.connect(url) as db:
         db.put(b"k", b"v")
@@ -333,7 +333,7 @@ def test_a_handle_and_its_feed_go_on_after_a_restart(tmp_path):
         changes.close()
 
 
-def test_l2_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):
+def test_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):
     with etcd(tmp_path) as server:
         login, auth = messages.AuthenticateRequest, "/etcdserverpb.Auth"  # all take two strings
         server.ask(f"{auth}/UserAdd", login(name="root", password="s3cret"))

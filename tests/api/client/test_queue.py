@@ -209,7 +209,7 @@ def test_a_queue_is_iterated_by_threads_and_by_tasks(tmp_path):
                 assert "'x'" in repr(jobs)
 
 
-def test_q6_who_is_cancelled_while_it_takes_a_job_has_not_had_it(tmp_path):
+def test_who_is_cancelled_while_it_takes_a_job_has_not_had_it(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data") as db:
             jobs = db.queue("jobs", int)

@@ -317,7 +317,7 @@ def test_an_error_within_a_lost_lock_is_not_hidden(db):
 
 
 @pytest.mark.parametrize("face", FACES)
-def test_l1_a_lock_is_renewed_while_it_is_held(face, tmp_path):
+def test_a_lock_is_renewed_while_it_is_held(face, tmp_path):
     with opened(face, tmp_path) as db, db.lock("x", ttl=1.5) as lock:
         renewal = next(db.watch(lock.key))
         assert (renewal.kind, renewal.key) == ("expire", lock.key)
@@ -337,7 +337,7 @@ def test_whoever_lost_its_place_while_it_waited_takes_another_one(db):
 
 
 @pytest.mark.parametrize("face", ["DB", "AsyncRemoteDB"])
-def test_l1_the_lock_of_a_holder_that_died_is_free_after_its_ttl(face, tmp_path):
+def test_the_lock_of_a_holder_that_died_is_free_after_its_ttl(face, tmp_path):
     with opened(face, tmp_path) as db:
         lock = db.lock("x")
         lock.acquire()
@@ -348,7 +348,7 @@ def test_l1_the_lock_of_a_holder_that_died_is_free_after_its_ttl(face, tmp_path)
             assert other.token > token
 
 
-def test_l2_tokens_grow_over_restarts_and_after_clear(tmp_path):
+def test_tokens_grow_over_restarts_and_after_clear(tmp_path):
     tokens = []
     for clears in (False, True, False):
         with marram.open(tmp_path / "data") as db:
@@ -363,7 +363,7 @@ def test_l2_tokens_grow_over_restarts_and_after_clear(tmp_path):
     assert tokens[0] < tokens[1]
 
 
-def test_l3_whoever_is_cancelled_while_it_waits_leaves_the_queue(tmp_path):
+def test_whoever_is_cancelled_while_it_waits_leaves_the_queue(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data") as db, db.lock("x"):
             waiter = asyncio.create_task(db.lock("x").acquire())
@@ -378,7 +378,7 @@ def test_l3_whoever_is_cancelled_while_it_waits_leaves_the_queue(tmp_path):
     asyncio.run(main())
 
 
-def test_l3_whoever_is_cancelled_while_it_gives_a_lock_back_has_done_so(tmp_path):
+def test_whoever_is_cancelled_while_it_gives_a_lock_back_has_done_so(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data", durability="none") as db:
             for turns in range(1, 12):  # at each of its steps
@@ -394,7 +394,7 @@ def test_l3_whoever_is_cancelled_while_it_gives_a_lock_back_has_done_so(tmp_path
     asyncio.run(main())
 
 
-def test_l3_whoever_gives_up_leaves_the_place_of_a_faster_one_alone(tmp_path):
+def test_whoever_gives_up_leaves_the_place_of_a_faster_one_alone(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data") as db:
             await db.put(b"marram-locks/{x}", b"%d" % 10**15)  # later than any clock
@@ -473,12 +473,12 @@ def test_a_result_that_there_is_no_room_for_is_given_all_the_same(tmp_path):
         assert found(5) == "xxxxx", "not even the claim fits"
 
 
-def test_m3_names_of_files_are_arguments_whatever_their_bytes_are(db):
+def test_names_of_files_are_arguments_whatever_their_bytes_are(db):
     found = remembered(db, lambda name: len(name))
     assert found("\udcff") == 1
 
 
-def test_m1_one_caller_computes_and_the_others_wait(db):
+def test_one_caller_computes_and_the_others_wait(db):
     calls, results = [], []
     went_on = threading.Event()
 
@@ -500,7 +500,7 @@ def test_m1_one_caller_computes_and_the_others_wait(db):
     assert results == [None] * 6
 
 
-def test_m1_another_one_takes_over_from_one_that_died(db):
+def test_another_one_takes_over_from_one_that_died(db):
     found = remembered(db, lambda number: number + 1, hold=0.3)
     claim = found.key(1) + b"/claim"
     db.put(claim, b"killed", ttl=0.1)
@@ -508,7 +508,7 @@ def test_m1_another_one_takes_over_from_one_that_died(db):
     assert db.get(claim) is None
 
 
-def test_m1_who_is_cancelled_before_it_computes_leaves_that_to_the_others(tmp_path):
+def test_who_is_cancelled_before_it_computes_leaves_that_to_the_others(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data") as db:
 
@@ -528,7 +528,7 @@ def test_m1_who_is_cancelled_before_it_computes_leaves_that_to_the_others(tmp_pa
     asyncio.run(main())
 
 
-def test_m1_who_is_cancelled_while_a_thread_claims_leaves_that_to_the_others(tmp_path, monkeypatch):
+def test_who_is_cancelled_while_a_thread_claims_leaves_that_to_the_others(tmp_path, monkeypatch):
     claims, may_go = threading.Event(), threading.Event()
 
     async def slow(*args: Any) -> Any:
@@ -557,7 +557,7 @@ def test_m1_who_is_cancelled_while_a_thread_claims_leaves_that_to_the_others(tmp
         asyncio.run(main(db))
 
 
-def test_m2_an_exception_is_not_kept(db):
+def test_an_exception_is_not_kept(db):
     calls = []
 
     def fail_once(number: int) -> int:
@@ -579,7 +579,7 @@ def test_m2_an_exception_is_not_kept(db):
     assert (len(calls), len(errors)) == (2, 1)
 
 
-def test_m2_who_has_no_room_for_a_thread_or_another_call_leaves_no_claim(tmp_path, monkeypatch):
+def test_who_has_no_room_for_a_thread_or_another_call_leaves_no_claim(tmp_path, monkeypatch):
     def fail(*_: Any) -> None:
         raise RecursionError
 
@@ -591,7 +591,7 @@ def test_m2_who_has_no_room_for_a_thread_or_another_call_leaves_no_claim(tmp_pat
         assert list(db) == []
 
 
-def test_m4_what_was_being_computed_when_it_was_forgotten_is_not_kept(db):
+def test_what_was_being_computed_when_it_was_forgotten_is_not_kept(db):
     calls = []
 
     def load(number: int) -> int:
@@ -649,7 +649,7 @@ def test_a_blocking_handle_remembers_coroutine_functions(face, tmp_path):
         assert sorted(calls) == [0, 1]
 
 
-def test_m3_arguments_that_differ_have_keys_that_differ(tmp_path):
+def test_arguments_that_differ_have_keys_that_differ(tmp_path):
     with marram.open(tmp_path / "data") as db:
 
         @db.memoize(ignore=("log",), name="a {b}")
@@ -672,7 +672,7 @@ def test_m3_arguments_that_differ_have_keys_that_differ(tmp_path):
                 function(value)
 
 
-def test_m3_functions_that_are_made_alike_differ_by_what_is_around_them(tmp_path):
+def test_functions_that_are_made_alike_differ_by_what_is_around_them(tmp_path):
     with marram.open(tmp_path / "data") as db:
 
         def times(factor: int) -> Any:
@@ -740,7 +740,7 @@ def test_a_typed_view_reads_and_writes_its_types(db):
     assert users.delete("bob") is False
 
 
-def test_t1_a_view_sees_the_keys_below_its_prefix_in_their_order(db):
+def test_a_view_sees_the_keys_below_its_prefix_in_their_order(db):
     apart = {b"a": b"x", b"{n}.": b"x", b"{n}0": b"x", b"z": b"x"}
     for key, value in apart.items():
         db.put(key, value)
@@ -767,7 +767,7 @@ def test_tuples_are_found_and_removed_by_their_first_items(db):
     assert [key for key, _ in visits.scan()] == [("ad", 99), ("adam", 1)]
 
 
-def test_t2_what_is_not_of_the_views_types_raises_and_names_the_key(db):
+def test_what_is_not_of_the_views_types_raises_and_names_the_key(db):
     users = view(db, str, User)
     db.put(b"ada", b"[1]")
     with pytest.raises(marram.WrongType, match="'ada' is not of this view"):

@@ -265,7 +265,7 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
             db.put(b"k", b"2")
 
 
-def test_g1_a_group_is_believed_about_its_own_slots() -> None:
+def test_a_group_is_believed_about_its_own_slots() -> None:
     groups = Groups(Target("h", ord("f")))
     groups.learn(told(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
     groups.learn(told(b"l", (0, 16383, b"l")))
@@ -305,7 +305,7 @@ def test_a_group_found_by_a_follower_is_one_group() -> None:
     groups.check_keyspace(1)
 
 
-def test_g2_an_answer_is_whole_if_each_slot_is_there_once() -> None:
+def test_an_answer_is_whole_if_each_slot_is_there_once() -> None:
     def whole(*parts: str) -> bool:
         return are_whole([Part(None, Slots.read(slots)) for slots in parts])
 

@@ -128,14 +128,14 @@ def test_nobody_there_is_connection_lost_for_reads_and_writes():
         handle(Target("127.0.0.1", port)).put(b"k", b"v")  # it was never sent
 
 
-def test_r1_a_write_whose_connection_breaks_is_in_doubt_and_not_sent_again():
+def test_a_write_whose_connection_breaks_is_in_doubt_and_not_sent_again():
     with Fake(answering(SET, b"")) as fake, fake.db() as db:
         with pytest.raises(marram.OutcomeUnknown, match="may or may not"):
             db.put(b"k", b"v")
         assert fake.accepted == 1
 
 
-def test_r2_a_read_on_a_dead_connection_is_sent_again_once():
+def test_a_read_on_a_dead_connection_is_sent_again_once():
     def first(connection: socket.socket) -> None:
         answering(GET, b"$1\r\n1\r\n")(connection)
         hear(connection, GET)  # and close without an answer
@@ -146,7 +146,7 @@ def test_r2_a_read_on_a_dead_connection_is_sent_again_once():
         assert fake.accepted == 2
 
 
-def test_r2_a_read_is_not_sent_a_third_time():
+def test_a_read_is_not_sent_a_third_time():
     def first(connection: socket.socket) -> None:
         answering(GET, b"$1\r\n1\r\n")(connection)
         hear(connection, GET)
@@ -231,7 +231,7 @@ def test_a_value_of_another_type_is_refused_as_by_the_embedded_store():
         db.get(b"k")
 
 
-def test_n2_a_server_that_reads_on_only_when_it_is_read_locks_nobody_up():
+def test_a_server_that_reads_on_only_when_it_is_read_locks_nobody_up():
     # More than the buffers of both sockets hold, in both directions.
     large = b"x" * (16 << 20)
 
@@ -277,7 +277,7 @@ def open_snapshots(db: RemoteDB) -> int:
     return db.call(Call([(b"INFO", b"marram")], read))
 
 
-def test_v1_a_dropped_snapshot_is_forgotten_by_the_server(running):
+def test_a_dropped_snapshot_is_forgotten_by_the_server(running):
     with marram.connect(url_of(running)) as db:
         snapshot = db.snapshot()
         scan = db.scan()
@@ -327,7 +327,7 @@ def test_a_snapshot_is_asked_for_again_if_the_server_goes_just_then(running, mon
             assert snapshot.get(b"k") == b"v"
 
 
-def test_v3_what_only_read_runs_again_when_its_snapshot_is_gone(running):
+def test_what_only_read_runs_again_when_its_snapshot_is_gone(running):
     with marram.connect(url_of(running)) as db:
         db.put(b"k", b"v")
         seen = []
@@ -469,7 +469,7 @@ def test_an_error_that_somebody_keeps_keeps_no_connection():
     db.close()
 
 
-def test_r3_a_pickled_handle_is_its_url_and_connects_when_used(running):
+def test_a_pickled_handle_is_its_url_and_connects_when_used(running):
     with marram.connect(url_of(running, 3), timeout_s=7, max_connections=5) as db:
         db.put(b"k", b"v")
         data = pickle.dumps(db)
@@ -505,7 +505,7 @@ print("fine")
 """
 
 
-def test_n3_a_forked_child_makes_its_own_connections(running):
+def test_a_forked_child_makes_its_own_connections(running):
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", FORK, url_of(running)],
         capture_output=True, text=True, timeout=DEADLINE_S, env=os.environ, check=False,

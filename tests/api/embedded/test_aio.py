@@ -43,7 +43,7 @@ async def acquired(semaphore: threading.Semaphore) -> None:
     assert await asyncio.to_thread(semaphore.acquire, True, DEADLINE_S)
 
 
-def test_k1_writes_that_arrive_together_share_a_sync(tmp_path):
+def test_writes_that_arrive_together_share_a_sync(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "d") as db:
             before = (await db.stats())["log"]["groups"]
@@ -54,7 +54,7 @@ def test_k1_writes_that_arrive_together_share_a_sync(tmp_path):
     run(main)
 
 
-def test_a1_while_a_sync_runs_the_loop_goes_on_and_settled_keys_are_read(tmp_path):
+def test_while_a_sync_runs_the_loop_goes_on_and_settled_keys_are_read(tmp_path):
     env = GatedEnv()
 
     async def main() -> None:
@@ -103,7 +103,7 @@ def test_a_refusal_that_tells_of_an_unsettled_state_waits_as_well(tmp_path):
     run(main)
 
 
-def test_k2_a_write_that_is_cancelled_is_done_and_disturbs_nobody(tmp_path):
+def test_a_write_that_is_cancelled_is_done_and_disturbs_nobody(tmp_path):
     env = GatedEnv()
 
     async def main() -> None:
@@ -125,7 +125,7 @@ def test_k2_a_write_that_is_cancelled_is_done_and_disturbs_nobody(tmp_path):
     run(main)
 
 
-def test_k3_after_a_failed_sync_every_waiter_is_in_doubt(tmp_path):
+def test_after_a_failed_sync_every_waiter_is_in_doubt(tmp_path):
     env = FaultyEnv(posix_env())
 
     async def main() -> None:

@@ -59,7 +59,7 @@ DURABILITIES = ["sync"] if state() == "compiled" else ["sync", "none"]
 @pytest.mark.parametrize("durability", DURABILITIES)
 @pytest.mark.parametrize("read", ["get", "get_many", "ttl"])
 @pytest.mark.parametrize("engine", ENGINES)
-def test_c6_a_look_up_sees_a_batch_whole_or_not_at_all(
+def test_a_look_up_sees_a_batch_whole_or_not_at_all(
     engine: str, read: str, durability: Any
 ) -> None:
     """A key that a batch deletes and puts again is missing in between, in the map."""

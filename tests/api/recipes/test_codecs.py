@@ -35,7 +35,7 @@ KINDS: list[tuple[Any, st.SearchStrategy[Any]]] = [
 
 @pytest.mark.parametrize(("kind", "keys"), KINDS, ids=lambda value: str(value)[:40])
 @given(data=st.data())
-def test_b1_keys_have_the_order_of_their_bytes_and_come_back(kind, keys, data):
+def test_keys_have_the_order_of_their_bytes_and_come_back(kind, keys, data):
     codec = key_codec(kind)
     first, second = data.draw(keys), data.draw(keys)
     one, two = codec.encode(first), codec.encode(second)
@@ -44,7 +44,7 @@ def test_b1_keys_have_the_order_of_their_bytes_and_come_back(kind, keys, data):
 
 
 @given(st.tuples(TEXTS, BYTES, INTS), st.tuples(TEXTS, BYTES, INTS), st.integers(0, 2))
-def test_b2_the_first_items_are_the_prefix_of_the_tuples_that_begin_so(one, two, length):
+def test_the_first_items_are_the_prefix_of_the_tuples_that_begin_so(one, two, length):
     codec: Any = key_codec(tuple[str, bytes, int])
     begins_so = codec.encode(two).startswith(codec.begin(one[:length]))
     assert begins_so == (two[:length] == one[:length])
@@ -68,7 +68,7 @@ def test_strange_bytes_are_read_as_the_key_that_has_them_or_refused(kind, data):
         ("str", 1),
     ],
 )  # fmt: skip
-def test_b3_a_key_of_another_type_is_refused(kind, key):
+def test_a_key_of_another_type_is_refused(kind, key):
     with pytest.raises(marram.InvalidArgument):
         key_codec(kind).encode(key)
 
@@ -151,7 +151,7 @@ def test_what_json_has_no_form_of_comes_back_too(value):
     assert codec.decode(codec.encode(value)) == value
 
 
-def test_s1_a_class_may_gain_fields_with_defaults_and_lose_others():
+def test_a_class_may_gain_fields_with_defaults_and_lose_others():
     assert value_codec(Inner).decode(b'{"size":1,"gone":2}') == Inner(1.0)
 
 
@@ -175,7 +175,7 @@ def test_s1_a_class_may_gain_fields_with_defaults_and_lose_others():
         (set[Any], b"[[]]", "unhashable"),
     ],
 )
-def test_s2_what_does_not_fit_is_refused_with_the_way_to_it(kind, data, fault):
+def test_what_does_not_fit_is_refused_with_the_way_to_it(kind, data, fault):
     with pytest.raises(ValueError, match=fault):
         value_codec(kind).decode(data)
 
@@ -188,7 +188,7 @@ def test_s2_what_does_not_fit_is_refused_with_the_way_to_it(kind, data, fault):
         (date, datetime(2026, 1, 2)), (set[int], [1]), (str | date, date(2026, 1, 2)),
     ],
 )  # fmt: skip
-def test_c1_a_value_of_another_type_is_refused_when_it_is_written(kind, value):
+def test_a_value_of_another_type_is_refused_when_it_is_written(kind, value):
     with pytest.raises((ValueError, TypeError)):
         value_codec(kind).encode(value)
 
@@ -207,7 +207,7 @@ def test_a_type_without_a_codec_says_what_to_do(kind):
 
 @given(number=st.integers(-(2**70), 2**70) | st.sampled_from([2**53 + 1, 10**400]))
 @pytest.mark.parametrize("kind", [float, float | int, int | float, float | None, "msgpack", "json"])
-def test_c1_an_int_comes_back_as_the_same_number_or_is_refused(kind, number):
+def test_an_int_comes_back_as_the_same_number_or_is_refused(kind, number):
     codec = value_codec(dict[str, kind] if not isinstance(kind, str) else kind)
     try:
         data = encoded(codec, {"n": number}, "value")

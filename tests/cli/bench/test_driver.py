@@ -35,13 +35,13 @@ def p_ms(measured: Measured, percent: float) -> float:
     return measured.overall.percentile(percent) / 1e6
 
 
-def test_d2_a_closed_loop_hides_a_stall_behind_the_requests_it_did_not_send():
+def test_a_closed_loop_hides_a_stall_behind_the_requests_it_did_not_send():
     measured, _ = simulate(load_of(clients=1, requests=10_000), stall=(0.3, 1.3))
     assert p_ms(measured, 99.9) < 0.2
     assert p_ms(measured, 100) == pytest.approx(1000, rel=0.01)
 
 
-def test_d3_an_open_loop_counts_the_stall_for_every_request_that_was_due_in_it():
+def test_an_open_loop_counts_the_stall_for_every_request_that_was_due_in_it():
     load = load_of(clients=1, requests=None, seconds=10, rate=1000)
     measured, server = simulate(load, stall=STALL)
     assert measured.requests == server.received == 10_000
@@ -53,7 +53,7 @@ def test_d3_an_open_loop_counts_the_stall_for_every_request_that_was_due_in_it()
     assert p_ms(measured, 100) == pytest.approx(1000, rel=0.02)
 
 
-def test_d3_the_rate_is_kept_evenly():
+def test_the_rate_is_kept_evenly():
     load = load_of(clients=5, requests=2000, rate=500)
     measured, _ = simulate(load)
     assert measured.seconds == pytest.approx(4, rel=0.01)
@@ -61,14 +61,14 @@ def test_d3_the_rate_is_kept_evenly():
     assert measured.unsent == 0
 
 
-def test_d3_overdue_requests_go_out_as_soon_as_a_connection_is_free():
+def test_overdue_requests_go_out_as_soon_as_a_connection_is_free():
     load = load_of(clients=2, depth=3, requests=1000, rate=100_000)
     measured, _ = simulate(load, service_s=0.001)
     assert measured.seconds == pytest.approx(1.0, rel=0.01)  # the server's pace, without a gap
     assert p_ms(measured, 100) == pytest.approx(990, rel=0.02)
 
 
-def test_d3_what_is_given_up_counts_with_the_time_it_waited():
+def test_what_is_given_up_counts_with_the_time_it_waited():
     load = load_of(clients=2, requests=None, seconds=1, rate=10_000)
     measured, server = simulate(load, service_s=0.01)
     assert measured.requests == server.received == pytest.approx(700, abs=20)
@@ -78,7 +78,7 @@ def test_d3_what_is_given_up_counts_with_the_time_it_waited():
     assert measured.latencies[READ].count == measured.requests
 
 
-def test_d1_each_reply_of_a_pipeline_has_its_own_latency():
+def test_each_reply_of_a_pipeline_has_its_own_latency():
     load = load_of(clients=1, depth=10, requests=10)
     measured, _ = simulate(load, service_s=0.01)
     assert [p_ms(measured, percent) for percent in (10, 50, 100)] == [
@@ -86,7 +86,7 @@ def test_d1_each_reply_of_a_pipeline_has_its_own_latency():
     ]
 
 
-def test_d1_latencies_go_to_the_kinds_whose_replies_came():
+def test_latencies_go_to_the_kinds_whose_replies_came():
     tally = Tally()
     kinds = bytes((READ, UPDATE, READ, HALF, UPDATE, UPDATE))
     tally.record(kinds, 0, 3, 10)
@@ -114,7 +114,7 @@ def test_a_load_of_seconds_ends_after_them(monkeypatch):
     assert measured.requests == pytest.approx(3000, abs=5)
 
 
-def test_d1_a_read_modify_write_takes_until_its_second_reply():
+def test_a_read_modify_write_takes_until_its_second_reply():
     workload = Workload(read=0, update=0, modify=1, records=10)
 
     class Answering(FakeServer):
@@ -131,7 +131,7 @@ def test_d1_a_read_modify_write_takes_until_its_second_reply():
     assert p_ms(measured, 0) == pytest.approx(10, rel=0.01)
 
 
-def test_g3_a_silent_server_ends_the_run_with_an_error():
+def test_a_silent_server_ends_the_run_with_an_error():
     for load in (load_of(requests=50), load_of(requests=50, rate=10)):
         with pytest.raises(ConnectionLost, match="said nothing for 30 s"):
             simulate(load, silent_after=5)

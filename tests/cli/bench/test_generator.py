@@ -108,7 +108,7 @@ def test_an_open_loop_keeps_its_rate(running):
 
 
 @pytest.mark.parametrize("rate", [None, 2000.0])
-def test_g2_several_processes_share_a_load(running, rate):
+def test_several_processes_share_a_load(running, rate):
     workload = Workload(read=0, update=0.5, insert=0.5, records=10)
     load = load_of(
         place_of(running), workload, clients=5, requests=401, processes=2, rate=rate, fill=True
@@ -121,7 +121,7 @@ def test_g2_several_processes_share_a_load(running, rate):
     assert measured.overall.count == 401
 
 
-def test_g2_what_goes_wrong_in_a_worker_is_told():
+def test_what_goes_wrong_in_a_worker_is_told():
     with socket.create_server(("127.0.0.1", 0)) as nobody:
         port = nobody.getsockname()[1]
     place = Place("resp", Target("127.0.0.1", port))
@@ -129,7 +129,7 @@ def test_g2_what_goes_wrong_in_a_worker_is_told():
         run_load(load_of(place, processes=2))
 
 
-def test_g4_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkeypatch):
+def test_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkeypatch):
     started: list[tuple[str, ...]] = []
     original = asyncio.create_subprocess_exec
 

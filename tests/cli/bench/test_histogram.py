@@ -25,14 +25,14 @@ def recorded(values: list[int]) -> Histogram:
 
 
 @given(VALUES, PERCENTS)
-def test_h1_a_percentile_is_never_below_and_less_than_a_128th_above(values, percent):
+def test_a_percentile_is_never_below_and_less_than_a_128th_above(values, percent):
     exact = sorted(values)[max(1, math.ceil(len(values) * percent / 100 - 1e-9)) - 1]
     found = recorded(values).percentile(percent)
     assert exact <= found <= exact + exact / 128
 
 
 @given(VALUES)
-def test_h2_count_minimum_maximum_and_sum_are_exact(values):
+def test_count_minimum_maximum_and_sum_are_exact(values):
     found = recorded(values)
     assert (found.count, found.total) == (len(values), sum(values))
     assert (found.minimum, found.maximum) == (min(values), max(values))
@@ -41,7 +41,7 @@ def test_h2_count_minimum_maximum_and_sum_are_exact(values):
 
 
 @given(VALUES, VALUES, PERCENTS)
-def test_h3_merging_is_the_same_as_recording_everything_in_one(some, others, percent):
+def test_merging_is_the_same_as_recording_everything_in_one(some, others, percent):
     merged = recorded(some)
     merged.merge(recorded(others))
     whole = recorded(some + others)

@@ -26,14 +26,14 @@ def chi_square(counts: Counter[int], weights: list[float], draws: int) -> float:
 
 # Few ranks show what many drown.
 @pytest.mark.parametrize(("theta", "count"), [(0.3, 200), (0.99, 10), (1.0, 200), (1.7, 10)])
-def test_k2_ranks_are_zipf_distributed_exactly(theta, count):
+def test_ranks_are_zipf_distributed_exactly(theta, count):
     ranks = Ranks(count, theta, Random(7))
     counts = Counter(ranks.next() for _ in range(2 * DRAWS))
     weights = [(rank + 1) ** -theta for rank in range(count)]
     assert abs(chi_square(counts, weights, 2 * DRAWS)) < 4
 
 
-def test_k2_scrambling_is_one_to_one_and_scatters():
+def test_scrambling_is_one_to_one_and_scatters():
     zipfian = Zipfian(1000, 0.99, Random(1))
     records = [zipfian.record_of(rank) for rank in range(1000)]
     assert sorted(records) == list(range(1000))
@@ -75,7 +75,7 @@ def test_latest_prefers_what_was_inserted_last():
 
 @pytest.mark.parametrize("name", DISTRIBUTIONS)
 @pytest.mark.parametrize("count", [1, 2, 10**9])
-def test_k1_draws_are_in_range_and_follow_from_the_seed(name, count):
+def test_draws_are_in_range_and_follow_from_the_seed(name, count):
     draws = []
     for _ in range(2):
         chooser = make_chooser(name, count, 0.99, Random(11))

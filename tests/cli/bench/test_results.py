@@ -20,7 +20,7 @@ from tests.cli.bench.samples import about, load_of, load_sample, measured_sample
         ("http://h:1 a@b", "http://h:1 a@b"),
     ],
 )
-def test_r1_passwords_in_urls_are_masked(text, shown):
+def test_passwords_in_urls_are_masked(text, shown):
     assert masked(text) == shown
 
 

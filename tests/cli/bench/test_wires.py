@@ -74,7 +74,7 @@ def feed(counter: Replies, data: bytes, cuts: list[int]) -> int:
 )
 @given(data=st.data())
 @settings(max_examples=deep(150))
-def test_w1_w2_what_is_counted_does_not_depend_on_cuts_or_contents(kind, replies, data):
+def test_what_is_counted_does_not_depend_on_cuts_or_contents(kind, replies, data):
     drawn = data.draw(st.lists(replies, max_size=12))
     cuts = data.draw(st.lists(st.integers(0, 2000), max_size=8))
     counter = kind()

@@ -65,7 +65,7 @@ def test_scans_ask_for_one_to_a_hundred_records():
     assert (min(asked), max(asked)) == (1, 100)
 
 
-def test_s1_processes_insert_records_of_their_own():
+def test_processes_insert_records_of_their_own():
     workload = Workload(read=0, update=0, insert=1, records=100)
     batches = [Drawn(WIRE, workload, 1, share, 3).next(50) for share in range(3)]
     inserted = [number for batch in batches for number in batch.inserted]
@@ -75,7 +75,7 @@ def test_s1_processes_insert_records_of_their_own():
         assert sent == [key_of(number) for number in batch.inserted]
 
 
-def test_s1_a_seed_gives_the_same_and_each_process_something_else():
+def test_a_seed_gives_the_same_and_each_process_something_else():
     workload = Workload(records=1000)
     first, again, other = (
         Drawn(WIRE, workload, 1, share, 2).next(100).payload for share in (0, 0, 1)
@@ -83,7 +83,7 @@ def test_s1_a_seed_gives_the_same_and_each_process_something_else():
     assert first == again != other
 
 
-def test_s2_a_pool_goes_round_and_an_inserting_stream_does_not():
+def test_a_pool_goes_round_and_an_inserting_stream_does_not():
     workload = Workload(records=1000)
     pool = make_stream(Drawn(WIRE, workload, 1), workload, 10, 30)
     assert isinstance(pool, Pool)
@@ -95,14 +95,14 @@ def test_s2_a_pool_goes_round_and_an_inserting_stream_does_not():
     assert isinstance(make_stream(Drawn(WIRE, inserting, 1), inserting, 10, 30), Drawn)
 
 
-def test_s2_a_pool_holds_bounded_bytes(monkeypatch):
+def test_a_pool_holds_bounded_bytes(monkeypatch):
     monkeypatch.setattr("marram.cli.bench.workload.POOL_BYTES", 5000)
     workload = Workload(read=0, update=1, records=10, size_min=1000, size_max=1000)
     pool = Pool(Drawn(WIRE, workload, 1), 1, 1000)
     assert len({pool.next(1).payload for _ in range(50)}) <= 5
 
 
-def test_s3_only_acknowledged_records_are_asked_for():
+def test_only_acknowledged_records_are_asked_for():
     workload = Workload(read=0.5, update=0, insert=0.5, records=50, distribution="latest")
     stream = Drawn(WIRE, workload, 1)
     known = set(range(50))

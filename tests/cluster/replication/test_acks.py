@@ -29,21 +29,21 @@ def test_without_a_level_there_is_no_bound() -> None:
         (2, Level.RECEIVED, 8),
     ],
 )
-def test_a1_the_bound_is_what_so_many_replicas_have(need: int, level: Level, bound: int) -> None:
+def test_the_bound_is_what_so_many_replicas_have(need: int, level: Level, bound: int) -> None:
     rules = AckRules(need, level)
     rules.acked(A, 9, 5)
     rules.acked(B, 8, 7)
     assert rules.bound == bound
 
 
-def test_a1_a_replica_counts_once_however_often_it_acknowledges() -> None:
+def test_a_replica_counts_once_however_often_it_acknowledges() -> None:
     rules = AckRules(2)
     for _ in range(3):
         rules.acked(A, 5, 5)
     assert rules.bound == 0
 
 
-def test_a1_acknowledgements_out_of_order_take_nothing_back() -> None:
+def test_acknowledgements_out_of_order_take_nothing_back() -> None:
     rules = AckRules(1)
     rules.acked(A, 9, 9)
     rules.acked(A, 3, 3)
@@ -51,7 +51,7 @@ def test_a1_acknowledgements_out_of_order_take_nothing_back() -> None:
     assert rules.bound == 9
 
 
-def test_a1_the_bound_stays_when_a_replica_goes() -> None:
+def test_the_bound_stays_when_a_replica_goes() -> None:
     rules = AckRules(1)
     rules.acked(A, 9, 9)
     rules.left(A)
@@ -61,7 +61,7 @@ def test_a1_the_bound_stays_when_a_replica_goes() -> None:
     assert rules.count(9, Level.ON_DISK) == 0
 
 
-def test_a2_a_held_write_keeps_the_bound_below_it_until_its_level_is_met() -> None:
+def test_a_held_write_keeps_the_bound_below_it_until_its_level_is_met() -> None:
     rules = AckRules()
     ticket = rules.wait(10, 1, Level.ON_DISK, None, holds=True)
     assert isinstance(ticket, int)
@@ -72,7 +72,7 @@ def test_a2_a_held_write_keeps_the_bound_below_it_until_its_level_is_met() -> No
     assert rules.bound is None
 
 
-def test_a2_a_held_write_is_let_go_when_its_time_is_over_and_its_writer_told() -> None:
+def test_a_held_write_is_let_go_when_its_time_is_over_and_its_writer_told() -> None:
     rules = AckRules(1)
     rules.acked(A, 20, 20)
     ticket = rules.wait(10, 2, Level.ON_DISK, 500, holds=True)
@@ -84,7 +84,7 @@ def test_a2_a_held_write_is_let_go_when_its_time_is_over_and_its_writer_told() -
     assert rules.deadline_ns is None
 
 
-def test_a2_the_bound_is_below_the_earliest_held_write() -> None:
+def test_the_bound_is_below_the_earliest_held_write() -> None:
     rules = AckRules()
     later = rules.wait(20, 1, Level.ON_DISK, None, holds=True)
     earlier = rules.wait(10, 1, Level.ON_DISK, None, holds=True)
@@ -103,7 +103,7 @@ def test_a_wait_that_holds_nothing_bounds_nothing() -> None:
     assert rules.bound is None
 
 
-def test_a3_only_connected_replicas_count() -> None:
+def test_only_connected_replicas_count() -> None:
     rules = AckRules()
     rules.acked(A, 9, 5)
     rules.acked(B, 9, 9)
@@ -114,14 +114,14 @@ def test_a3_only_connected_replicas_count() -> None:
     assert rules.count(9, Level.ON_DISK) == 0
 
 
-def test_a4_what_is_met_already_is_told_at_once() -> None:
+def test_what_is_met_already_is_told_at_once() -> None:
     rules = AckRules()
     rules.acked(A, 9, 9)
     assert rules.wait(9, 1, Level.ON_DISK, None) == Verdict(0, True, 1)
     assert rules.wait(9, 0, Level.ON_DISK, None) == Verdict(0, True, 1)
 
 
-def test_a4_redis_wait_is_told_how_many_there_are_when_its_time_is_over() -> None:
+def test_redis_wait_is_told_how_many_there_are_when_its_time_is_over() -> None:
     rules = AckRules()
     rules.acked(A, 9, 9)
     rules.acked(B, 4, 4)
@@ -130,7 +130,7 @@ def test_a4_redis_wait_is_told_how_many_there_are_when_its_time_is_over() -> Non
     assert rules.tick(200) == []
 
 
-def test_a4_a_wait_is_not_met_by_a_replica_that_left() -> None:
+def test_a_wait_is_not_met_by_a_replica_that_left() -> None:
     rules = AckRules()
     ticket = rules.wait(9, 2, Level.RECEIVED, 100)
     rules.acked(A, 9, 9)
@@ -148,7 +148,7 @@ def test_the_end_of_a_reign_ends_all_waits() -> None:
     assert rules.bound == 0
 
 
-def test_a5_nothing_counts_before_a_batch_of_the_reign_has_its_level() -> None:
+def test_nothing_counts_before_a_batch_of_the_reign_has_its_level() -> None:
     rules = AckRules(1, since=50)
     assert (rules.is_known, rules.bound) == (False, 0)
     rules.acked(A, 49, 49)

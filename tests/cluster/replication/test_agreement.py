@@ -26,7 +26,7 @@ def found(low: int, high: int, common: int | None) -> tuple[int | None, int]:
 
 
 @given(st.integers(0, 10**6), st.integers(0, 10**6), st.floats(0, 1))
-def test_g1_the_last_common_place_is_found(low: int, size: int, part: float) -> None:
+def test_the_last_common_place_is_found(low: int, size: int, part: float) -> None:
     common = low + int(size * part)
     assert found(low, low + size, common)[0] == common
 
@@ -37,7 +37,7 @@ def test_histories_that_differ_everywhere_have_nothing_in_common(low: int, size:
 
 
 @pytest.mark.parametrize("common", [0, 1, 10**9 // 3, 10**9 - 1, 10**9])
-def test_g2_a_billion_batches_take_seven_rounds_at_most(common: int) -> None:
+def test_a_billion_batches_take_seven_rounds_at_most(common: int) -> None:
     assert found(0, 10**9, common)[1] <= 7
 
 

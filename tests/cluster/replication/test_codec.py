@@ -136,7 +136,7 @@ def test_an_error_of_another_server_is_no_refusal(line: str) -> None:
 
 
 @pytest.mark.parametrize("message", ONE_OF_EACH, ids=lambda m: type(m).__name__)
-def test_x1_every_message_comes_back(message: Message) -> None:
+def test_every_message_comes_back(message: Message) -> None:
     assert feed(wire(message), []) == ([message], None)
 
 
@@ -150,7 +150,7 @@ def test_x1_every_message_comes_back(message: Message) -> None:
     ],
     ids=lambda message: type(message).__name__,
 )
-def test_x5_a_number_that_no_store_can_hold_is_refused(message: Message) -> None:
+def test_a_number_that_no_store_can_hold_is_refused(message: Message) -> None:
     found, error = feed(wire(message), [])
 
     assert found == []
@@ -160,9 +160,7 @@ def test_x5_a_number_that_no_store_can_hold_is_refused(message: Message) -> None
 
 @settings(max_examples=EXAMPLES)
 @given(st.lists(messages, max_size=5), st.lists(st.integers(0, 20_000), max_size=8))
-def test_x1_x2_messages_come_back_however_they_are_cut(
-    sent: list[Message], cuts: list[int]
-) -> None:
+def test_messages_come_back_however_they_are_cut(sent: list[Message], cuts: list[int]) -> None:
     data = b"".join(map(wire, sent))
     assert feed(data, [cut % (len(data) + 1) for cut in cuts]) == (sent, None)
 
@@ -205,7 +203,7 @@ def test_a_message_weighs_no_less_than_its_bytes() -> None:
 
 
 @pytest.mark.parametrize("message", ONE_OF_EACH, ids=lambda m: type(m).__name__)
-def test_x4_a_flipped_bit_is_no_other_message(message: Message) -> None:
+def test_a_flipped_bit_is_no_other_message(message: Message) -> None:
     data = wire(message)
     # The chain, or the sum at the end, covers a payload.
     covered = len(data) - (len(message.payload) if isinstance(message, Batches | Rows) else 0)
@@ -215,7 +213,7 @@ def test_x4_a_flipped_bit_is_no_other_message(message: Message) -> None:
         assert feed(bytes(damaged), [])[0] == []
 
 
-def test_x2_what_precedes_bad_bytes_is_handed_out_and_nothing_after() -> None:
+def test_what_precedes_bad_bytes_is_handed_out_and_nothing_after() -> None:
     good, bad = wire(Ack(1, 1, 1)), wire(Ready())[:-1] + b"?"
     for cut in range(len(good + bad + good)):
         found, error = feed(good + bad + good, [cut])
@@ -223,7 +221,7 @@ def test_x2_what_precedes_bad_bytes_is_handed_out_and_nothing_after() -> None:
         assert error is not None
 
 
-def test_x3_a_frame_above_the_limit_is_refused_by_its_first_bytes() -> None:
+def test_a_frame_above_the_limit_is_refused_by_its_first_bytes() -> None:
     limit = 5000
     for size, is_refused in ((limit, False), (limit + 1, True), ((1 << 32) - 1, True)):
         decoder = Decoder(limit)
@@ -231,7 +229,7 @@ def test_x3_a_frame_above_the_limit_is_refused_by_its_first_bytes() -> None:
         assert (decoder.error is not None) is is_refused is decoder.too_large
 
 
-def test_x3_a_declared_length_allocates_nothing() -> None:
+def test_a_declared_length_allocates_nothing() -> None:
     decoder = Decoder()
     head = wire(Rows(0, b"x"))[4:-1]
     tracemalloc.start()
@@ -244,7 +242,7 @@ def test_x3_a_declared_length_allocates_nothing() -> None:
     assert decoder.buffered_bytes < 1100
 
 
-def test_x2_a_large_payload_comes_back_from_pieces_of_any_size() -> None:
+def test_a_large_payload_comes_back_from_pieces_of_any_size() -> None:
     rng = random.Random(3)
     payload = rng.randbytes(200_000)
     messages = [Rows(0, payload), Ready(), Batches(1, 1, 1, 1, 1, 1, payload[:90_000]), Ready()]
@@ -257,7 +255,7 @@ def test_x2_a_large_payload_comes_back_from_pieces_of_any_size() -> None:
         assert feed(data, cuts) == (messages, None)
 
 
-def test_x3_small_pieces_share_a_buffer() -> None:
+def test_small_pieces_share_a_buffer() -> None:
     decoder = Decoder()
     data = wire(Rows(0, b"x" * 20_000))
     tracemalloc.start()

@@ -74,7 +74,7 @@ def test_a_removed_node_stays_so_and_gets_to_know_it() -> None:
 
 
 @pytest.mark.slow
-def test_l9_needs_that_a_node_is_leaving_before_it_is_left_out() -> None:
+def test_needs_that_a_node_is_leaving_before_it_is_left_out() -> None:
     for seed in (HASTY, *range(PLANTED_MAX)):
         try:
             RemovingWorld(seed, is_hasty=True).run()

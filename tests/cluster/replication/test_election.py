@@ -67,7 +67,7 @@ def test_who_hears_of_no_leader_asks_first_whether_it_could_win() -> None:
     assert (election.role, election.epoch) == (Role.TRYING, 3)
 
 
-def test_v1_a_vote_is_kept_before_anybody_hears_of_it_and_given_once() -> None:
+def test_a_vote_is_kept_before_anybody_hears_of_it_and_given_once() -> None:
     election = member()
     effects = election.receive(B, Ask(4, TIP, False), TIP, LATE)
     assert effects == [Keep(4, B, (Tell(B, Answer(4, True, False)),))]
@@ -77,7 +77,7 @@ def test_v1_a_vote_is_kept_before_anybody_hears_of_it_and_given_once() -> None:
     assert told(kept(election, again, LATE)) == [(B, Answer(4, True, False))]
 
 
-def test_v1_the_own_vote_counts_once_it_is_kept() -> None:
+def test_the_own_vote_counts_once_it_is_kept() -> None:
     election = member()
     election.tick(TIP, LATE)
     effects = election.receive(B, Answer(4, True, True), TIP, LATE)
@@ -85,7 +85,7 @@ def test_v1_the_own_vote_counts_once_it_is_kept() -> None:
     assert Lead(4) in kept(election, effects, LATE)
 
 
-def test_v1_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
+def test_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
     election = member(vote=SOMEBODY)
     assert told(election.receive(B, Ask(3, TIP, False), TIP, LATE)) == [
         (B, Answer(3, False, False))
@@ -97,7 +97,7 @@ def test_v1_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
     [((3, 40), (3, 40), True), ((4, 1), (3, 40), True), ((3, 39), (3, 40), False),
      ((2, 99), (3, 40), False), ((3, 40), (0, 0), False), ((0, 0), (0, 0), False)],
 )  # fmt: skip
-def test_v2_a_vote_is_for_a_history_that_is_no_older(
+def test_a_vote_is_for_a_history_that_is_no_older(
     theirs: tuple[int, int], ours: tuple[int, int], is_granted: bool
 ) -> None:
     for is_trial in (True, False):
@@ -108,7 +108,7 @@ def test_v2_a_vote_is_for_a_history_that_is_no_older(
         assert answer.is_granted is is_granted
 
 
-def test_v3_who_hears_a_leader_does_not_vote_but_for_one_that_it_sent() -> None:
+def test_who_hears_a_leader_does_not_vote_but_for_one_that_it_sent() -> None:
     election = member()
     assert election.receive(B, Pulse(3, 1), TIP, LATE) == [Tell(B, Beat(3, 1)), Follow(B, 3)]
     for is_trial in (True, False):
@@ -120,7 +120,7 @@ def test_v3_who_hears_a_leader_does_not_vote_but_for_one_that_it_sent() -> None:
     assert told(kept(election, effects, LATE)) == [(C, Answer(4, True, False))]
 
 
-def test_v4_a_leader_that_nobody_answers_leads_no_longer() -> None:
+def test_a_leader_that_nobody_answers_leads_no_longer() -> None:
     election = leader()
     now_ns = LATE
     while election.role is Role.LEADER:
@@ -130,7 +130,7 @@ def test_v4_a_leader_that_nobody_answers_leads_no_longer() -> None:
     assert SECOND < now_ns - LATE <= 2 * SECOND
 
 
-def test_v4_a_leader_whose_process_stood_still_looks_at_its_answers_first() -> None:
+def test_a_leader_whose_process_stood_still_looks_at_its_answers_first() -> None:
     election = leader()
     election.receive(B, Beat(4, 1), TIP, LATE)
     assert election.tick(TIP, LATE + 60 * SECOND) != [Rest()]
@@ -138,7 +138,7 @@ def test_v4_a_leader_whose_process_stood_still_looks_at_its_answers_first() -> N
     assert election.tick(TIP, LATE + 61 * SECOND) != [Rest()]
 
 
-def test_v5_a_pulse_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> None:
+def test_a_pulse_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> None:
     election = leader()
     election.receive(B, Beat(4, 1), TIP, LATE)
     assert election.confirmed == 1
@@ -150,14 +150,14 @@ def test_v5_a_pulse_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> N
     assert election.confirmed == 2
 
 
-def test_v6_who_hears_of_a_higher_epoch_rests_before_anything_else() -> None:
+def test_who_hears_of_a_higher_epoch_rests_before_anything_else() -> None:
     election = leader()
     effects = election.receive(C, Beat(7, 1), TIP, LATE)
     assert effects == [Rest(), Keep(7, NOBODY, ())]
     assert (election.role, election.epoch, election.leader) == (Role.FOLLOWER, 7, NOBODY)
 
 
-def test_v7_a_learner_stands_after_a_long_while() -> None:
+def test_a_learner_stands_after_a_long_while() -> None:
     election = member()
     election.set_members(Members(frozenset([B, C]), learners=frozenset([A])))
     election.receive(B, Pulse(3, 1), TIP, LATE)
@@ -167,7 +167,7 @@ def test_v7_a_learner_stands_after_a_long_while() -> None:
     assert stranger.tick(TIP, 100 * SECOND) == []
 
 
-def test_v8_a_lease_holds_while_all_who_answer_have_one() -> None:
+def test_a_lease_holds_while_all_who_answer_have_one() -> None:
     election = leader(lease_ns=SECOND // 2)
     election.receive(B, Beat(4, 1, has_lease=True), TIP, LATE)
     assert election.leased_until_ns == LATE + SECOND // 2
@@ -179,7 +179,7 @@ def test_v8_a_lease_holds_while_all_who_answer_have_one() -> None:
     assert other.leased_until_ns == 0
 
 
-def test_v8_who_has_a_lease_forgets_no_leader_and_does_not_vote_at_once() -> None:
+def test_who_has_a_lease_forgets_no_leader_and_does_not_vote_at_once() -> None:
     election = member(lease_ns=SECOND // 2)
     assert told(election.receive(B, Ask(4, TIP, True), TIP, 1)) == [(B, Answer(3, False, True))]
     election.receive(B, Pulse(3, 1), TIP, LATE)

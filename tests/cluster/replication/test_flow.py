@@ -12,7 +12,7 @@ from marram.cluster.replication.lag import POINTS_MAX, Lag, Timeline
 SECOND = 10**9
 
 
-def test_l1_what_is_on_its_way_stays_within_the_window() -> None:
+def test_what_is_on_its_way_stays_within_the_window() -> None:
     window = Window(100)
     assert window.admits(100)
     window.sent = 60
@@ -23,7 +23,7 @@ def test_l1_what_is_on_its_way_stays_within_the_window() -> None:
     assert not window.admits(71)
 
 
-def test_l1_a_message_larger_than_the_window_goes_alone() -> None:
+def test_a_message_larger_than_the_window_goes_alone() -> None:
     window = Window(100)
     assert window.admits(500)
     window.sent = 500
@@ -43,7 +43,7 @@ def test_more_cannot_be_consumed_than_was_sent() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 5000), st.integers(0, 2 * SECOND)), max_size=60))
-def test_l2_a_throttle_keeps_its_rate(steps: list[tuple[int, int]]) -> None:
+def test_a_throttle_keeps_its_rate(steps: list[tuple[int, int]]) -> None:
     rate, now, spent, largest = 1000, 0, 0, 0
     throttle = Throttle(rate, 0)
     for size, pause in steps:
@@ -79,13 +79,13 @@ def test_lag_counts_positions_bytes_and_the_age_of_the_first_missing_batch() -> 
     assert timeline.behind(200, 9 * SECOND) == Lag(0, 0, 0.0)
 
 
-def test_e2_what_precedes_the_record_is_as_old_as_its_start() -> None:
+def test_what_precedes_the_record_is_as_old_as_its_start() -> None:
     timeline = Timeline(100, 2 * SECOND)
     timeline.note(110, 10, 3 * SECOND)
     assert timeline.behind(0, 10 * SECOND) == Lag(110, 10, 8.0)
 
 
-def test_e1_memory_is_bounded_and_figures_stay_close() -> None:
+def test_memory_is_bounded_and_figures_stay_close() -> None:
     timeline = Timeline(0, 0)
     total = 20 * POINTS_MAX
     for sequence in range(1, total + 1):

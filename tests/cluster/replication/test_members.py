@@ -94,7 +94,7 @@ def test_a_roster_survives_its_row() -> None:
             decode(value)
 
 
-def test_j4_a_member_goes_out_of_the_row_for_good() -> None:
+def test_a_member_goes_out_of_the_row_for_good() -> None:
     addresses = {b"a": "resp=h:1", b"b": "resp=h:2"}
     members = Members(ids("b"), learners=ids("a"), leaving=ids("a"))
     roster = Roster(b"g" * 16, members, addresses).without(b"a")

@@ -150,7 +150,7 @@ def test_a_second_greeting_is_refused() -> None:
     assert refusal(greeted().hello(HELLO, NONCE, 0)) is Code.MALFORMED
 
 
-def test_f1_the_right_password_is_let_in_and_answered_by_the_own_proof() -> None:
+def test_the_right_password_is_let_in_and_answered_by_the_own_proof() -> None:
     feed = greeted(SECRET)
     feed.receive(login(proof=prove_replica(SECRET.digest, GREETING)), 0)
     (welcome,) = sent(feed.found([HERE], OLDEST, NEWEST, 0))
@@ -166,7 +166,7 @@ def test_f1_the_right_password_is_let_in_and_answered_by_the_own_proof() -> None
         prove_replica(SECRET.digest, Greeting(THEIR_NONCE, THEIR_RUN, b"o" * 16, RUN)),  # replayed
     ],
 )
-def test_f1_a_wrong_password_is_refused_after_a_while(proof: bytes) -> None:
+def test_a_wrong_password_is_refused_after_a_while(proof: bytes) -> None:
     feed = greeted(SECRET)
     effects = feed.receive(login(proof=proof, epoch=99), 0)
     assert effects == []  # nor is its epoch believed
@@ -181,24 +181,24 @@ def test_a_foreign_store_is_refused() -> None:
     assert refusal(greeted().receive(login(store_id=b"x" * 16), 0)) is Code.FOREIGN_STORE
 
 
-def test_f6_an_epoch_above_ours_is_refused_and_reported() -> None:
+def test_an_epoch_above_ours_is_refused_and_reported() -> None:
     effects = greeted().receive(login(epoch=4), 0)
     assert effects[0] == fx.HigherEpoch(4)
     assert refusal(effects) is Code.LOWER_EPOCH
 
 
-def test_f6_a_replica_that_refuses_our_epoch_is_reported() -> None:
+def test_a_replica_that_refuses_our_epoch_is_reported() -> None:
     effects = tailing().receive(Refusal(Code.LOWER_EPOCH, 7, "deposed"), 0)
     assert effects[0] == fx.HigherEpoch(7)
     assert isinstance(effects[-1], fx.Close)
 
 
-def test_f1_a_strangers_refusal_deposes_nobody() -> None:
+def test_a_strangers_refusal_deposes_nobody() -> None:
     effects = greeted(SECRET).receive(Refusal(Code.LOWER_EPOCH, 7, "deposed"), 0)
     assert [type(effect) for effect in effects] == [fx.Close]
 
 
-def test_f5_a_replica_that_heard_nothing_of_its_own_upstream_feeds_nobody() -> None:
+def test_a_replica_that_heard_nothing_of_its_own_upstream_feeds_nobody() -> None:
     feed = greeted(is_primary=False, is_verified=False)
     assert refusal(feed.receive(login(), 0)) is Code.BEHIND
 
@@ -213,7 +213,7 @@ def test_a_silent_stranger_is_dropped_but_not_before_its_time() -> None:
 # -- whose history is ours -------------------------------------------------------------------------
 
 
-def test_f3_a_replica_whose_history_is_a_prefix_gets_the_tail() -> None:
+def test_a_replica_whose_history_is_a_prefix_gets_the_tail() -> None:
     feed, effects = judged(login(), HERE)
     assert effects[0] == fx.Hold(50)
     assert sent(effects) == [
@@ -229,7 +229,7 @@ def test_an_empty_store_gets_a_full_sync_and_has_nothing_to_set_aside() -> None:
 
 
 @pytest.mark.parametrize(("epoch", "aside"), [(1, None), (0, 5)])
-def test_f3_a_replica_from_before_the_log_gets_a_full_sync(epoch: int, aside: int | None) -> None:
+def test_a_replica_from_before_the_log_gets_a_full_sync(epoch: int, aside: int | None) -> None:
     # Within the reign that wrote our oldest batch it can have nothing that we do not have.
     _, effects = judged(login(Mark(epoch, 7, 1)), None)
     (welcome,) = sent(effects)
@@ -250,13 +250,13 @@ def parted(theirs: Login, common: int, **changes: Any) -> tuple[Feed, list[fx.Ef
 
 
 @pytest.mark.parametrize("common", [10, 42, 49])
-def test_f3_a_diverged_replica_is_told_what_to_set_aside(common: int) -> None:
+def test_a_diverged_replica_is_told_what_to_set_aside(common: int) -> None:
     _, effects = parted(login(), common)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.aside) == (Plan.FULL, common)
 
 
-def test_f3_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_there() -> None:
+def test_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_there() -> None:
     feed, effects = parted(login(floor=42), 42)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.aside) == (Plan.CUT, 42)
@@ -265,14 +265,14 @@ def test_f3_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_th
     assert feed.sent == Mark(1, 42, 42)
 
 
-def test_f3_histories_that_part_before_both_logs_are_set_aside_whole() -> None:
+def test_histories_that_part_before_both_logs_are_set_aside_whole() -> None:
     _, effects = parted(login(), 9)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.aside) == (Plan.FULL, 5)
 
 
 @pytest.mark.parametrize("sequence", [101, 10_000])
-def test_f3_a_replica_that_is_ahead_of_its_primary_is_told_so(sequence: int) -> None:
+def test_a_replica_that_is_ahead_of_its_primary_is_told_so(sequence: int) -> None:
     _, effects = parted(login(Mark(3, sequence, 1), epoch=3), 100)
     (welcome,) = sent(effects)
     assert (welcome.plan, welcome.aside) == (Plan.FULL, 100)
@@ -324,7 +324,7 @@ def test_a_log_that_is_cut_during_the_comparison_ends_the_link() -> None:
 # -- the tail --------------------------------------------------------------------------------------
 
 
-def test_f2_batches_go_out_as_they_are_in_the_log() -> None:
+def test_batches_go_out_as_they_are_in_the_log() -> None:
     feed = tailing()
     one, two = batch(10), batch(20)
     effects = feed.frames([frame(51, one, two)], STANDING, 0)
@@ -358,7 +358,7 @@ def test_small_frames_go_out_as_one_but_none_of_another_epoch() -> None:
     assert b"".join(m.payload for m in messages) == b"".join(f.payload for f in frames)
 
 
-def test_f4_nothing_passes_the_window() -> None:
+def test_nothing_passes_the_window() -> None:
     feed = tailing()
     effects = feed.frames([frame(51, *[batch(150)] * 6)], STANDING, 0)
     out = [weight_of(m) for m in sent(effects)]
@@ -369,7 +369,7 @@ def test_f4_nothing_passes_the_window() -> None:
     assert len(sent(effects)) == 1
 
 
-def test_f4_a_batch_larger_than_the_window_waits_until_it_may_go_alone() -> None:
+def test_a_batch_larger_than_the_window_waits_until_it_may_go_alone() -> None:
     feed = tailing()
     effects = feed.frames([frame(51, batch(10)), frame(52, batch(5000))], STANDING, 0)
     (small,) = sent(effects)
@@ -379,7 +379,7 @@ def test_f4_a_batch_larger_than_the_window_waits_until_it_may_go_alone() -> None
 
 
 @pytest.mark.parametrize(("theirs", "ours"), [(300, 1000), (1000, 300)])
-def test_f4_the_smaller_window_counts(theirs: int, ours: int) -> None:
+def test_the_smaller_window_counts(theirs: int, ours: int) -> None:
     feed, _ = judged(
         login(window_bytes=theirs), HERE, options=FeedOptions(window_bytes=ours, chunk_bytes=200)
     )
@@ -550,7 +550,7 @@ def test_nothing_counts_as_acknowledged_during_a_full_sync() -> None:
     assert (feed.received, feed.durable) == (0, 0)
 
 
-def test_f4_rows_stay_within_the_window() -> None:
+def test_rows_stay_within_the_window() -> None:
     feed = syncing()
     effects: list[fx.Effect] = [fx.ReadRows(0)]
     count = 0
@@ -602,7 +602,7 @@ def test_a_ready_that_was_lost_is_noticed() -> None:
     st.integers(0, 4),
     st.lists(st.tuples(messages, st.integers(0, 10**10)), max_size=12),
 )
-def test_f7_no_message_breaks_a_feed_and_after_its_end_it_is_quiet(
+def test_no_message_breaks_a_feed_and_after_its_end_it_is_quiet(
     stage: int, said: list[tuple[Any, int]]
 ) -> None:
     feed = (

@@ -136,7 +136,7 @@ def test_the_password_is_proved_and_the_upstreams_proof_is_asked_for() -> None:
 @pytest.mark.parametrize(
     "proof", [NO_PROOF, prove_upstream(b"another", GREETING), prove_replica(b"digest", GREETING)]
 )
-def test_r1_an_upstream_that_cannot_prove_itself_changes_nothing(proof: bytes) -> None:
+def test_an_upstream_that_cannot_prove_itself_changes_nothing(proof: bytes) -> None:
     follower = connected(has_password=True)
     follower.receive(Challenge(1, THEIR_NONCE, UPSTREAM, b"scrypt$14$8$1$c2FsdA=="), 0)
     follower.derived(b"digest", 1)
@@ -163,7 +163,7 @@ def test_a_replica_pointed_at_itself_is_refused() -> None:
     assert refusal(connected().receive(Challenge(1, THEIR_NONCE, RUN, b""), 0)) is Code.SELF
 
 
-def test_r2_a_lower_epoch_is_refused_and_told_ours() -> None:
+def test_a_lower_epoch_is_refused_and_told_ours() -> None:
     effects = logged_in().receive(welcome(epoch=1), 0)
     assert refusal(effects) is Code.LOWER_EPOCH
     assert sent(effects)[0].epoch == 2
@@ -191,7 +191,7 @@ def test_marks_are_compared_and_the_last_one_in_common_answered() -> None:
 # -- becoming ready --------------------------------------------------------------------------------
 
 
-def test_r2_a_higher_epoch_is_durable_before_ready() -> None:
+def test_a_higher_epoch_is_durable_before_ready() -> None:
     follower = logged_in()
     assert follower.receive(welcome(epoch=5), 0) == [fx.RaiseEpoch(5)]
     assert follower.state is State.PREPARING
@@ -199,7 +199,7 @@ def test_r2_a_higher_epoch_is_durable_before_ready() -> None:
     assert sent(follower.epoch_raised(5, 1)) == [Ready()]
 
 
-def test_r6_own_batches_are_set_aside_before_ready() -> None:
+def test_own_batches_are_set_aside_before_ready() -> None:
     follower = logged_in()
     assert follower.receive(welcome(Plan.FULL, 42, epoch=3), 0) == [fx.RaiseEpoch(3)]
     assert follower.epoch_raised(3, 1) == [fx.SetAside(42)]
@@ -210,7 +210,7 @@ def test_where_there_is_nothing_of_its_own_nothing_is_set_aside() -> None:
     assert sent(logged_in().receive(welcome(Plan.FULL, 50), 0)) == [Ready()]
 
 
-def test_r6_own_batches_are_taken_back_and_the_tail_goes_on_from_there() -> None:
+def test_own_batches_are_taken_back_and_the_tail_goes_on_from_there() -> None:
     follower = logged_in()
     assert follower.receive(welcome(Plan.CUT, 42), 0) == [fx.Cut(42)]
     effects = follower.was_cut(Mark(1, 42, 444), 1)
@@ -220,7 +220,7 @@ def test_r6_own_batches_are_taken_back_and_the_tail_goes_on_from_there() -> None
     assert follower.receive(message, 2)[0] == fx.Append((message,))
 
 
-def test_r6_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -> None:
+def test_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -> None:
     follower = Follower(NODE, RUN, OPTIONS, committed=60)
     follower.start(0)
     follower.connected(OWN, NONCE, 0)
@@ -230,7 +230,7 @@ def test_r6_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -
     assert follower.committed == 42
 
 
-def test_r6_a_member_gives_up_nothing_that_is_committed() -> None:
+def test_a_member_gives_up_nothing_that_is_committed() -> None:
     for plan, aside, is_refused in ((Plan.CUT, 29, True), (Plan.FULL, 29, True),
                                     (Plan.CUT, 30, False), (Plan.FULL, 10, False)):  # fmt: skip
         follower = Follower(NODE, RUN, OPTIONS, committed=30, is_member=True)
@@ -263,7 +263,7 @@ def test_what_could_not_be_made_durable_ends_the_link() -> None:
 # -- the tail --------------------------------------------------------------------------------------
 
 
-def test_r3_batches_that_continue_the_history_are_appended() -> None:
+def test_batches_that_continue_the_history_are_appended() -> None:
     follower = streaming()
     one = batches(51, 10, 10)
     assert follower.receive(one, 0) == [fx.Append((one,)), fx.Committed(50)]
@@ -284,17 +284,17 @@ def test_r3_batches_that_continue_the_history_are_appended() -> None:
         (batches(51, 10, epoch=3), Code.MALFORMED),
     ],
 )
-def test_r3_anything_else_ends_the_link_by_name(message: Batches, code: Code) -> None:
+def test_anything_else_ends_the_link_by_name(message: Batches, code: Code) -> None:
     assert refusal(streaming().receive(message, 0)) is code
 
 
-def test_r3_a_batch_that_comes_twice_ends_the_link() -> None:
+def test_a_batch_that_comes_twice_ends_the_link() -> None:
     follower = streaming()
     follower.receive(batches(51, 10), 0)
     assert refusal(follower.receive(batches(51, 10), 0)) is Code.GAP
 
 
-def test_r4_only_what_the_shell_called_durable_is_acknowledged_so() -> None:
+def test_only_what_the_shell_called_durable_is_acknowledged_so() -> None:
     follower = streaming()
     follower.receive(batches(51, 10, 10), 0)
     assert follower.appended(52, 1) == []
@@ -325,7 +325,7 @@ def test_what_is_consumed_is_acknowledged_before_the_window_is_full() -> None:
     assert all(b.consumed - a.consumed <= 500 for a, b in pairwise(acks))
 
 
-def test_r7_an_upstream_that_passes_the_window_is_refused() -> None:
+def test_an_upstream_that_passes_the_window_is_refused() -> None:
     follower = streaming()
     tip = TIP
     for number in range(51, 54):
@@ -334,7 +334,7 @@ def test_r7_an_upstream_that_passes_the_window_is_refused() -> None:
     assert refusal(follower.receive(batches(54, 200, tip=tip), 0)) is Code.MALFORMED
 
 
-def test_r7_a_message_larger_than_the_window_may_come_alone() -> None:
+def test_a_message_larger_than_the_window_may_come_alone() -> None:
     follower = streaming()
     assert isinstance(follower.receive(batches(51, 5000), 0)[0], fx.Append)
     assert refusal(follower.receive(batches(52, 5, tip=follower.tip), 0)) is Code.MALFORMED
@@ -407,7 +407,7 @@ def test_payloads_are_taken_only_once_the_upstream_is_known() -> None:
 ROWS = [encode([put(0, b"a", b"1"), put(0, b"b", b"2", 77)]), encode([put(3, b"c", b"3")])]
 
 
-def test_r5_a_full_sync_is_installed_and_acknowledged_when_it_is_in_place() -> None:
+def test_a_full_sync_is_installed_and_acknowledged_when_it_is_in_place() -> None:
     follower = logged_in(EMPTY)
     follower.receive(welcome(Plan.FULL), 0)
     follower.epoch_raised(2, 0)
@@ -445,13 +445,13 @@ def test_r5_a_full_sync_is_installed_and_acknowledged_when_it_is_in_place() -> N
         (batches(81, 10), Code.MALFORMED),
     ],
 )
-def test_r5_what_is_no_snapshot_is_aborted(message: Any, code: Code) -> None:
+def test_what_is_no_snapshot_is_aborted(message: Any, code: Code) -> None:
     effects = syncing().receive(message, 0)
     assert fx.AbortInstall() in effects
     assert refusal(effects) is code
 
 
-def test_r5_a_damaged_row_is_found_at_the_end() -> None:
+def test_a_damaged_row_is_found_at_the_end() -> None:
     follower = syncing()
     follower.receive(Rows(0, encode([put(0, b"a", b"X"), put(0, b"b", b"2", 77)])), 0)
     effects = follower.receive(SnapshotEnd(1, zlib.crc32(ROWS[0])), 0)
@@ -460,7 +460,7 @@ def test_r5_a_damaged_row_is_found_at_the_end() -> None:
 
 
 @pytest.mark.parametrize("how", ["lost", "stop", "refused", "silent", "full disk"])
-def test_r5_whatever_ends_the_link_aborts_the_sync(how: str) -> None:
+def test_whatever_ends_the_link_aborts_the_sync(how: str) -> None:
     follower = syncing()
     effects = {
         "lost": lambda: follower.lost("gone", 1),

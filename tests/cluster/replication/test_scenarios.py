@@ -197,7 +197,7 @@ def fail_over(story: Story, missing: Node, epoch: int) -> Node:
 
 @pytest.mark.parametrize("is_heard", [True, False])
 @pytest.mark.parametrize("engine", ENGINES)
-def test_w4_what_readers_saw_outlives_what_an_earlier_reign_wrote_for_itself(
+def test_what_readers_saw_outlives_what_an_earlier_reign_wrote_for_itself(
     engine: str | None, is_heard: bool
 ) -> None:
     """Figure 8 of the Raft paper. is_heard: whether anybody had a batch of the second reign."""

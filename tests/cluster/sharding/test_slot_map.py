@@ -21,7 +21,7 @@ def neighbour(epoch: int, *before: bytes) -> Neighbour:
     return Neighbour((epoch, 0), ((f"{epoch:032x}", f"resp=h:{epoch}"),), before)
 
 
-def test_a1_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
+def test_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
     for seed in range(deep(10)):
         rng = random.Random(seed)
         truth = Atlas().given(ALL_SLOTS, A)
@@ -40,14 +40,14 @@ def test_a1_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
         assert heard.merged(truth, b"another") is heard
 
 
-def test_a2_what_others_say_of_us_is_ignored_until_we_said_it() -> None:
+def test_what_others_say_of_us_is_ignored_until_we_said_it() -> None:
     before = Atlas().given(ALL_SLOTS, A)
     after = before.given(Slots.read("7"), B)
     assert before.merged(after, B).claim(7) == Claim(1, A)
     assert before.merged(after, C).claim(7) == Claim(2, B)
 
 
-def test_a3_a_repaired_group_has_what_it_had() -> None:
+def test_a_repaired_group_has_what_it_had() -> None:
     mine = Atlas(groups={A: neighbour(1)}).given(ALL_SLOTS, A)
     told = Atlas(groups={B: neighbour(5, A)})
     merged = mine.merged(told, C)

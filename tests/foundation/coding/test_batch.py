@@ -41,7 +41,7 @@ changes = st.one_of(
 
 
 @given(st.lists(changes, max_size=20))
-def test_b1_decode_inverts_encode(batch: list[Change]) -> None:
+def test_decode_inverts_encode(batch: list[Change]) -> None:
     data = codec.encode(batch)
 
     assert codec.batch_end(data, 0, len(data)) == len(data)
@@ -72,9 +72,7 @@ def test_every_kind_of_batch_has_the_bytes_of_its_changes(
 
 
 @given(st.lists(changes, min_size=1, max_size=5), st.data())
-def test_b2_a_cut_batch_is_refused_at_every_length(
-    batch: list[Change], data: st.DataObject
-) -> None:
+def test_a_cut_batch_is_refused_at_every_length(batch: list[Change], data: st.DataObject) -> None:
     encoded = codec.encode(batch)
     size = data.draw(st.integers(0, len(encoded) - 1))
 
@@ -83,7 +81,7 @@ def test_b2_a_cut_batch_is_refused_at_every_length(
 
 
 @given(st.lists(changes, min_size=1, max_size=5), st.data())
-def test_b2_a_changed_byte_is_refused_or_decodes_to_well_formed_changes(
+def test_a_changed_byte_is_refused_or_decodes_to_well_formed_changes(
     batch: list[Change], data: st.DataObject
 ) -> None:
     encoded = bytearray(codec.encode(batch))
@@ -98,7 +96,7 @@ def test_b2_a_changed_byte_is_refused_or_decodes_to_well_formed_changes(
     assert all(codec.PUT <= change[0] <= codec.EDIT for change in decoded)
 
 
-def test_b2_a_huge_declared_length_costs_no_memory() -> None:
+def test_a_huge_declared_length_costs_no_memory() -> None:
     hostile = codec._BATCH.pack(24, 1) + codec._CHANGE.pack(1, 0, 0, 0, 2**32 - 1, 2**32 - 1)
     hostile = hostile.ljust(28, b"x")
 

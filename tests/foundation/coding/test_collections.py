@@ -176,7 +176,7 @@ def test_a_list_does_what_a_list_does() -> None:
     assert content(live) == [b"A", b"c"]
 
 
-def test_f3_a_hash_says_when_its_first_field_is_due() -> None:
+def test_a_hash_says_when_its_first_field_is_due() -> None:
     live = decoded(None, HASH, 1)
     live.apply(step(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
     assert first_due_of(live, HASH) == first_due_of(bytes(live), HASH) == 0
@@ -197,7 +197,7 @@ def test_fields_deadlines_by_another_clock_stay_deadlines() -> None:
         assert by_clock(HASH, steps, ahead_ms) == step(UNTIL, items)
 
 
-def test_f4_what_remains_of_a_hash_is_what_removing_would_leave() -> None:
+def test_what_remains_of_a_hash_is_what_removing_would_leave() -> None:
     whole, left = Hash(0), Hash(0)
     whole.apply(step(ADD, [b"a", b"1", b"b", b"2", b"c", b"3"]))
     whole.apply(step(UNTIL, [number(5), b"b", number(6), b"c"]))

@@ -456,7 +456,7 @@ def test_lock_wants_a_directory_to_be_in(env: Env, root: str) -> None:
     env.lock(f"{root}/LOCK").release()
 
 
-def test_e5_a_held_directory_is_worked_in_wherever_it_is(env: Env, root: str) -> None:
+def test_a_held_directory_is_worked_in_wherever_it_is(env: Env, root: str) -> None:
     here, moved = f"{root}/data", f"{root}/moved"
     env.make_dir(here)
     put(env, f"{root}/beside", b"1")
@@ -487,7 +487,7 @@ def test_e5_a_held_directory_is_worked_in_wherever_it_is(env: Env, root: str) ->
     assert caught.value.filename == f"{here}/none"
 
 
-def test_e5_two_directories_are_held_at_once(env: Env, root: str) -> None:
+def test_two_directories_are_held_at_once(env: Env, root: str) -> None:
     for name in "ab":
         env.make_dir(f"{root}/{name}")
     first = env.lock(f"{root}/a/LOCK")
@@ -501,7 +501,7 @@ def test_e5_two_directories_are_held_at_once(env: Env, root: str) -> None:
     first.release()
 
 
-def test_e5_a_directory_that_was_let_go_is_out_of_reach(env: Env, root: str) -> None:
+def test_a_directory_that_was_let_go_is_out_of_reach(env: Env, root: str) -> None:
     held = env.lock(f"{root}/LOCK")
     held.release()
     for call in (

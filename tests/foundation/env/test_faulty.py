@@ -36,7 +36,7 @@ def failures(call: Callable[[], object], times: int) -> list[int]:
     ("nth", "times", "expected"),
     [(1, 1, [1]), (3, 1, [3]), (2, 3, [2, 3, 4]), (4, None, [4, 5, 6]), (7, 1, [])],
 )
-def test_f1_exactly_the_nth_calls_fail(
+def test_exactly_the_nth_calls_fail(
     disk: MemoryEnv, nth: int, times: int | None, expected: list[int]
 ) -> None:
     fault = Fault("sync_data", "*logfile*", nth=nth, times=times)
@@ -45,7 +45,7 @@ def test_f1_exactly_the_nth_calls_fail(
     assert (fault.seen, fault.fired) == (6, len(expected))
 
 
-def test_f1_only_matching_calls_count(disk: MemoryEnv) -> None:
+def test_only_matching_calls_count(disk: MemoryEnv) -> None:
     disk.put_file("/d/version", b"7")
     env = FaultyEnv(disk)
     fault = env.add(Fault("read", "*/logfile.*", nth=2))
@@ -56,7 +56,7 @@ def test_f1_only_matching_calls_count(disk: MemoryEnv) -> None:
     assert fault.seen == 5
 
 
-def test_f1_rename_and_link_match_by_either_name(disk: MemoryEnv) -> None:
+def test_rename_and_link_match_by_either_name(disk: MemoryEnv) -> None:
     env = FaultyEnv(disk, Fault("rename", "*/new"), Fault("link", "*/logfile.1"))
     with pytest.raises(OSError):
         env.rename("/d/logfile.1", "/d/new")
@@ -104,7 +104,7 @@ def test_every_operation_is_called_here() -> None:
 
 
 @pytest.mark.parametrize("operation", sorted(OPERATIONS))
-def test_f2_a_failed_call_never_reached_the_disk(disk: MemoryEnv, operation: str) -> None:
+def test_a_failed_call_never_reached_the_disk(disk: MemoryEnv, operation: str) -> None:
     env = FaultyEnv(disk, Fault(operation, error=errno.ENOSPC))
     with pytest.raises(OSError) as caught:
         CALLS[operation](env)
@@ -115,7 +115,7 @@ def test_f2_a_failed_call_never_reached_the_disk(disk: MemoryEnv, operation: str
     CALLS[operation](env)  # the next one succeeds
 
 
-def test_f2_a_store_into_a_window_fails_as_a_write_does(disk: MemoryEnv) -> None:
+def test_a_store_into_a_window_fails_as_a_write_does(disk: MemoryEnv) -> None:
     env = FaultyEnv(disk, Fault("write", "*/zeros", nth=2), Fault("write", nth=3, short=2))
     window = zeros(env).window(50, 50)
     window[0:3] = b"one"
@@ -127,7 +127,7 @@ def test_f2_a_store_into_a_window_fails_as_a_write_does(disk: MemoryEnv) -> None
     assert disk.contents("/d/zeros")[50:62] == b"one\0\0\0si\0end"
 
 
-def test_f2_a_short_write_leaves_its_prefix(disk: MemoryEnv) -> None:
+def test_a_short_write_leaves_its_prefix(disk: MemoryEnv) -> None:
     env = FaultyEnv(disk, Fault("write", nth=2, error=errno.ENOSPC, short=4))
     file = log(env)
     file.write(b"first", 0)
@@ -139,7 +139,7 @@ def test_f2_a_short_write_leaves_its_prefix(disk: MemoryEnv) -> None:
     assert disk.contents("/d/logfile.1") == b"firstthird"
 
 
-def test_f2_a_failed_close_has_closed(disk: MemoryEnv) -> None:
+def test_a_failed_close_has_closed(disk: MemoryEnv) -> None:
     file = log(FaultyEnv(disk, Fault("close")))
     with pytest.raises(OSError):
         file.close()
@@ -149,7 +149,7 @@ def test_f2_a_failed_close_has_closed(disk: MemoryEnv) -> None:
     file.close()
 
 
-def test_f3_every_matching_rule_counts_and_the_first_due_decides(disk: MemoryEnv) -> None:
+def test_every_matching_rule_counts_and_the_first_due_decides(disk: MemoryEnv) -> None:
     first = Fault("sync*", nth=2, error=errno.EDQUOT)
     second = Fault("*", "*logfile*", nth=2, times=2, error=errno.EIO)
     env = FaultyEnv(disk, first, second)

@@ -23,7 +23,7 @@ sys.stdin.read()
 """
 
 
-def test_t3_a_killed_owner_leaves_no_count_as_it_was(tmp_path: Path) -> None:
+def test_a_killed_owner_leaves_no_count_as_it_was(tmp_path: Path) -> None:
     command = [sys.executable, "-c", OWNER, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
         assert owner.stdout is not None
@@ -37,7 +37,7 @@ def test_t3_a_killed_owner_leaves_no_count_as_it_was(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("in_place", [True, False])
-def test_t3_an_owner_that_ends_touches_all_keys(
+def test_an_owner_that_ends_touches_all_keys(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_place: bool
 ) -> None:
     monkeypatch.setattr(

@@ -57,7 +57,7 @@ def outcomes(
 
 
 @pytest.mark.parametrize("sync", ["sync", "sync_data"])
-def test_m1_synced_contents_and_length_survive(sync: str) -> None:
+def test_synced_contents_and_length_survive(sync: str) -> None:
     env = make("f")
     file = create(env, "/d/f", b"x" * 5000)
     file.truncate(4000)
@@ -65,14 +65,14 @@ def test_m1_synced_contents_and_length_survive(sync: str) -> None:
     assert outcomes(env, "/d/f") == {b"x" * 4000}
 
 
-def test_m1_a_sync_covers_what_other_handles_wrote() -> None:
+def test_a_sync_covers_what_other_handles_wrote() -> None:
     env = make("f")
     create(env, "/d/f", b"new")
     env.open("/d/f", write=True).sync_data()
     assert outcomes(env, "/d/f", survival=0) == {b"new"}
 
 
-def test_m1_a_sync_of_one_file_is_not_one_of_another() -> None:
+def test_a_sync_of_one_file_is_not_one_of_another() -> None:
     env = make("f", "g")
     create(env, "/d/f")
     create(env, "/d/g").sync()
@@ -80,7 +80,7 @@ def test_m1_a_sync_of_one_file_is_not_one_of_another() -> None:
 
 
 @pytest.mark.parametrize("block", [512, 4096])
-def test_m2_blocks_survive_whole_and_on_their_own(block: int) -> None:
+def test_blocks_survive_whole_and_on_their_own(block: int) -> None:
     env = make("f", content=b"a" * 3 * block, block_size=block)
     env.open("/d/f", write=True).write(b"b" * (2 * block), block // 2)
     old, new, half = b"a" * block, b"b" * block, b"a" * (block // 2) + b"b" * (block // 2)
@@ -91,14 +91,14 @@ def test_m2_blocks_survive_whole_and_on_their_own(block: int) -> None:
     }  # fmt: skip
 
 
-def test_m2_a_block_written_twice_comes_back_new_or_durable() -> None:
+def test_a_block_written_twice_comes_back_new_or_durable() -> None:
     env = make("f", content=b"durable")
     for content in (b"between", b"current"):
         env.open("/d/f", write=True).write(content, 0)
     assert outcomes(env, "/d/f") == {b"durable", b"current"}
 
 
-def test_m2_what_is_stored_in_a_window_survives_by_blocks() -> None:
+def test_what_is_stored_in_a_window_survives_by_blocks() -> None:
     env = make("f", content=bytes(4 * BLOCK))
     window = env.open("/d/f", write=True).window(BLOCK, 2 * BLOCK)
     assert window is not None
@@ -118,7 +118,7 @@ def test_a_store_beyond_the_end_of_a_file_that_was_cut_is_told() -> None:
         window[48:52] = b"text"
 
 
-def test_m3_a_lost_append_leaves_the_old_length_or_zeros_before_a_surviving_block() -> None:
+def test_a_lost_append_leaves_the_old_length_or_zeros_before_a_surviving_block() -> None:
     env = make("f", content=b"")
     env.open("/d/f", write=True).write(b"x" * (2 * BLOCK + 10), 0)
     x, zero, end = b"x" * BLOCK, bytes(BLOCK), b"x" * 10
@@ -128,26 +128,26 @@ def test_m3_a_lost_append_leaves_the_old_length_or_zeros_before_a_surviving_bloc
     }  # fmt: skip
 
 
-def test_m3_an_unsynced_truncate_survives_or_not() -> None:
+def test_an_unsynced_truncate_survives_or_not() -> None:
     env = make("f", content=b"x" * 3 * BLOCK)
     env.open("/d/f", write=True).truncate(BLOCK)
     assert outcomes(env, "/d/f") == {b"x" * BLOCK, b"x" * 3 * BLOCK}
 
 
-def test_m3_a_cut_within_a_block_may_leave_zeros_in_its_place() -> None:
+def test_a_cut_within_a_block_may_leave_zeros_in_its_place() -> None:
     env = make("f", content=b"x" * 2 * BLOCK)
     env.open("/d/f", write=True).truncate(BLOCK + 12)
     head = b"x" * (BLOCK + 12)
     assert outcomes(env, "/d/f") == {head, b"x" * 2 * BLOCK, head + bytes(BLOCK - 12)}
 
 
-def test_m3_an_unsynced_allocate_leaves_zeros_or_nothing() -> None:
+def test_an_unsynced_allocate_leaves_zeros_or_nothing() -> None:
     env = make("f", content=b"old")
     env.open("/d/f", write=True).allocate(0, 2000)
     assert outcomes(env, "/d/f") == {b"old", b"old".ljust(2000, b"\0")}
 
 
-def test_m3_synced_writes_into_allocated_space_need_no_length() -> None:
+def test_synced_writes_into_allocated_space_need_no_length() -> None:
     env = make("f", content=b"")
     file = env.open("/d/f", write=True)
     file.allocate(0, 4096)
@@ -160,7 +160,7 @@ def test_m3_synced_writes_into_allocated_space_need_no_length() -> None:
 # -- names ---------------------------------------------------------------------------------------
 
 
-def test_m1_a_name_survives_once_its_directory_is_synced() -> None:
+def test_a_name_survives_once_its_directory_is_synced() -> None:
     env = make("old")
     create(env, "/d/new").sync()
     assert outcomes(env, "/d/new") == {b"new", None}
@@ -170,7 +170,7 @@ def test_m1_a_name_survives_once_its_directory_is_synced() -> None:
     assert outcomes(env, "/d/new") == {b"new"}
 
 
-def test_m1_a_directory_and_all_in_it_is_lost_without_its_own_name() -> None:
+def test_a_directory_and_all_in_it_is_lost_without_its_own_name() -> None:
     env = MemoryEnv()
     env.make_dir("/a/b")
     create(env, "/a/b/f").sync()
@@ -184,7 +184,7 @@ def test_m1_a_directory_and_all_in_it_is_lost_without_its_own_name() -> None:
     assert tree(env.crash_clone(0, 0)) == {"/a": None, "/a/b": None, "/a/b/f": b"new"}
 
 
-def test_m4_a_rename_is_one_change() -> None:
+def test_a_rename_is_one_change() -> None:
     env = make("version")
     create(env, "/d/newVersion").sync()
     env.sync_dir("/d")
@@ -197,7 +197,7 @@ def test_m4_a_rename_is_one_change() -> None:
     assert after in found
 
 
-def test_m4_a_rename_between_directories_is_durable_with_either() -> None:
+def test_a_rename_between_directories_is_durable_with_either() -> None:
     for synced in ("/d", "/e"):
         env = make("f")
         env.put_file("/e/g", b"")
@@ -206,7 +206,7 @@ def test_m4_a_rename_between_directories_is_durable_with_either() -> None:
         assert tree(env.crash_clone(0, 0)) == {"/d": None, "/e": None, "/e/f": b"old", "/e/g": b""}
 
 
-def test_m4_changes_of_different_names_are_independent() -> None:
+def test_changes_of_different_names_are_independent() -> None:
     env = make("a")
     create(env, "/d/b", b"").sync()
     env.remove("/d/a")
@@ -215,7 +215,7 @@ def test_m4_changes_of_different_names_are_independent() -> None:
     }  # fmt: skip
 
 
-def test_m4_changes_of_one_name_keep_their_order() -> None:
+def test_changes_of_one_name_keep_their_order() -> None:
     env = make("f", content=b"1")
     env.remove("/d/f")
     create(env, "/d/f", b"2").sync()
@@ -226,7 +226,7 @@ def test_m4_changes_of_one_name_keep_their_order() -> None:
     assert outcomes(env, "/d/f") == {b"3"}
 
 
-def test_m4_the_order_outlasts_a_sync_of_another_directory() -> None:
+def test_the_order_outlasts_a_sync_of_another_directory() -> None:
     env = make("f", content=b"1")
     env.put_file("/e/x", b"")
     for content in (b"2", b"3"):
@@ -236,7 +236,7 @@ def test_m4_the_order_outlasts_a_sync_of_another_directory() -> None:
     assert outcomes(env, "/d/f", survival=1) == {b"3"}
 
 
-def test_m4_an_older_change_does_not_come_back_over_a_durable_one() -> None:
+def test_an_older_change_does_not_come_back_over_a_durable_one() -> None:
     env = make("moved", content=b"moved")
     env.put_file("/e/x", b"")
     create(env, "/e/f", b"older").sync()
@@ -245,7 +245,7 @@ def test_m4_an_older_change_does_not_come_back_over_a_durable_one() -> None:
     assert outcomes(env, "/e/f") == {b"moved"}
 
 
-def test_m4_a_file_lives_while_a_lost_change_could_bring_it_back() -> None:
+def test_a_file_lives_while_a_lost_change_could_bring_it_back() -> None:
     env = make("f", content=b"kept")
     env.remove("/d/f")
     create(env, "/d/f", b"another").sync()
@@ -253,7 +253,7 @@ def test_m4_a_file_lives_while_a_lost_change_could_bring_it_back() -> None:
     assert outcomes(env, "/d/f", survival=0) == {b"kept"}
 
 
-def test_m4_links_of_one_file_are_still_one_after_a_crash() -> None:
+def test_links_of_one_file_are_still_one_after_a_crash() -> None:
     env = make("f")
     env.link("/d/f", "/d/g")
     env.sync_dir("/d")
@@ -262,7 +262,7 @@ def test_m4_links_of_one_file_are_still_one_after_a_crash() -> None:
     assert clone.contents("/d/g") == b"!ld"
 
 
-def test_m4_a_directory_renamed_into_a_renamed_parent_cannot_trap_a_clone() -> None:
+def test_a_directory_renamed_into_a_renamed_parent_cannot_trap_a_clone() -> None:
     env = make("f")
     env.put_file("/p/g", b"")
     for source, target in [("/d", "/b"), ("/b", "/p/c"), ("/p/c", "/q"), ("/p", "/q/p")]:
@@ -275,7 +275,7 @@ def test_m4_a_directory_renamed_into_a_renamed_parent_cannot_trap_a_clone() -> N
 # -- survival and clones -------------------------------------------------------------------------
 
 
-def test_m6_a_clone_is_free_of_locks_tasks_and_hook_and_keeps_the_time() -> None:
+def test_a_clone_is_free_of_locks_tasks_and_hook_and_keeps_the_time() -> None:
     env = make("LOCK", "f", wall_ms=5000)
     env.advance(250)
     env.lock("/d/LOCK")
@@ -292,7 +292,7 @@ def test_m6_a_clone_is_free_of_locks_tasks_and_hook_and_keeps_the_time() -> None
     assert env.wall_ms() == 5250
 
 
-def test_m6_clones_and_their_origin_change_apart() -> None:
+def test_clones_and_their_origin_change_apart() -> None:
     env = make("f", "g", content=b"....")
     file = env.open("/d/f", write=True)
     file.write(b"0000", 0)
@@ -306,7 +306,7 @@ def test_m6_clones_and_their_origin_change_apart() -> None:
     assert env.crash_clone(0, 0).contents("/d/f") == b"0000"
 
 
-def test_m6_everything_in_a_clone_is_durable() -> None:
+def test_everything_in_a_clone_is_durable() -> None:
     env = make("f")
     create(env, "/d/g", b"x" * 5000)
     clone = env.crash_clone(0.5, 3)
@@ -393,7 +393,7 @@ STEP = st.tuples(
 
 
 @given(st.lists(STEP, max_size=30), st.integers(0, 1000))
-def test_m5_survival_0_is_the_durable_state_and_1_the_current(
+def test_survival_0_is_the_durable_state_and_1_the_current(
     steps: list[tuple[str, str, str, int]], seed: int
 ) -> None:
     env, twin = MemoryEnv(), Twin()

@@ -75,7 +75,7 @@ def test_every_file_of_a_store_belongs_to_the_directory_s_owner(site: Path) -> N
     assert not roots(site)
 
 
-def test_w1_nothing_is_given_away_that_was_there_or_is_elsewhere(site: Path) -> None:
+def test_nothing_is_given_away_that_was_there_or_is_elsewhere(site: Path) -> None:
     env, secret = posix_env(), site.parent / "secret"
     secret.write_text("root's")
     os.link(secret, site / "hard")
@@ -101,7 +101,7 @@ def test_files_of_another_user_say_what_to_do(site: Path) -> None:
         Place(str(site), {}, 1.0, 0).connect()
 
 
-def test_l2_root_s_server_makes_room_for_the_directory_s_owner(site: Path) -> None:
+def test_root_s_server_makes_room_for_the_directory_s_owner(site: Path) -> None:
     async def come() -> None:
         own = processes.listen(str(site), "s")
         with own, socket.socket(fileno=os.dup(own.fd)) as listener:

@@ -71,7 +71,7 @@ def say(process: subprocess.Popen[str]) -> str:
 # -- E3: all of it, or an error ------------------------------------------------------------------
 
 
-def test_e3_short_writes_and_interrupts_are_continued(
+def test_short_writes_and_interrupts_are_continued(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real, calls = os.pwrite, []
@@ -90,7 +90,7 @@ def test_e3_short_writes_and_interrupts_are_continued(
     assert Path(file.path).read_bytes() == b"0123456789abcdef"
 
 
-def test_e3_a_write_that_takes_no_bytes_is_an_error(
+def test_a_write_that_takes_no_bytes_is_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = ENV.open(f"{tmp_path}/f", write=True, create=True)
@@ -101,7 +101,7 @@ def test_e3_a_write_that_takes_no_bytes_is_an_error(
     file.write(b"", 0)
 
 
-def test_e3_a_write_that_fails_half_way_raises(
+def test_a_write_that_fails_half_way_raises(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     results: list[int] = [4]
@@ -118,7 +118,7 @@ def test_e3_a_write_that_fails_half_way_raises(
     assert caught.value.errno == errno.ENOSPC
 
 
-def test_e3_short_reads_and_interrupts_are_continued(
+def test_short_reads_and_interrupts_are_continued(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "f").write_bytes(b"0123456789")
@@ -412,7 +412,7 @@ sys.stdin.read()
 """
 
 
-def test_l1_another_process_is_refused_until_release(tmp_path: Path) -> None:
+def test_another_process_is_refused_until_release(tmp_path: Path) -> None:
     path = f"{tmp_path}/LOCK"
     lock = ENV.lock(path)
     with script(TRY_LOCK, path) as process:
@@ -424,7 +424,7 @@ def test_l1_another_process_is_refused_until_release(tmp_path: Path) -> None:
             ENV.lock(path)
 
 
-def test_l1_this_process_is_refused_by_the_registry_alone(
+def test_this_process_is_refused_by_the_registry_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("fcntl.flock", lambda fd, operation: None)
@@ -435,7 +435,7 @@ def test_l1_this_process_is_refused_by_the_registry_alone(
         PosixEnv().lock(f"{tmp_path}/LOCK")
 
 
-def test_l1_of_many_threads_one_gets_the_lock(tmp_path: Path) -> None:
+def test_of_many_threads_one_gets_the_lock(tmp_path: Path) -> None:
     start, locks, refused = threading.Barrier(8), [], []
 
     def race() -> None:
@@ -451,7 +451,7 @@ def test_l1_of_many_threads_one_gets_the_lock(tmp_path: Path) -> None:
     locks[0].release()
 
 
-def test_l1_a_lock_nobody_keeps_is_held_all_the_same(tmp_path: Path) -> None:
+def test_a_lock_nobody_keeps_is_held_all_the_same(tmp_path: Path) -> None:
     with script(
         """
 import gc, sys
@@ -497,7 +497,7 @@ os.waitpid(child, 0)
 """
 
 
-def test_l2_a_forked_child_neither_has_nor_releases_the_lock(tmp_path: Path) -> None:
+def test_a_forked_child_neither_has_nor_releases_the_lock(tmp_path: Path) -> None:
     with script(FORK, f"{tmp_path}/LOCK") as process:
         assert say(process) == "child True"
         assert say(process) == "parent"
@@ -511,7 +511,7 @@ def test_l2_a_forked_child_neither_has_nor_releases_the_lock(tmp_path: Path) -> 
     assert process.returncode == 0
 
 
-def test_l3_a_killed_holders_child_does_not_keep_the_lock(tmp_path: Path) -> None:
+def test_a_killed_holders_child_does_not_keep_the_lock(tmp_path: Path) -> None:
     source = """
 import os, signal, sys
 from marram.foundation.env import posix_env
@@ -531,7 +531,7 @@ signal.pause()
         ENV.lock(f"{tmp_path}/LOCK").release()
 
 
-def test_l3_release_frees_the_lock_under_a_copied_descriptor(tmp_path: Path) -> None:
+def test_release_frees_the_lock_under_a_copied_descriptor(tmp_path: Path) -> None:
     """As between fork and exec in another thread, when a child still has every descriptor."""
     before = open_descriptors()
     lock = ENV.lock(f"{tmp_path}/LOCK")
@@ -548,7 +548,7 @@ def test_l3_release_frees_the_lock_under_a_copied_descriptor(tmp_path: Path) -> 
     again.release()
 
 
-def test_l1_a_refusal_names_the_process_before_it_wrote_anything(tmp_path: Path) -> None:
+def test_a_refusal_names_the_process_before_it_wrote_anything(tmp_path: Path) -> None:
     path = f"{tmp_path}/LOCK"
     with script(TRY_LOCK, path) as process:
         assert say(process) == "locked"
@@ -561,7 +561,7 @@ def test_l1_a_refusal_names_the_process_before_it_wrote_anything(tmp_path: Path)
     assert caught.value.pid == os.getpid()
 
 
-def test_l1_a_lock_file_that_another_machine_has_locked_is_refused(tmp_path: Path) -> None:
+def test_a_lock_file_that_another_machine_has_locked_is_refused(tmp_path: Path) -> None:
     """On a network file system: the directory's own lock does not come here from there."""
     with open(tmp_path / "LOCK", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -570,7 +570,7 @@ def test_l1_a_lock_file_that_another_machine_has_locked_is_refused(tmp_path: Pat
     ENV.lock(f"{tmp_path}/LOCK").release()
 
 
-def test_l4_a_held_directory_that_was_removed_is_not_made_anew(tmp_path: Path) -> None:
+def test_a_held_directory_that_was_removed_is_not_made_anew(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     held = ENV.lock(f"{tmp_path}/data/LOCK")
     shutil.rmtree(tmp_path / "data")
@@ -585,7 +585,7 @@ def test_l4_a_held_directory_that_was_removed_is_not_made_anew(tmp_path: Path) -
 # -- clocks and threads --------------------------------------------------------------------------
 
 
-def test_e4_clocks_are_the_machines() -> None:
+def test_clocks_are_the_machines() -> None:
     assert abs(ENV.wall_ms() - time.time() * 1000) < 10_000
     boot_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     assert 0 <= ENV.monotonic_ns() - boot_ns < 10_000_000_000
@@ -710,7 +710,7 @@ def test_p1_a_child_inherits_stderr_alone(tmp_path: Path, monkeypatch: pytest.Mo
     child.kill()
 
 
-def test_l4_a_child_works_in_the_directory_its_parent_holds(
+def test_a_child_works_in_the_directory_its_parent_holds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "posix_helper.py").write_text(HELPER)

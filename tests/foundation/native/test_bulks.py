@@ -14,7 +14,7 @@ ITEMS = st.one_of(SIZES.map(bytes), st.binary(max_size=20), st.sampled_from([1, 
 
 
 @given(st.lists(ITEMS, max_size=20), st.integers(0, 20))
-def test_b1_bulk_strings_are_written_up_to_the_first_other_item(items: list[Any], at: int) -> None:
+def test_bulk_strings_are_written_up_to_the_first_other_item(items: list[Any], at: int) -> None:
     at = min(at, len(items))
     out: list[bytes] = []
     stop = write_bulks(out, items, at)

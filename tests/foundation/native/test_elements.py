@@ -28,7 +28,7 @@ def removed(names: list[bytes], name: bytes) -> None:
 
 
 @given(size=SIZES, data=st.data())
-def test_x1_x2_a_table_is_a_dict_that_knows_its_places(size: int, data: st.DataObject) -> None:
+def test_a_table_is_a_dict_that_knows_its_places(size: int, data: st.DataObject) -> None:
     table, model = Table(1), {b"%d" % n: b"%d" % n for n in range(size)}
     names = list(model)
     for name, value in model.items():
@@ -59,7 +59,7 @@ def test_x1_x2_a_table_is_a_dict_that_knows_its_places(size: int, data: st.DataO
 
 
 @given(size=SIZES, data=st.data())
-def test_x3_a_ranking_is_sorted(size: int, data: st.DataObject) -> None:
+def test_a_ranking_is_sorted(size: int, data: st.DataObject) -> None:
     ranking = Ranking(1)
     model = {b"%d" % n: float(n * 7919 % 101) for n in range(size)}
     for member, score in model.items():

@@ -12,14 +12,14 @@ from marram import compiled
 from marram.foundation.native.gate import Gate, Mutex, open_all
 
 
-def test_e1_who_comes_to_an_open_gate_does_not_sleep() -> None:
+def test_who_comes_to_an_open_gate_does_not_sleep() -> None:
     for is_steady in (True, False):
         gate = Gate(is_steady)
         open_all([gate])
         assert gate.sleep(-1)
 
 
-def test_e1_who_is_not_steady_sleeps_no_longer_than_it_said() -> None:
+def test_who_is_not_steady_sleeps_no_longer_than_it_said() -> None:
     gate = Gate(False)
     assert not gate.sleep(0)
     assert not gate.sleep(1000)
@@ -27,7 +27,7 @@ def test_e1_who_is_not_steady_sleeps_no_longer_than_it_said() -> None:
     assert gate.sleep(0)
 
 
-def test_e2_all_are_woken_steady_or_not() -> None:
+def test_all_are_woken_steady_or_not() -> None:
     for _ in range(50):
         gates = [Gate(number % 3 > 0) for number in range(12)]
         threads = [threading.Thread(target=gate.sleep, args=(-1,)) for gate in gates]
@@ -41,7 +41,7 @@ def test_e2_all_are_woken_steady_or_not() -> None:
         assert not any(thread.is_alive() for thread in threads)
 
 
-def test_e2_a_signal_handler_runs_while_the_main_thread_sleeps() -> None:
+def test_a_signal_handler_runs_while_the_main_thread_sleeps() -> None:
     gate = Gate(False)
     main = threading.main_thread().ident or 0
     before = signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -31,7 +31,7 @@ def elsewhere(call: Callable[[], Any]) -> Any:
     return found[0]
 
 
-def test_g1_its_holder_may_enter_again_and_leaves_as_often() -> None:
+def test_its_holder_may_enter_again_and_leaves_as_often() -> None:
     guard = Guard()
     assert not guard.is_mine()
     with guard:
@@ -47,7 +47,7 @@ def test_g1_its_holder_may_enter_again_and_leaves_as_often() -> None:
     assert elsewhere(lambda: guard.acquire(blocking=False) and guard.release() is None)
 
 
-def test_g1_who_has_it_not_cannot_release_it() -> None:
+def test_who_has_it_not_cannot_release_it() -> None:
     guard = Guard()
     with pytest.raises(RuntimeError):
         guard.release()
@@ -56,7 +56,7 @@ def test_g1_who_has_it_not_cannot_release_it() -> None:
         assert guard.is_mine()
 
 
-def test_g1_one_thread_has_it_at_a_time() -> None:
+def test_one_thread_has_it_at_a_time() -> None:
     guard = Guard()
     count = 0
 
@@ -76,7 +76,7 @@ def test_g1_one_thread_has_it_at_a_time() -> None:
     assert count == 20_000
 
 
-def test_g4_who_has_it_nearly_always_keeps_nobody_out() -> None:
+def test_who_has_it_nearly_always_keeps_nobody_out() -> None:
     guard, is_over = Guard(), threading.Event()
 
     def hold() -> None:
@@ -98,7 +98,7 @@ def test_g4_who_has_it_nearly_always_keeps_nobody_out() -> None:
     assert entered == 50
 
 
-def test_g2_an_interrupt_while_it_is_waited_for_leaves_it_free() -> None:
+def test_an_interrupt_while_it_is_waited_for_leaves_it_free() -> None:
     guard = Guard()
     taken, main = threading.Event(), threading.main_thread().ident or 0
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -123,7 +123,7 @@ def test_g2_an_interrupt_while_it_is_waited_for_leaves_it_free() -> None:
     assert elsewhere(lambda: guard.acquire(blocking=False))
 
 
-def test_g2_compiled_no_garbage_is_collected_while_it_is_held() -> None:
+def test_compiled_no_garbage_is_collected_while_it_is_held() -> None:
     guard = Guard()
     collects = compiled.state() != "compiled"
     assert gc.isenabled()
@@ -141,7 +141,7 @@ def test_g2_compiled_no_garbage_is_collected_while_it_is_held() -> None:
         gc.enable()
 
 
-def test_g3_reset_makes_it_free_whoever_had_it() -> None:
+def test_reset_makes_it_free_whoever_had_it() -> None:
     guard = Guard()
     assert elsewhere(guard.acquire)
     assert not guard.acquire(blocking=False)

@@ -72,7 +72,7 @@ def lua() -> Mirror:
     return Mirror()
 
 
-def test_l1_values_come_and_go(lua: Mirror) -> None:
+def test_values_come_and_go(lua: Mirror) -> None:
     assert lua.do("return prefix") == b"p"
     assert lua.do("return (...)[1] .. #select(2, ...)", b"\0a", b"b", b"c", keys=1) == b"\0a2"
     assert lua.do("return host(nil, true, 'x\\0', 1, -2^53, 2^70, 0.5)") == (
@@ -84,19 +84,19 @@ def test_l1_values_come_and_go(lua: Mirror) -> None:
     assert lua.do("") is None or lua.do("") == ()
 
 
-def test_l1_each_of_many_texts_comes_as_it_is(lua: Mirror) -> None:
+def test_each_of_many_texts_comes_as_it_is(lua: Mirror) -> None:
     lua.do("for i = 1, 3000 do host(rep(i .. ' ', i % 40)) end")
     assert lua.heard == [[b"%d " % number * (number % 40)] for number in range(1, 3001)]
 
 
-def test_l1_a_function_that_python_has_stays(lua: Mirror) -> None:
+def test_a_function_that_python_has_stays(lua: Mirror) -> None:
     bodies = [lua.call(lua.make, b"return %d" % number) for number in range(100)]
     del bodies[::2]
     lua.collect()
     assert [lua.run(lua.start, body, [], 0, 0) for body in bodies] == list(range(1, 100, 2))
 
 
-def test_l1_only_what_is_a_list_is_plain(lua: Mirror) -> None:
+def test_only_what_is_a_list_is_plain(lua: Mirror) -> None:
     told = "local t = %s if is_plain(t) then return t end return 'no'"
     for text in ("{a = 1}", "{1, a = 2}", "{nil, 2}", "{{err = 'x'}}", "{type}"):
         assert lua.do(told % text) == b"no"
@@ -105,14 +105,14 @@ def test_l1_only_what_is_a_list_is_plain(lua: Mirror) -> None:
     )  # fmt: skip
 
 
-def test_l2_a_reply_in_resp_is_what_redis_gives(lua: Mirror) -> None:
+def test_a_reply_in_resp_is_what_redis_gives(lua: Mirror) -> None:
     for reply, claim in REPLIES.items():
         lua.answer = reply, 1
         assert lua.do(f"local v = call('x', 1) return {claim}"), claim
     assert lua.heard[0] == [b"x", 1]
 
 
-def test_l2_an_error_is_raised_or_returned(lua: Mirror) -> None:
+def test_an_error_is_raised_or_returned(lua: Mirror) -> None:
     lua.answer = b"ERR no", 2
     assert lua.do("return pcall().err") == b"ERR no"
     assert lua.do("local ok, e = try(call) return (ok and 'raised not ' or '') .. e.err") == (
@@ -120,12 +120,12 @@ def test_l2_an_error_is_raised_or_returned(lua: Mirror) -> None:
     )
 
 
-def test_l3_an_error_that_leaves_call_is_told(lua: Mirror) -> None:
+def test_an_error_that_leaves_call_is_told(lua: Mirror) -> None:
     with pytest.raises(MemoryError, match="not a word"):
         lua.call(lua.make, b"not a word")
 
 
-def test_l4_how_a_script_ended(lua: Mirror) -> None:
+def test_how_a_script_ended(lua: Mirror) -> None:
     assert lua.do("error('late', 0)") == (b"late", 2, b"here")
     assert lua.do("return rep('x', 2^24)") == (b"ERR not enough memory", 2)
     assert lua.do("return 'a', 1") == (b"a", 1)

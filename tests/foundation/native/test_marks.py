@@ -11,7 +11,7 @@ KEYS = st.lists(st.integers(0, 300).map(b"%d".__mod__), max_size=200)
 
 
 @given(st.lists(KEYS, max_size=4), KEYS)
-def test_m1_marks_are_those_that_a_set_has(rounds: list[list[bytes]], others: list[bytes]) -> None:
+def test_marks_are_those_that_a_set_has(rounds: list[list[bytes]], others: list[bytes]) -> None:
     marks, model = Marks(), set[bytes]()
     for keys in rounds:
         marks.add_all(keys)

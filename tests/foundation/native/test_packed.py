@@ -227,7 +227,7 @@ def test_many_are_put_as_one_by_one(domain: int, expected: int | None) -> None:
     assert packed.put_many([b"a", b"b", b"c"], [b"", Held(b"", 1, 0), b""], 0) == 1
 
 
-def test_m3_a_hidden_key_is_seen_from_its_position_on() -> None:
+def test_a_hidden_key_is_seen_from_its_position_on() -> None:
     rng = random.Random(3)
     packed, model = Packed(Held), dict[bytes, Any]()
     for number in range(0, 4000, 2):

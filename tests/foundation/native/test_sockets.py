@@ -39,7 +39,7 @@ def test_bytes_come_and_go_without_waiting() -> None:
 
 
 @pytest.mark.skipif(not hasattr(select, "epoll"), reason="this system has no epoll")
-def test_k1_who_is_ready_is_told_with_what_for() -> None:
+def test_who_is_ready_is_told_with_what_for() -> None:
     here, there = socket.socketpair()
     with here, there, select.epoll() as watched:
         watched.register(here.fileno(), select.EPOLLIN)
@@ -51,7 +51,7 @@ def test_k1_who_is_ready_is_told_with_what_for() -> None:
         assert sorted(ready(watched)) == sorted(both)
 
 
-def test_k5_a_pause_takes_its_time() -> None:
+def test_a_pause_takes_its_time() -> None:
     before_ns = time.monotonic_ns()
     pause(300_000)
     assert time.monotonic_ns() - before_ns >= 300_000

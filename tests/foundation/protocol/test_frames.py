@@ -108,19 +108,19 @@ def test_the_page_shows_the_bytes_that_are_sent() -> None:
 
 @given(st.lists(REQUESTS, max_size=5), POINTS)
 @settings(max_examples=EXAMPLES)
-def test_f1_requests_survive_any_cutting(requests: list[FrameRequest], points: list[int]) -> None:
+def test_requests_survive_any_cutting(requests: list[FrameRequest], points: list[int]) -> None:
     data = b"".join(encode_request(*request) for request in requests)
     assert parse(cut(data, points)) == (requests, None)
 
 
 @given(st.lists(REPLIES, max_size=5), POINTS)
 @settings(max_examples=EXAMPLES)
-def test_f1_replies_survive_any_cutting(replies: list[FrameReply], points: list[int]) -> None:
+def test_replies_survive_any_cutting(replies: list[FrameReply], points: list[int]) -> None:
     data = b"".join(map(encode_reply, replies))
     assert parse_replies(cut(data, points)) == (replies, None)
 
 
-def test_f1_every_cut_gives_the_same_messages() -> None:
+def test_every_cut_gives_the_same_messages() -> None:
     requests = [FrameRequest(op, b"k" * n, b"v" * (9 - n)) for n, op in enumerate(Op)]
     data = b"".join(encode_request(*request) for request in requests)
     replies = [FrameReply(Status.OK, b"v"), FrameReply(Status.NOT_FOUND, b"")]
@@ -157,7 +157,7 @@ BAD_REQUESTS = [
 
 
 @pytest.mark.parametrize(("bad", "message"), BAD_REQUESTS)
-def test_f2_requests_before_a_malformed_frame_are_handed_out(bad: bytes, message: str) -> None:
+def test_requests_before_a_malformed_frame_are_handed_out(bad: bytes, message: str) -> None:
     ping = encode_request(Op.PING)
     for chunks in (
         [ping + bad],
@@ -168,7 +168,7 @@ def test_f2_requests_before_a_malformed_frame_are_handed_out(bad: bytes, message
         assert parse(chunks, 60) == ([FrameRequest(Op.PING, b"", b"")], message)
 
 
-def test_f2_after_an_error_nothing_is_taken() -> None:
+def test_after_an_error_nothing_is_taken() -> None:
     parser = FrameParser()
     parser.feed(bytes(13))
     assert parser.error is not None
@@ -193,7 +193,7 @@ BAD_REPLIES = [
 
 
 @pytest.mark.parametrize("bad", BAD_REPLIES)
-def test_f2_replies_before_a_malformed_frame_are_handed_out(bad: bytes) -> None:
+def test_replies_before_a_malformed_frame_are_handed_out(bad: bytes) -> None:
     good = encode_ok(b"v")
     alone, error = parse_replies([bad], 60)
     assert alone == []
@@ -221,7 +221,7 @@ def test_f2_replies_before_a_malformed_frame_are_handed_out(bad: bytes) -> None:
     POINTS,
 )
 @settings(max_examples=EXAMPLES)
-def test_f1_garbage_means_the_same_however_it_is_cut(data: bytes, points: list[int]) -> None:
+def test_garbage_means_the_same_however_it_is_cut(data: bytes, points: list[int]) -> None:
     assert parse(cut(data, points), 60) == parse([data], 60)
     assert parse_replies(cut(data, points), 60) == parse_replies([data], 60)
 
@@ -270,7 +270,7 @@ def test_limits_must_make_sense() -> None:
         FrameParser(8)
 
 
-def test_f3_declarations_allocate_nothing() -> None:
+def test_declarations_allocate_nothing() -> None:
     tracemalloc.start()
     try:
         parser = FrameParser()
@@ -285,7 +285,7 @@ def test_f3_declarations_allocate_nothing() -> None:
     assert parser.buffered_bytes == 3
 
 
-def test_f3_a_large_value_costs_twice_its_size_and_linear_time() -> None:
+def test_a_large_value_costs_twice_its_size_and_linear_time() -> None:
     size = 24 << 20
     chunk = b"v" * (32 << 10)
     tracemalloc.start()

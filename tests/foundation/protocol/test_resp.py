@@ -236,7 +236,7 @@ NOISE = st.lists(st.one_of(st.sampled_from(TOKENS), st.binary(max_size=4)), max_
 
 @given(COMMANDS, POINTS)
 @settings(max_examples=EXAMPLES)
-def test_q1_q4_commands_survive_any_cutting(commands: list[list[bytes]], points: list[int]) -> None:
+def test_commands_survive_any_cutting(commands: list[list[bytes]], points: list[int]) -> None:
     data = b"".join(map(encode_command, commands))
     assert parse(cut(data, points)) == (commands, None)
     assert parse(cut(data, points), RespLimits(max_args=1023)) == (commands, None)  # walker only
@@ -244,7 +244,7 @@ def test_q1_q4_commands_survive_any_cutting(commands: list[list[bytes]], points:
 
 @given(NOISE, POINTS, st.booleans())
 @settings(max_examples=deep(4) * EXAMPLES)
-def test_q1_q2_noise_parses_as_the_model_says(
+def test_noise_parses_as_the_model_says(
     data: bytes, points: list[int], authenticated: bool
 ) -> None:
     for limits in (RespLimits(), SMALL):
@@ -255,7 +255,7 @@ def test_q1_q2_noise_parses_as_the_model_says(
 
 @given(NOISE)
 @settings(max_examples=EXAMPLES)
-def test_q5_fast_path_and_walker_agree(data: bytes) -> None:
+def test_fast_path_and_walker_agree(data: bytes) -> None:
     assert parse([data]) == parse([data], RespLimits(max_args=1023))
 
 
@@ -265,9 +265,7 @@ FAST = pytest.mark.skipif(compiled.state() != "compiled", reason="plain, the wal
 @FAST
 @given(COMMANDS, NOISE)
 @settings(max_examples=deep(2) * EXAMPLES)
-def test_q5_the_fast_path_takes_what_the_model_has(
-    commands: list[list[bytes]], noise: bytes
-) -> None:
+def test_the_fast_path_takes_what_the_model_has(commands: list[list[bytes]], noise: bytes) -> None:
     data = b"".join(map(encode_command, commands)) + noise
     taken: list[list[bytes]] = []
     at = take_requests(data, taken)
@@ -291,7 +289,7 @@ def test_q5_the_fast_path_takes_what_the_model_has(
         encode_command([b"x"] * MOST),
     ],
 )  # fmt: skip
-def test_q5_the_fast_path_leaves_whatever_is_odd_to_the_walker(odd: bytes) -> None:
+def test_the_fast_path_leaves_whatever_is_odd_to_the_walker(odd: bytes) -> None:
     command = [b"SET", b"k", b""]
     good = encode_command(command)
     taken: list[list[bytes]] = []
@@ -309,7 +307,7 @@ def test_a_command_is_named_by_the_object_that_name_of_gave() -> None:
     assert all(args[0] is name and args[1] == name for args in taken)
 
 
-def test_q1_every_cut_of_a_mixed_corpus_gives_the_same_commands() -> None:
+def test_every_cut_of_a_mixed_corpus_gives_the_same_commands() -> None:
     commands = [
         [b"SET", b"k", b"a\r\nb"],
         [b"GET", b"k"],
@@ -392,7 +390,7 @@ def test_a_negative_bulk_length_is_an_error() -> None:
         (b'SET "a\r\n', "unbalanced quotes in request"),
     ],
 )
-def test_q2_commands_before_bad_bytes_are_handed_out(data: bytes, message: str) -> None:
+def test_commands_before_bad_bytes_are_handed_out(data: bytes, message: str) -> None:
     good = encode_command([b"SET", b"k", b"v"])
     for chunks in ([good + data + good], [good, data, good], [good[:-3], good[-3:] + data]):
         parser = RequestParser(authenticated=True)
@@ -523,7 +521,7 @@ def test_authentication_takes_back_no_other_error() -> None:
     assert parser.error == "Protocol error: invalid multibulk length"
 
 
-def test_q3_declarations_allocate_nothing() -> None:
+def test_declarations_allocate_nothing() -> None:
     tracemalloc.start()
     try:
         parsers = [RequestParser(authenticated=True) for _ in range(3)]
@@ -536,7 +534,7 @@ def test_q3_declarations_allocate_nothing() -> None:
     assert [parser.buffered_bytes for parser in parsers] == [22, 17, 10]
 
 
-def test_q3_a_large_value_costs_twice_its_size_and_linear_time() -> None:
+def test_a_large_value_costs_twice_its_size_and_linear_time() -> None:
     size = 24 << 20
     chunk = b"\r\n" * (16 << 10)
     tracemalloc.start()
@@ -553,7 +551,7 @@ def test_q3_a_large_value_costs_twice_its_size_and_linear_time() -> None:
     assert peak < 2.3 * size
 
 
-def test_q3_many_small_arguments_cost_linear_time() -> None:
+def test_many_small_arguments_cost_linear_time() -> None:
     # Reading the request anew for every chunk would take minutes, past the suite's timeout.
     count = 200_000
     data = encode_command([b"abc"] * count)

@@ -72,7 +72,7 @@ REPLIES = st.lists(st.one_of(VALUES, st.lists(VALUES, max_size=3).map(Push)), ma
 
 @given(REPLIES, POINTS)
 @settings(max_examples=EXAMPLES)
-def test_c1_c4_resp3_replies_survive_the_round_trip(values: list[Reply], points: list[int]) -> None:
+def test_resp3_replies_survive_the_round_trip(values: list[Reply], points: list[int]) -> None:
     data = b"".join(encode(value, 3) for value in values)
     found, error = parse(cut(data, points))
     assert error is None
@@ -144,7 +144,7 @@ def test_not_a_number_is_read() -> None:
     assert math.isnan(number)
 
 
-def test_c1_every_cut_of_the_corpus_gives_the_same_replies() -> None:
+def test_every_cut_of_the_corpus_gives_the_same_replies() -> None:
     data = b"".join(wire for wire, _ in CORPUS)
     expected = ([reply for _, reply in CORPUS], None)
     assert parse([data[i : i + 1] for i in range(len(data))]) == expected
@@ -191,7 +191,7 @@ GARBAGE = [
 
 
 @pytest.mark.parametrize(("data", "message"), GARBAGE)
-def test_c2_garbage_raises_after_the_replies_before_it(data: bytes, message: str) -> None:
+def test_garbage_raises_after_the_replies_before_it(data: bytes, message: str) -> None:
     with pytest.raises(ProtocolError, match=message):
         ReplyParser().feed(data)
     for chunks in (
@@ -218,7 +218,7 @@ def test_c2_garbage_raises_after_the_replies_before_it(data: bytes, message: str
     POINTS,
 )
 @settings(max_examples=deep(2) * EXAMPLES)
-def test_c1_garbage_means_the_same_however_it_is_cut(data: bytes, points: list[int]) -> None:
+def test_garbage_means_the_same_however_it_is_cut(data: bytes, points: list[int]) -> None:
     for limits in (ReplyLimits(), SMALL):
         assert repr(parse(cut(data, points), limits)) == repr(parse([data], limits))
 
@@ -268,7 +268,7 @@ def test_limits_must_make_sense() -> None:
         ReplyLimits(max_line_bytes=31)
 
 
-def test_c3_declarations_allocate_nothing() -> None:
+def test_declarations_allocate_nothing() -> None:
     tracemalloc.start()
     try:
         parsers = [ReplyParser() for _ in range(2)]
@@ -279,7 +279,7 @@ def test_c3_declarations_allocate_nothing() -> None:
         tracemalloc.stop()
 
 
-def test_c3_a_large_value_in_small_pieces() -> None:
+def test_a_large_value_in_small_pieces() -> None:
     size = 8 << 20
     parser = ReplyParser()
     parser.feed(b"*1\r\n$%d\r\n" % size)

@@ -24,7 +24,7 @@ MEMORY_ALONE = {
     "test_many_keys_and_large_values_move",
     # Count generations, of which lsm makes one whenever background work runs here.
     "test_a_checkpoint_answers_when_it_is_done",
-    "test_u2_who_asks_during_a_checkpoint_gets_one_of_its_own",
+    "test_who_asks_during_a_checkpoint_gets_one_of_its_own",
     "test_bgsave_starts_one",
     "test_debug_describes_and_reloads",
     # Look at the files of the memory engine; test_compact.py looks at those of lsm.
@@ -35,11 +35,11 @@ MEMORY_ALONE = {
     "test_a_lower_bound_is_reached_without_writes_and_counted",
     "test_who_watches_caches_or_listens_hears_of_an_eviction",
     "test_a_transaction_and_a_script_find_what_they_began_with",
-    "test_u3_expired_keys_are_deleted_in_slices",
+    "test_expired_keys_are_deleted_in_slices",
     "test_a_tick_on_a_full_disk_complains_once",
-    "test_t3_what_cannot_be_flushed_is_refused_and_not_waited_for",
+    "test_what_cannot_be_flushed_is_refused_and_not_waited_for",
     # A flush or a compaction takes expired rows out of the files without a batch in the log.
-    "test_n3_the_deletion_of_an_expired_key_is_logged_and_waited_for",
+    "test_the_deletion_of_an_expired_key_is_logged_and_waited_for",
     # Count what is hidden and still held: in tables that is the compactions' affair.
     "test_active_expiry_can_be_turned_off",
     "test_keys_do_not_expire_during_a_pause",

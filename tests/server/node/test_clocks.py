@@ -54,7 +54,7 @@ def check_times(client: Client) -> None:
 
 
 @pytest.mark.parametrize("offset_s", [-YEAR_S, YEAR_S, -NOW_S + 5, 3])
-def test_t4_times_mean_the_wall_clock_s_as_soon_as_that_is_set_right(offset_s: int) -> None:
+def test_times_mean_the_wall_clock_s_as_soon_as_that_is_set_right(offset_s: int) -> None:
     world = World(machine=machine_at(NOW_S + offset_s))
     client = world.client()
     client("SET", "old", "v", "EX", 3600)
@@ -66,7 +66,7 @@ def test_t4_times_mean_the_wall_clock_s_as_soon_as_that_is_set_right(offset_s: i
 
 @pytest.mark.parametrize("offset_s", [-YEAR_S, YEAR_S])
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_t5_what_was_set_right_stays_right_over_restarts(offset_s: int, is_killed: bool) -> None:
+def test_what_was_set_right_stays_right_over_restarts(offset_s: int, is_killed: bool) -> None:
     world = World(machine=machine_at(NOW_S + offset_s))
     client = world.client()
     client("SET", "old", "v", "EX", 3600)
@@ -85,7 +85,7 @@ def test_t5_what_was_set_right_stays_right_over_restarts(offset_s: int, is_kille
     again.close()
 
 
-def test_t5_a_year_ahead_for_one_evening_leaves_no_trace() -> None:
+def test_a_year_ahead_for_one_evening_leaves_no_trace() -> None:
     machine = machine_at(NOW_S + YEAR_S)
     world = World(machine=machine)
     world.client()("SET", "old", "v", "EX", 3600)
@@ -101,7 +101,7 @@ def test_t5_a_year_ahead_for_one_evening_leaves_no_trace() -> None:
     world.close()
 
 
-def test_t2_a_clock_that_is_set_to_and_fro_expires_nothing_and_revives_nothing() -> None:
+def test_a_clock_that_is_set_to_and_fro_expires_nothing_and_revives_nothing() -> None:
     world = World(machine=machine_at(NOW_S))
     client = world.client()
     client("SET", "k", "v", "EX", 100)
@@ -115,7 +115,7 @@ def test_t2_a_clock_that_is_set_to_and_fro_expires_nothing_and_revives_nothing()
     world.close()
 
 
-def test_t5_a_backup_is_as_right_as_the_store() -> None:
+def test_a_backup_is_as_right_as_the_store() -> None:
     world = World(machine=machine_at(NOW_S - YEAR_S))
     world.client()("SET", "old", "v", "EX", 3600)
     set_clock(world, NOW_S)
@@ -128,7 +128,7 @@ def test_t5_a_backup_is_as_right_as_the_store() -> None:
             assert db.ttl(b"old") == 3600
 
 
-def test_t4_a_dump_has_the_wall_clock_s_times_and_loads_anywhere() -> None:
+def test_a_dump_has_the_wall_clock_s_times_and_loads_anywhere() -> None:
     world = World(machine=machine_at(NOW_S + YEAR_S))
     set_clock(world, NOW_S)
     world.client()("SET", "old", "v", "EX", 3600)
@@ -144,7 +144,7 @@ def test_t4_a_dump_has_the_wall_clock_s_times_and_loads_anywhere() -> None:
     world.close()
 
 
-def test_t3_a_replica_tells_what_its_primary_tells_and_goes_on_with_it() -> None:
+def test_a_replica_tells_what_its_primary_tells_and_goes_on_with_it() -> None:
     net = Net()
     primary = net.world("a", machine=machine_at(NOW_S - YEAR_S, 1))
     replica = net.world("b", "a", machine=machine_at(NOW_S, 2))
@@ -167,7 +167,7 @@ def test_t3_a_replica_tells_what_its_primary_tells_and_goes_on_with_it() -> None
 
 
 @pytest.mark.parametrize("offset_s", [-3600, 3600, YEAR_S])
-def test_t3_a_replica_whose_wall_clock_is_wrong_leads_and_no_key_goes_early(offset_s: int) -> None:
+def test_a_replica_whose_wall_clock_is_wrong_leads_and_no_key_goes_early(offset_s: int) -> None:
     net = Net()
     client = net.world("a", machine=machine_at(NOW_S, 1)).client()
     replica = net.world("b", "a", machine=machine_at(NOW_S + offset_s, 2))

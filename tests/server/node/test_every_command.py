@@ -92,7 +92,7 @@ CALLS = st.tuples(st.sampled_from(LEAVES), st.lists(WORDS, max_size=8))
 )
 @given(st.lists(CALLS, max_size=25), st.sampled_from([2, 3]))
 @example([(TABLE[b"echo"], [b"\r\n+OK\r\n"])], 2)
-def test_n2_whatever_is_sent_gets_an_answer_that_can_be_sent(
+def test_whatever_is_sent_gets_an_answer_that_can_be_sent(
     calls: list[tuple[Command, list[bytes]]], protocol: int
 ) -> None:
     world = World(settings=Settings(debug_commands=True))

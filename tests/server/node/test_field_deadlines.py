@@ -11,7 +11,7 @@ def fields(count: int) -> list[str]:
     return [f"f{number}" for number in range(count)]
 
 
-def test_y4_fields_that_nobody_reads_go_and_the_last_one_takes_the_key_along() -> None:
+def test_fields_that_nobody_reads_go_and_the_last_one_takes_the_key_along() -> None:
     world = World()
     client = world.client()
     client("HSET", "h", "a", 1, "b", 2, "c", 3)
@@ -31,7 +31,7 @@ def test_y4_fields_that_nobody_reads_go_and_the_last_one_takes_the_key_along() -
     world.close()
 
 
-def test_y4_many_fields_go_in_steps() -> None:
+def test_many_fields_go_in_steps() -> None:
     world = World()
     client = world.client()
     count = 2 * EXPIRY_KEYS + 10
@@ -46,7 +46,7 @@ def test_y4_many_fields_go_in_steps() -> None:
     world.close()
 
 
-def test_k2_a_field_that_was_watched_and_expired_spoils_the_transaction() -> None:
+def test_a_field_that_was_watched_and_expired_spoils_the_transaction() -> None:
     world = World()
     world.node.upkeep.active_expiry = False
     client = world.client()

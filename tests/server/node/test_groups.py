@@ -100,7 +100,7 @@ def test_after_a_handover_that_comes_to_nothing_commands_go_on(
     assert other.result() == OK
 
 
-def test_g2_a_member_follows_anew_once_nothing_of_all_earlier_links_runs(
+def test_a_member_follows_anew_once_nothing_of_all_earlier_links_runs(
     net: Net, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     net.world("a", cluster="new")

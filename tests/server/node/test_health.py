@@ -66,7 +66,7 @@ def problems(net: Net, name: str) -> list[str]:
     return found
 
 
-def test_f2_a_leader_without_room_hands_over_and_all_members_name_the_disk(net: Net) -> None:
+def test_a_leader_without_room_hands_over_and_all_members_name_the_disk(net: Net) -> None:
     begin(net, "abc")
     client = net.worlds["a"].client()
     fill(net, "a")
@@ -91,7 +91,7 @@ def test_f2_a_leader_without_room_hands_over_and_all_members_name_the_disk(net: 
 
 
 @pytest.mark.parametrize("full", ["abc", "ab"])
-def test_f2_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> None:
+def test_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> None:
     begin(net, "abc")
     fill(net, full)
     before = elections(net)
@@ -106,7 +106,7 @@ def test_f2_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> 
     assert net.worlds["a"].client()("SET", "k", "v" * 100_000) == OK
 
 
-def test_f2_of_five_one_of_those_with_room_leads(net: Net) -> None:
+def test_of_five_one_of_those_with_room_leads(net: Net) -> None:
     begin(net, "abcde")
     fill(net, "bd")
     net.advance(2000)

@@ -26,7 +26,7 @@ redis.register_function{function_name='force', flags={'allow-oom'}, callback=sto
 OTHER = "#!lua name=other\nredis.register_function('%s', function() return '%s' end)"
 
 
-def test_f1_they_survive_a_power_cut_and_flushall() -> None:
+def test_they_survive_a_power_cut_and_flushall() -> None:
     world = World()
     client = world.client()
     assert client("FUNCTION", "LOAD", COUNTER) == b"counter"
@@ -43,7 +43,7 @@ def test_f1_they_survive_a_power_cut_and_flushall() -> None:
     assert client.error("FCALL", "next", 0) == "ERR Function not found"
 
 
-def test_f1_a_replica_has_them_and_may_call_what_writes_nothing() -> None:
+def test_a_replica_has_them_and_may_call_what_writes_nothing() -> None:
     net = Net()
     primary, replica = net.world("a"), net.world("b", "a")
     client = primary.client()
@@ -60,7 +60,7 @@ def test_f1_a_replica_has_them_and_may_call_what_writes_nothing() -> None:
     assert there.error("FCALL", "look", 1, "k") == "ERR Function not found"
 
 
-def test_f2_a_reply_waits_for_the_library_that_it_shows() -> None:
+def test_a_reply_waits_for_the_library_that_it_shows() -> None:
     world = World()
     client, other = world.client(), world.client()
     assert client("FUNCTION", "LIST") == []
@@ -78,7 +78,7 @@ def test_f2_a_reply_waits_for_the_library_that_it_shows() -> None:
     world.close()
 
 
-def test_f3_what_is_refused_changes_nothing() -> None:
+def test_what_is_refused_changes_nothing() -> None:
     world = World()
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)
@@ -103,7 +103,7 @@ def test_f3_what_is_refused_changes_nothing() -> None:
     world.close()
 
 
-def test_f4_what_a_library_keeps_stays_while_others_change() -> None:
+def test_what_a_library_keeps_stays_while_others_change() -> None:
     world = World()
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)
@@ -163,7 +163,7 @@ def test_beyond_the_memory_limit_a_function_runs_if_it_says_so() -> None:
     world.close()
 
 
-def test_s4_a_busy_function_has_a_kill_of_its_own() -> None:
+def test_a_busy_function_has_a_kill_of_its_own() -> None:
     world = World(settings=Settings(busy_script_ms=0))
     client, other = world.client(), world.client()
     said: list[object] = []
@@ -191,7 +191,7 @@ def test_s4_a_busy_function_has_a_kill_of_its_own() -> None:
     world.close()
 
 
-def test_f1_a_backup_has_them() -> None:
+def test_a_backup_has_them() -> None:
     world = World(settings=Settings(backup_dir="/backups"))
     client = world.client()
     client("FUNCTION", "LOAD", COUNTER)

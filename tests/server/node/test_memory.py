@@ -25,7 +25,7 @@ def check_refused(world: World, client: Client, *words: str | int) -> None:
     assert client("SET", "small", "1") == OK
 
 
-def test_c10_a_string_that_grows_too_large(world: World, client: Client) -> None:
+def test_a_string_that_grows_too_large(world: World, client: Client) -> None:
     client("SET", "s", "1" * 2_000_000)
     leave_little(world)
 
@@ -39,7 +39,7 @@ def test_c10_a_string_that_grows_too_large(world: World, client: Client) -> None
     assert client("DEL", "s") == 1, "what makes room is taken"
 
 
-def test_c10_a_hash_that_has_to_be_copied_or_enlarged(world: World, client: Client) -> None:
+def test_a_hash_that_has_to_be_copied_or_enlarged(world: World, client: Client) -> None:
     for first in range(0, 10_900, 100):
         client("HSET", "h", *(word for at in range(first, first + 100) for word in (at, "v")))
     leave_little(world)
@@ -58,7 +58,7 @@ def test_c10_a_hash_that_has_to_be_copied_or_enlarged(world: World, client: Clie
     assert client("HSET", "h", "0", "new", "one more", "v") == 1
 
 
-def test_c10_one_command_of_several(world: World, client: Client) -> None:
+def test_one_command_of_several(world: World, client: Client) -> None:
     leave_little(world)
     client("MULTI")
     client("SET", "a", "1")
@@ -74,9 +74,7 @@ def test_c10_one_command_of_several(world: World, client: Client) -> None:
     assert client("MGET", "a", "b", "c", "big") == [b"1", b"2", b"3", None]
 
 
-def test_c10_small_writes_are_refused_before_all_memory_is_gone(
-    world: World, client: Client
-) -> None:
+def test_small_writes_are_refused_before_all_memory_is_gone(world: World, client: Client) -> None:
     client("SET", "k", "1")
     world.machine.free_memory = 2 * LARGE_BYTES
 

@@ -27,7 +27,7 @@ from tests.simulated.disk import MemoryEnv
 # -- deferred --------------------------------------------------------------------------------------
 
 
-def test_f1_a_deferred_is_resolved_once_and_tells_everybody() -> None:
+def test_a_deferred_is_resolved_once_and_tells_everybody() -> None:
     deferred = Deferred()
     told: list[Any] = []
     deferred.on_done(told.append)
@@ -147,7 +147,7 @@ def test_a_session_that_ended_keeps_its_shell_from_nobody() -> None:
 # -- rows ------------------------------------------------------------------------------------------
 
 
-def test_r1_spellings_are_cached_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_spellings_are_cached_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     rows = Rows(row.command for row in World().node.rows.statistics() if "|" not in row.name)
     before = len(rows.spellings)
     get = rows.find(b"GeT")
@@ -170,7 +170,7 @@ def test_a_histogram_counts_in_powers_of_two() -> None:
 # -- upkeep ----------------------------------------------------------------------------------------
 
 
-def test_u2_who_asks_during_a_round_waits_for_the_next() -> None:
+def test_who_asks_during_a_round_waits_for_the_next() -> None:
     env = MemoryEnv()
     loop = FakeLoop(env)
     runs: list[int] = []
@@ -206,7 +206,7 @@ def test_a_round_that_fails_tells_why() -> None:
     assert isinstance(told[0], OSError)
 
 
-def test_u3_expired_keys_are_deleted_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_keys_are_deleted_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     client = world.client()
     client("CONFIG", "SET", "latency-monitor-threshold", "1")

@@ -25,7 +25,7 @@ def with_password() -> World:
 # -- N1: the order of checks -----------------------------------------------------------------------
 
 
-def test_n1_a_name_is_looked_up_before_anything_else() -> None:
+def test_a_name_is_looked_up_before_anything_else() -> None:
     client = with_password().client()
     assert client.error("nosuch", "a") == (
         "ERR unknown command 'nosuch', with args beginning with: 'a' "
@@ -34,7 +34,7 @@ def test_n1_a_name_is_looked_up_before_anything_else() -> None:
     assert client.error("GET", "k") == "NOAUTH Authentication required."
 
 
-def test_n1_the_arity_of_a_subcommand_counts_both_names(client: Client) -> None:
+def test_the_arity_of_a_subcommand_counts_both_names(client: Client) -> None:
     assert client.error("CLIENT") == "ERR wrong number of arguments for 'client' command"
     assert client.error("CLIENT", "ID", "1") == (
         "ERR wrong number of arguments for 'client|id' command"
@@ -42,7 +42,7 @@ def test_n1_the_arity_of_a_subcommand_counts_both_names(client: Client) -> None:
     assert client.error("client", "nosuch") == ("ERR unknown subcommand 'nosuch'. Try CLIENT HELP.")
 
 
-def test_n1_login_is_checked_before_multi_and_subscriber_mode() -> None:
+def test_login_is_checked_before_multi_and_subscriber_mode() -> None:
     world = with_password()
     client = world.client()
     assert client.error("MULTI") == "NOAUTH Authentication required."
@@ -51,13 +51,13 @@ def test_n1_login_is_checked_before_multi_and_subscriber_mode() -> None:
         assert not isinstance(client(allowed), ErrorReply)
 
 
-def test_n1_what_multi_forbids_is_refused_before_it_is_queued(client: Client) -> None:
+def test_what_multi_forbids_is_refused_before_it_is_queued(client: Client) -> None:
     client("MULTI")
     assert client.error("SAVE") == "ERR Command not allowed inside a transaction"
     assert client.error("EXEC") == "EXECABORT Transaction discarded because of previous errors."
 
 
-def test_n1_a_resp2_subscriber_may_do_little(client: Client) -> None:
+def test_a_resp2_subscriber_may_do_little(client: Client) -> None:
     client("SUBSCRIBE", "c")
     assert client.error("GET", "k") == (
         "ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET "
@@ -68,7 +68,7 @@ def test_n1_a_resp2_subscriber_may_do_little(client: Client) -> None:
     assert client("GET", "k") is None
 
 
-def test_n1_a_resp3_subscriber_may_do_all(world: World) -> None:
+def test_a_resp3_subscriber_may_do_all(world: World) -> None:
     client = world.client(protocol=3)
     client("SUBSCRIBE", "c")
     assert client("SET", "k", "v") is OK
@@ -149,7 +149,7 @@ def test_no_reply_takes_all_memory(client: Client) -> None:
         assert "out of range" in client.error(draw, add[1], -(2**31))
 
 
-def test_n2_a_refused_command_changes_nothing(world: World, client: Client) -> None:
+def test_a_refused_command_changes_nothing(world: World, client: Client) -> None:
     client("SET", "k", "v")
     last = world.store.last
     for words in (["SET", "k"], ["INCR", "k"], ["SET", "k", "w", "EX", "x"], ["NOSUCH"]):
@@ -163,7 +163,7 @@ def broken(view: Any, args: Any) -> Any:
 
 
 @pytest.mark.parametrize("name", [b"GET", b"MGET"])
-def test_n4_an_unexpected_exception_is_answered_and_logged(
+def test_an_unexpected_exception_is_answered_and_logged(
     world: World, client: Client, caplog: pytest.LogCaptureFixture, name: bytes
 ) -> None:
     row = world.node.rows.find(name)
@@ -176,7 +176,7 @@ def test_n4_an_unexpected_exception_is_answered_and_logged(
     assert client("SET", "k", "v") is OK
 
 
-def test_n4_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
+def test_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
     world: World, client: Client
 ) -> None:
     row = world.node.rows.find(b"get")
@@ -195,14 +195,14 @@ def test_n4_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
 # -- N3: what a reply waits for --------------------------------------------------------------------
 
 
-def test_n3_a_write_waits_for_its_own_position(world: World, client: Client) -> None:
+def test_a_write_waits_for_its_own_position(world: World, client: Client) -> None:
     client("SET", "k", "v")
     assert client.waits_for == world.store.last == 1
     client("INCR", "n")
     assert client.waits_for == 2
 
 
-def test_n3_a_read_waits_for_the_unsettled_write_it_saw(world: World, client: Client) -> None:
+def test_a_read_waits_for_the_unsettled_write_it_saw(world: World, client: Client) -> None:
     other = world.client()
     client("SET", "a", "1")
     client("SET", "b", "1")
@@ -216,13 +216,13 @@ def test_n3_a_read_waits_for_the_unsettled_write_it_saw(world: World, client: Cl
     assert other.waits_for == 0
 
 
-def test_n3_an_error_that_tells_of_a_value_waits_too(world: World, client: Client) -> None:
+def test_an_error_that_tells_of_a_value_waits_too(world: World, client: Client) -> None:
     client("SET", "k", "text")
     assert client.error("INCR", "k") == "ERR value is not an integer or out of range"
     assert client.waits_for >= 1
 
 
-def test_n3_the_deletion_of_an_expired_key_is_logged_and_waited_for(
+def test_the_deletion_of_an_expired_key_is_logged_and_waited_for(
     world: World, client: Client
 ) -> None:
     client("SET", "k", "v", "PX", "10")
@@ -236,9 +236,7 @@ def test_n3_the_deletion_of_an_expired_key_is_logged_and_waited_for(
     assert len(world.store.engine.spaces[0]) == 0
 
 
-def test_n3_expired_keys_and_the_command_s_changes_are_one_batch(
-    world: World, client: Client
-) -> None:
+def test_expired_keys_and_the_command_s_changes_are_one_batch(world: World, client: Client) -> None:
     client("SET", "k", "old", "PX", "10")
     world.node.upkeep.active_expiry = False
     world.advance(20)
@@ -248,7 +246,7 @@ def test_n3_expired_keys_and_the_command_s_changes_are_one_batch(
     assert client("GET", "k") == b"new"
 
 
-def test_n3_exec_waits_for_its_batch_and_its_reads(world: World, client: Client) -> None:
+def test_exec_waits_for_its_batch_and_its_reads(world: World, client: Client) -> None:
     client("SET", "a", "1")
     other = world.client()
     other("MULTI")
@@ -261,7 +259,7 @@ def test_n3_exec_waits_for_its_batch_and_its_reads(world: World, client: Client)
     assert other.waits_for == world.store.last
 
 
-def test_n3_a_spoiled_exec_waits_for_what_spoiled_it(world: World, client: Client) -> None:
+def test_a_spoiled_exec_waits_for_what_spoiled_it(world: World, client: Client) -> None:
     other = world.client()
     client("WATCH", "k")
     other("SET", "k", "v")
@@ -394,7 +392,7 @@ def test_calls_refusals_and_failures_are_counted_apart(world: World, client: Cli
     assert world.node.errors == {}
 
 
-def test_r2_data_handlers_whose_keys_are_known_take_the_fast_path() -> None:
+def test_data_handlers_whose_keys_are_known_take_the_fast_path() -> None:
     def row(words: str = "readonly", **changes: Any) -> Row:
         shape = {"complexity": "O(1)", "keys": (1, 1, 1), "control": False, **changes}
         return Row(Command("x", broken, 2, flags(words), "string", "X.", **shape))
@@ -466,7 +464,7 @@ def test_queued_is_the_answer_in_multi(client: Client) -> None:
     assert client("GET", "k") is QUEUED
 
 
-def test_y3_no_key_goes_from_under_a_turn_that_still_sees_it() -> None:
+def test_no_key_goes_from_under_a_turn_that_still_sees_it() -> None:
     world = World(engine="lsm", memtable_bytes=1)
     client = world.client()
     client("RPUSH", "k", "a")

@@ -82,7 +82,7 @@ def write_as_first_release(env: MemoryEnv) -> None:
 
 @pytest.mark.parametrize("recorded_by", ["this release", "the first release"])
 @pytest.mark.parametrize(("name", "contact"), [("a", "new"), ("a", ""), ("b", "a"), ("b", "")])
-def test_g5_a_removed_node_stays_so_with_the_options_it_had(
+def test_a_removed_node_stays_so_with_the_options_it_had(
     net: Net, name: str, contact: str, recorded_by: str
 ) -> None:
     remove(net, name)
@@ -100,7 +100,7 @@ def test_g5_a_removed_node_stays_so_with_the_options_it_had(
 @pytest.mark.parametrize("recorded_by", ["this release", "the first release"])
 @pytest.mark.parametrize(("name", "contact"), [("a", "new"), ("b", "a")])
 @pytest.mark.parametrize("is_down", [True, False])
-def test_g5_a_node_that_was_away_is_told_by_any_member_that_it_reaches(
+def test_a_node_that_was_away_is_told_by_any_member_that_it_reaches(
     net: Net, name: str, contact: str, is_down: bool, recorded_by: str
 ) -> None:
     others = "".join(each for each in "abc" if each != name)
@@ -226,7 +226,7 @@ def test_recover_makes_no_survivor_of_a_removed_node(net: Net) -> None:
     assert REMOVED in membership(net, "c").trouble
 
 
-def test_g5_the_founder_of_a_shard_among_others_stays_removed() -> None:
+def test_the_founder_of_a_shard_among_others_stays_removed() -> None:
     net = Net()
     net.world("a", cluster="new")
     net.world("d", cluster="new", beside="a")

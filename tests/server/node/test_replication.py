@@ -313,7 +313,7 @@ def test_a_full_copy_tells_them_too(net: Net) -> None:
 # -- changing roles --------------------------------------------------------------------------------
 
 
-def test_e1_the_role_survives_a_restart_and_says_so(
+def test_the_role_survives_a_restart_and_says_so(
     net: Net, caplog: pytest.LogCaptureFixture
 ) -> None:
     net.world("a").client()("SET", "k", "v")
@@ -338,7 +338,7 @@ def test_replica_of_none_makes_a_primary_of_a_former_replica_in_a_new_epoch(net:
     assert read_record(former.env, former.store.directory) == Record()
 
 
-def test_e2_promotion_raises_the_epoch_before_the_first_write(net: Net) -> None:
+def test_promotion_raises_the_epoch_before_the_first_write(net: Net) -> None:
     net.world("a").client()("SET", "k", "v")
     replica = net.world("b", "a")
     net.settle()
@@ -417,7 +417,7 @@ def test_an_address_that_is_none_is_refused(net: Net, words: tuple[str, str]) ->
     assert net.world("a").client().error("REPLICAOF", *words).startswith("ERR Invalid master")
 
 
-def test_j2_a_record_that_cannot_be_read_stops_the_start(net: Net) -> None:
+def test_a_record_that_cannot_be_read_stops_the_start(net: Net) -> None:
     world = net.world("a")
     write_record(world.env, "/data", Record("b:1001"))
     file = world.env.open("/data/role", write=True)
@@ -427,7 +427,7 @@ def test_j2_a_record_that_cannot_be_read_stops_the_start(net: Net) -> None:
         world.node.replication.open("")
 
 
-def test_j1_the_record_is_whole_after_a_crash_at_any_call() -> None:
+def test_the_record_is_whole_after_a_crash_at_any_call() -> None:
     from tests.simulated.disk import MemoryEnv
 
     before, after = Record("a:1"), Record("b:2", 7)
@@ -451,7 +451,7 @@ def test_j1_the_record_is_whole_after_a_crash_at_any_call() -> None:
 # -- ack levels ------------------------------------------------------------------------------------
 
 
-def test_e4_without_enough_replicas_a_write_is_refused_and_changes_nothing(net: Net) -> None:
+def test_without_enough_replicas_a_write_is_refused_and_changes_nothing(net: Net) -> None:
     primary = net.world("a", min_acks=1)
     client = primary.client()
     refusal = "NOREPLICAS Not enough good replicas to write: 0 of 1 are connected"
@@ -498,7 +498,7 @@ def test_a_write_that_waits_too_long_is_given_up(net: Net) -> None:
     assert primary.store.committed == 0, "and yet nobody reads it"
 
 
-def test_e3_a_primary_that_opens_shows_nothing_before_its_replicas_have_it(net: Net) -> None:
+def test_a_primary_that_opens_shows_nothing_before_its_replicas_have_it(net: Net) -> None:
     primary = net.world("a", min_acks=1)
     net.world("b", "a", min_acks=1)
     net.settle()
@@ -562,7 +562,7 @@ def test_acks_that_are_not_met_in_time_are_in_doubt_before_anybody_reads_the_wri
     assert primary.store.committed == 1
 
 
-def test_l2_a_group_that_is_committed_right_behind_the_write_does_not_take_it_along(
+def test_a_group_that_is_committed_right_behind_the_write_does_not_take_it_along(
     net: Net,
 ) -> None:
     primary = net.world("a")
@@ -864,7 +864,7 @@ def test_more_replicas_than_are_taken_are_refused(net: Net) -> None:
     assert state(late).startswith("BUSY: 1 replicas are connected, as many as are taken")
 
 
-def test_e5_strangers_keep_no_replica_out(net: Net) -> None:
+def test_strangers_keep_no_replica_out(net: Net) -> None:
     primary = net.world("a", settings=Settings(password=KEPT))
     session = primary.client()
     primary.node.logins.accept(session.session)

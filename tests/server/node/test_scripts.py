@@ -19,7 +19,7 @@ return redis.call('get', KEYS[1])
 """
 
 
-def test_s1_a_script_is_one_batch_and_sees_its_own_writes(world: World, client: Client) -> None:
+def test_a_script_is_one_batch_and_sees_its_own_writes(world: World, client: Client) -> None:
     before = world.store.last
     assert client("EVAL", TWICE, 2, "a", "n", "x") == b"x"
     assert client.waits_for == world.store.last == before + 1
@@ -34,7 +34,7 @@ def test_s1_a_script_is_one_batch_and_sees_its_own_writes(world: World, client: 
     assert world.store.last == before + 3
 
 
-def test_s1_what_came_before_an_error_stays_and_is_told(world: World, client: Client) -> None:
+def test_what_came_before_an_error_stays_and_is_told(world: World, client: Client) -> None:
     listener = world.client()
     listener("SUBSCRIBE", "c")
     assert "late" in client.error(
@@ -45,7 +45,7 @@ def test_s1_what_came_before_an_error_stays_and_is_told(world: World, client: Cl
     assert listener.positions[-1] == world.store.last
 
 
-def test_s2_a_script_may_do_what_its_caller_may(world: World, client: Client) -> None:
+def test_a_script_may_do_what_its_caller_may(world: World, client: Client) -> None:
     client("ACL", "SETUSER", "ann", "on", "nopass", "~a*", "+eval", "+get", "+set")
     ann = world.client()
     ann("AUTH", "ann", "")
@@ -58,7 +58,7 @@ def test_s2_a_script_may_do_what_its_caller_may(world: World, client: Client) ->
     assert client("GET", "here") == b"1"
 
 
-def test_s2_what_a_script_may_not_is_refused_each_time(world: World, client: Client) -> None:
+def test_what_a_script_may_not_is_refused_each_time(world: World, client: Client) -> None:
     bob = world.client()
     client("ACL", "SETUSER", "bob", "on", "nopass", "~a*", "+eval", "+get")
     bob("AUTH", "bob", "")
@@ -71,7 +71,7 @@ def test_s2_what_a_script_may_not_is_refused_each_time(world: World, client: Cli
         assert client("EVAL", "return redis.call('Set', 'a', 1)", 0) == OK
 
 
-def test_s3_texts_that_eval_gave_make_room_for_each_other(client: Client) -> None:
+def test_texts_that_eval_gave_make_room_for_each_other(client: Client) -> None:
     loaded = [client("SCRIPT", "LOAD", f"return -{i}") for i in range(600)]
     for i in range(600):
         assert client("EVAL", f"return {i}", 0) == i
@@ -80,7 +80,7 @@ def test_s3_texts_that_eval_gave_make_room_for_each_other(client: Client) -> Non
     assert client("SCRIPT", "EXISTS", *given) == [0, 0, 1, 1]
 
 
-def test_s4_a_busy_script_can_be_ended_until_it_writes() -> None:
+def test_a_busy_script_can_be_ended_until_it_writes() -> None:
     world = World(settings=Settings(busy_script_ms=0))
     client, other = world.client(), world.client()
     said: list[str] = []

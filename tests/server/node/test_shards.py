@@ -80,7 +80,7 @@ def test_slots_move_with_their_keys_and_both_groups_know(net: Net) -> None:
 
 
 @pytest.mark.parametrize("ahead_s", [-3600, 3600])
-def test_t10_keys_live_as_long_where_the_wall_clock_is_wrong(net: Net, ahead_s: int) -> None:
+def test_keys_live_as_long_where_the_wall_clock_is_wrong(net: Net, ahead_s: int) -> None:
     a, b = begin(net, "ab").values()
     machine = net.worlds["b"].machine
     machine.set_wall_ms(machine.wall_ms() + ahead_s * 1000)
@@ -94,9 +94,7 @@ def test_t10_keys_live_as_long_where_the_wall_clock_is_wrong(net: Net, ahead_s: 
     assert b("GET", "late") == b"v"
 
 
-def test_h5_what_is_known_already_is_not_read_again(
-    net: Net, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_is_known_already_is_not_read_again(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = begin(net, "abc")
     move(net, clients["b"], "0-99")
     net.advance(8000)
@@ -191,7 +189,7 @@ def test_what_is_stray_is_swept_whoever_led_meanwhile(net: Net) -> None:
     assert len(net.worlds["a"].store.engine.spaces[0]) == 0
 
 
-def test_t9_slots_that_the_giver_may_have_given_come_though_all_is_cancelled(net: Net) -> None:
+def test_slots_that_the_giver_may_have_given_come_though_all_is_cancelled(net: Net) -> None:
     clients = begin(net, "ab")
     clients["a"]("SET", "k", "v")
     net.delay_ms = lambda: 5

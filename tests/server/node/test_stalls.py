@@ -62,7 +62,7 @@ def test_the_store_itself_holds_nobody_back(world: World) -> None:
     assert world.store.commit.holds_back is False
 
 
-def test_t1_writes_wait_and_reads_go_on(world: World, pressed: Pressed) -> None:
+def test_writes_wait_and_reads_go_on(world: World, pressed: Pressed) -> None:
     writer, reader = world.client(), world.client()
     reader("SET", "k", "old")
     begin(world, pressed)
@@ -75,7 +75,7 @@ def test_t1_writes_wait_and_reads_go_on(world: World, pressed: Pressed) -> None:
     assert reader("GET", "k") == b"new"
 
 
-def test_t1_below_one_nobody_waits(world: World, pressed: Pressed) -> None:
+def test_below_one_nobody_waits(world: World, pressed: Pressed) -> None:
     pressed.level = 0.99
     world.node.tick()
     assert world.client()("SET", "k", "v") == OK
@@ -121,7 +121,7 @@ def test_who_left_meanwhile_writes_nothing(world: World, pressed: Pressed) -> No
 
 @pytest.mark.parametrize("first", ["pause", "stall"])
 @pytest.mark.parametrize("mode", ["ALL", "WRITE"])
-def test_t2_a_pause_outlasts_the_stall_within_it(
+def test_a_pause_outlasts_the_stall_within_it(
     world: World, pressed: Pressed, first: str, mode: str
 ) -> None:
     user, writer = world.client(), world.client()
@@ -140,7 +140,7 @@ def test_t2_a_pause_outlasts_the_stall_within_it(
     assert writer.result() == OK
 
 
-def test_t2_a_stall_outlasts_the_pause_within_it(world: World, pressed: Pressed) -> None:
+def test_a_stall_outlasts_the_pause_within_it(world: World, pressed: Pressed) -> None:
     user, writer, reader = world.client(), world.client(), world.client()
     begin(world, pressed)
     user("CLIENT", "PAUSE", 100)
@@ -153,7 +153,7 @@ def test_t2_a_stall_outlasts_the_pause_within_it(world: World, pressed: Pressed)
     assert writer.result() == OK
 
 
-def test_t2_unpause_ends_the_pause_and_not_the_stall(world: World, pressed: Pressed) -> None:
+def test_unpause_ends_the_pause_and_not_the_stall(world: World, pressed: Pressed) -> None:
     user, writer, reader = world.client(), world.client(), world.client()
     user("CLIENT", "PAUSE", 100_000)
     begin(world, pressed)
@@ -166,7 +166,7 @@ def test_t2_unpause_ends_the_pause_and_not_the_stall(world: World, pressed: Pres
     assert writer.result() == OK
 
 
-def test_t3_what_cannot_be_flushed_is_refused_and_not_waited_for(
+def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
     world: World, pressed: Pressed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = world.client()
@@ -188,19 +188,19 @@ def test_t3_what_cannot_be_flushed_is_refused_and_not_waited_for(
     assert client("SET", "k", "w") == OK
 
 
-def test_t3_compactions_that_failed_are_not_waited_for(world: World, pressed: Pressed) -> None:
+def test_compactions_that_failed_are_not_waited_for(world: World, pressed: Pressed) -> None:
     pressed.error = "no space left"
     begin(world, pressed)
     assert "compactions cannot go on: no space" in world.client().error("SET", "k", "w")
 
 
-def test_t3_a_failed_store_answers_as_it_always_does(world: World, pressed: Pressed) -> None:
+def test_a_failed_store_answers_as_it_always_does(world: World, pressed: Pressed) -> None:
     world.break_disk()
     begin(world, pressed)
     assert world.client().error("SET", "k", "w").startswith("MISCONF the store failed")
 
 
-def test_t4_stalls_are_counted_with_their_time(world: World, pressed: Pressed) -> None:
+def test_stalls_are_counted_with_their_time(world: World, pressed: Pressed) -> None:
     stalls = world.node.upkeep.stalls
     for length_ms in (200, 300):
         begin(world, pressed)

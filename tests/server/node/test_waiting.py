@@ -9,7 +9,7 @@ from marram.server.node.blocked import NO_MORE_WRITES
 from tests.server.node.harness import PENDING, World
 
 
-def test_w2_what_is_taken_or_shown_waits_for_whoever_wrote_it(world: World) -> None:
+def test_what_is_taken_or_shown_waits_for_whoever_wrote_it(world: World) -> None:
     taker, reader, writer = world.client(), world.client(), world.client()
     assert taker("BLPOP", "k", 0) is PENDING
     assert reader("XREAD", "BLOCK", 0, "STREAMS", "s", "0") is PENDING
@@ -21,7 +21,7 @@ def test_w2_what_is_taken_or_shown_waits_for_whoever_wrote_it(world: World) -> N
     assert world.store.committed == 0
 
 
-def test_w3_who_has_left_or_waited_long_enough_takes_nothing(world: World) -> None:
+def test_who_has_left_or_waited_long_enough_takes_nothing(world: World) -> None:
     gone, late, writer = world.client(), world.client(), world.client()
     assert gone("BLPOP", "k", "j", 0) is PENDING
     assert late("BLPOP", "k", 0.5) is PENDING
@@ -35,7 +35,7 @@ def test_w3_who_has_left_or_waited_long_enough_takes_nothing(world: World) -> No
     assert not world.node.waiting.by_key
 
 
-def test_w3_l3_a_client_whose_end_is_not_reported_yet_takes_nothing(world: World) -> None:
+def test_a_client_whose_end_is_not_reported_yet_takes_nothing(world: World) -> None:
     ended, held, next_one, writer = (world.client() for _ in range(4))
     assert ended("BLPOP", "k", 0) is PENDING
     assert next_one("BLPOP", "k", 0) is PENDING

@@ -24,13 +24,13 @@ ROWS = st.tuples(
 
 @settings(max_examples=deep(300))
 @given(ROWS)
-def test_j1_a_row_survives_the_way_there_and_back(row):
+def test_a_row_survives_the_way_there_and_back(row):
     assert parse_line(dump_line(row), 1) == row
 
 
 @settings(max_examples=deep(200))
 @given(ROWS)
-def test_j3_a_line_is_one_line_without_control_characters(row):
+def test_a_line_is_one_line_without_control_characters(row):
     line = dump_line(row).decode()
     assert line.endswith("\n")
     assert not [c for c in line[:-1] if ord(c) < 32 or 127 <= ord(c) < 160]
@@ -88,7 +88,7 @@ def test_a_type_without_a_name_is_refused():
         (b'{"key": "a", "value": "", "deadline_ms": ' + b"9" * 5000 + b"}", "line 7: "),
     ],
 )
-def test_j2_a_line_that_is_no_record_is_refused_with_its_number(line, message):
+def test_a_line_that_is_no_record_is_refused_with_its_number(line, message):
     with pytest.raises(InvalidArgument, match=r"^line 7: ") as caught:
         parse_line(line, 7)
     assert message in str(caught.value)

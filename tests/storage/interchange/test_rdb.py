@@ -56,7 +56,7 @@ def sealed(body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("type_", VALUES)
-def test_r1_a_value_comes_back(type_: int) -> None:
+def test_a_value_comes_back(type_: int) -> None:
     payload = payload_of(type_, VALUES[type_])
     assert value_of(payload) == (type_, VALUES[type_])
     for damaged in (payload[:-1], payload[:5], payload[:-8] + bytes(8), b"\xff" + payload[1:]):
@@ -64,7 +64,7 @@ def test_r1_a_value_comes_back(type_: int) -> None:
             value_of(damaged)
 
 
-def test_r1_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None:
+def test_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None:
     payload = payload_of(HASH, TIMED)
     assert value_of(payload) == (HASH, TIMED)
     assert (payload[0], payload[-10]) == (24, 12)
@@ -80,7 +80,7 @@ def test_r1_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None
 
 @pytest.mark.parametrize("type_", VALUES)
 @given(data=st.data())
-def test_r2_a_forgery_is_a_value_or_refused(type_: int, data: st.DataObject) -> None:
+def test_a_forgery_is_a_value_or_refused(type_: int, data: st.DataObject) -> None:
     body = bytearray(payload_of(type_, VALUES[type_])[:-10])
     for _ in range(data.draw(st.integers(1, 4))):
         body[data.draw(st.integers(0, len(body) - 1))] = data.draw(st.integers(0, 255))
@@ -91,7 +91,7 @@ def test_r2_a_forgery_is_a_value_or_refused(type_: int, data: st.DataObject) -> 
 @example(form=5, rest=b"\1\1a" + struct.pack("<d", float("nan")))
 @example(form=1, rest=b"\0")
 @example(form=2, rest=b"\x81" + b"\xff" * 8)
-def test_r2_anything_is_a_value_or_refused(form: int, rest: bytes) -> None:
+def test_anything_is_a_value_or_refused(form: int, rest: bytes) -> None:
     read(bytes((form,)) + rest)
 
 

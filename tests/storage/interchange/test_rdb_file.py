@@ -35,13 +35,13 @@ def sealed(parts: bytes) -> io.BytesIO:
     return io.BytesIO(body + struct.pack("<Q", crc64(body)))
 
 
-def test_e1_a_file_comes_back_and_is_made_in_pieces() -> None:
+def test_a_file_comes_back_and_is_made_in_pieces() -> None:
     pieces = list(pieces_of_file([b"#!lua name=x"], ROWS))
     assert max(map(len, pieces)) < 2 * PIECE_BYTES
     assert list(read_file(io.BytesIO(b"".join(pieces)))) == [Library(b"#!lua name=x"), *ROWS]
 
 
-def test_e2_damage_is_told_with_its_place() -> None:
+def test_damage_is_told_with_its_place() -> None:
     whole = b"".join(pieces_of_file([], ROWS))
     for damaged in (
         whole[:-1],

@@ -90,7 +90,7 @@ def frame_starts(env: MemoryEnv) -> list[int]:
 
 @settings(max_examples=deep(50))
 @given(st.lists(st.integers(1, 5), max_size=8))
-def test_r1_batches_come_back_in_order(groups: list[int]) -> None:
+def test_batches_come_back_in_order(groups: list[int]) -> None:
     batches, reader = read_log(make_log(groups))
 
     assert [b.sequence for b in batches] == list(range(11, 11 + sum(groups)))
@@ -99,7 +99,7 @@ def test_r1_batches_come_back_in_order(groups: list[int]) -> None:
     assert reader.tail == 0
 
 
-def test_w1_a_log_grows_before_it_is_full() -> None:
+def test_a_log_grows_before_it_is_full() -> None:
     env = MemoryEnv()
     env.make_dir("/db")
     log = LogWriter.create(env, "/db", HEADER, 0)
@@ -115,7 +115,7 @@ def test_w1_a_log_grows_before_it_is_full() -> None:
     assert len(batches) == 200
 
 
-def test_w7_what_adds_data_leaves_room_for_what_deletes() -> None:
+def test_what_adds_data_leaves_room_for_what_deletes() -> None:
     env = FaultyEnv(MemoryEnv())
     env.make_dir("/db")
     log = LogWriter.create(env, "/db", HEADER, 0)
@@ -150,7 +150,7 @@ def log_of(sizes: list[int], *, is_mapped: bool) -> tuple[MemoryEnv, LogWriter]:
 
 @settings(max_examples=deep(30))
 @given(st.lists(st.sampled_from([0, 10, 500, 5_000, 31_000, 33_000, 300_000]), max_size=40))
-def test_w5_a_log_written_through_memory_is_the_same_to_the_byte(sizes: list[int]) -> None:
+def test_a_log_written_through_memory_is_the_same_to_the_byte(sizes: list[int]) -> None:
     (called, _), (mapped, log) = log_of(sizes, is_mapped=False), log_of(sizes, is_mapped=True)
     assert log.is_mapped
     assert mapped.contents(PATH) == called.contents(PATH)
@@ -160,7 +160,7 @@ def test_w5_a_log_written_through_memory_is_the_same_to_the_byte(sizes: list[int
     assert len(read_log(mapped)[0]) == len(sizes)
 
 
-def test_w5_a_machines_window_is_stored_into_and_given_up(tmp_path: pathlib.Path) -> None:
+def test_a_machines_window_is_stored_into_and_given_up(tmp_path: pathlib.Path) -> None:
     # Compiled code has a view of its own of such a window: release() fails where that is left.
     env = PosixEnv()
     written: list[bytes] = []
@@ -180,7 +180,7 @@ def test_w5_a_machines_window_is_stored_into_and_given_up(tmp_path: pathlib.Path
     assert written[0] == written[1]
 
 
-def test_w5_small_frames_need_no_call_while_the_window_has_room() -> None:
+def test_small_frames_need_no_call_while_the_window_has_room() -> None:
     _, log = log_of([10], is_mapped=True)
     assert log.fits(1000, 0)
     assert not log.fits(1000, 1 << 50), "the log looks first whether it is in its place"
@@ -189,7 +189,7 @@ def test_w5_small_frames_need_no_call_while_the_window_has_room() -> None:
     assert not log.fits(1, 0)
 
 
-def test_w3_a_window_that_cannot_be_had_for_an_error_puts_the_log_in_doubt() -> None:
+def test_a_window_that_cannot_be_had_for_an_error_puts_the_log_in_doubt() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("window", "*/logfile.7"))
     env.make_dir("/db")
     log = LogWriter.create(env, "/db", HEADER, 0)
@@ -211,7 +211,7 @@ def test_a_torn_last_frame_is_a_tail(lost: int) -> None:
     assert 0 < reader.tail <= lost
 
 
-def test_r2_damage_before_a_later_promise_is_corruption() -> None:
+def test_damage_before_a_later_promise_is_corruption() -> None:
     env = make_log([1, 1, 1])
     second = frame_starts(env)[1]
     env.mutate(PATH, second + FRAME_HEADER_SIZE + 3, b"\xff")
@@ -222,7 +222,7 @@ def test_r2_damage_before_a_later_promise_is_corruption() -> None:
     assert (caught.value.path, caught.value.offset) == (PATH, second)
 
 
-def test_r2_a_valid_frame_after_a_bad_one_without_a_promise_is_a_tail() -> None:
+def test_a_valid_frame_after_a_bad_one_without_a_promise_is_a_tail() -> None:
     env = make_log([1, 1, 1], sync=False)
     second = frame_starts(env)[1]
     env.mutate(PATH, second + 5, b"\xff")
@@ -234,7 +234,7 @@ def test_r2_a_valid_frame_after_a_bad_one_without_a_promise_is_a_tail() -> None:
 
 
 @pytest.mark.parametrize("kind", ["damaged", "zeroed", "missing"])
-def test_r2_a_promise_from_outside_covers_the_last_frame(kind: str) -> None:
+def test_a_promise_from_outside_covers_the_last_frame(kind: str) -> None:
     env = make_log([1, 1])
     last = frame_starts(env)[-1]
     data = env.contents(PATH)
@@ -359,7 +359,7 @@ def with_checksum(fields: bytearray, offset: int, wrong: int = 0) -> bytes:
     return bytes(fields) + checksum.to_bytes(4, "little")
 
 
-def test_r3_a_frame_may_not_declare_more_than_the_file_has() -> None:
+def test_a_frame_may_not_declare_more_than_the_file_has() -> None:
     env = make_log([1])
     data = bytearray(env.contents(PATH))
     start = frame_starts(env)[0]
@@ -583,7 +583,7 @@ def marked_log(env: MemoryEnv | None = None) -> tuple[MemoryEnv, int, list[bytes
     return env, log.end, batches
 
 
-def test_f3_the_checksum_of_the_history_is_the_crc_of_all_its_bytes() -> None:
+def test_the_checksum_of_the_history_is_the_crc_of_all_its_bytes() -> None:
     env, end, batches = marked_log()
     header = read_header(env.open(PATH))
     assert header == HEADER
@@ -596,13 +596,13 @@ def test_f3_the_checksum_of_the_history_is_the_crc_of_all_its_bytes() -> None:
     assert (reader.batch_epoch, reader.epoch, reader.end) == (5, 9, end)
 
 
-def test_f3_the_borders_of_frames_do_not_matter() -> None:
+def test_the_borders_of_frames_do_not_matter() -> None:
     _, one_by_one = read_log(make_log([1] * 6))
     _, together = read_log(make_log([6]))
     assert one_by_one.chain == together.chain
 
 
-def test_f3_a_checksum_that_was_compared_is_not_computed_again() -> None:
+def test_a_checksum_that_was_compared_is_not_computed_again() -> None:
     env = MemoryEnv()
     env.make_dir("/db")
     log = LogWriter.create(env, "/db", HEADER, 0)
@@ -612,7 +612,7 @@ def test_f3_a_checksum_that_was_compared_is_not_computed_again() -> None:
     assert read_log(env)[0] == []
 
 
-def test_r4_a_mark_that_does_not_fit_what_came_before_is_corruption() -> None:
+def test_a_mark_that_does_not_fit_what_came_before_is_corruption() -> None:
     env = MemoryEnv()
     env.make_dir("/db")
     log = LogWriter.create(env, "/db", HEADER, 0)
@@ -631,7 +631,7 @@ def test_r4_a_mark_that_does_not_fit_what_came_before_is_corruption() -> None:
     assert caught.value.offset == at
 
 
-def test_l1_a_scan_refuses_what_a_reader_would_take_for_the_end() -> None:
+def test_a_scan_refuses_what_a_reader_would_take_for_the_end() -> None:
     """Below its limit everything was promised: nothing there can be a torn tail."""
     env, end, batches = marked_log()
     starts = frame_starts(env)
@@ -686,7 +686,7 @@ def test_a_log_whose_header_was_torn_was_never_finished() -> None:
         assert read_header(_Bytes(header[:size] + bytes(1000))) is None
 
 
-def test_w3_of_two_syncs_at_once_neither_hides_the_others_error() -> None:
+def test_of_two_syncs_at_once_neither_hides_the_others_error() -> None:
     env = FaultyEnv(make_log([]))
     log = LogWriter(env.open(PATH, write=True), HEADER, FILE_HEADER_SIZE, 1 << 20, 3, CHAIN)
     is_in, go_on = threading.Event(), threading.Event()
@@ -783,7 +783,7 @@ def test_a_reader_stops_at_its_limit() -> None:
     assert [b.sequence for b in within] == [11]
 
 
-def test_f1_a_frame_of_another_kind_of_file_is_not_read() -> None:
+def test_a_frame_of_another_kind_of_file_is_not_read() -> None:
     # Same number, store and offset, and a kind of frame that both may have.
     for kind in (FileKind("other", LOG.magic, 1, LOG.frames, b"scope"), LOG):
         env = MemoryEnv()

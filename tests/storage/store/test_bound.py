@@ -18,7 +18,7 @@ from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.store.replicas import DIRECTORY, open_store, put
 
 
-def test_c2_committed_is_what_is_durable_and_within_the_bound() -> None:
+def test_committed_is_what_is_durable_and_within_the_bound() -> None:
     store = open_store(MemoryEnv())
     put(store, b"a")
     assert not store.commit.set_bound(1)
@@ -37,7 +37,7 @@ def test_c2_committed_is_what_is_durable_and_within_the_bound() -> None:
     assert store.committed == 4, "within the bound nothing waits"
 
 
-def test_c4_a_key_is_unsettled_until_the_bound_is_past_its_newest_batch() -> None:
+def test_a_key_is_unsettled_until_the_bound_is_past_its_newest_batch() -> None:
     store = open_store(MemoryEnv())
     store.commit.set_bound(0)
     for key in (b"a", b"b", b"a"):
@@ -52,7 +52,7 @@ def test_c4_a_key_is_unsettled_until_the_bound_is_past_its_newest_batch() -> Non
     assert [store.committed_at(key) for key in (b"a", b"b")] == [0, 0]
 
 
-def test_c4_a_range_holds_every_key_until_it_is_committed() -> None:
+def test_a_range_holds_every_key_until_it_is_committed() -> None:
     from marram.foundation.coding.batch import Batch, delete_range, put_of
 
     store = open_store(MemoryEnv())
@@ -64,7 +64,7 @@ def test_c4_a_range_holds_every_key_until_it_is_committed() -> None:
     assert [store.committed_at(key) for key in (b"a", b"z")] == [2, 0]
 
 
-def test_h1_held_keys_are_those_of_a_plain_search() -> None:
+def test_held_keys_are_those_of_a_plain_search() -> None:
     for seed in range(200):
         rng = random.Random(seed)
         held = HeldKeys()
@@ -155,7 +155,7 @@ def test_what_needs_only_this_disk_does_not_wait_for_replicas(engine: str) -> No
     store.close()
 
 
-def test_c5_after_a_failure_what_was_durable_can_still_be_committed_and_nothing_else() -> None:
+def test_after_a_failure_what_was_durable_can_still_be_committed_and_nothing_else() -> None:
     inner = MemoryEnv()
     env = FaultyEnv(inner)
     db = marram.open(DIRECTORY, env=env, **options_of("memory"))

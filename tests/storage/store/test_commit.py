@@ -73,12 +73,12 @@ def logged_keys(env: MemoryEnv) -> list[bytes]:
     return [change[2] for batch in LogReader(env.open(PATH), HEADER) for change in batch.changes]
 
 
-def test_c1_positions_are_consecutive() -> None:
+def test_positions_are_consecutive() -> None:
     queue = make_queue()
     assert [write(queue, b"k") for _ in range(5)] == [1, 2, 3, 4, 5]
 
 
-def test_c1_what_is_refused_changes_nothing() -> None:
+def test_what_is_refused_changes_nothing() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
     queue = make_queue(env)  # type: ignore[arg-type]
     write(queue, b"a")
@@ -89,7 +89,7 @@ def test_c1_what_is_refused_changes_nothing() -> None:
     assert write(queue, b"c") == 2
 
 
-def test_c3_what_arrives_during_a_sync_shares_the_next_group() -> None:
+def test_what_arrives_during_a_sync_shares_the_next_group() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     sync = HeldSync(env)
@@ -111,7 +111,7 @@ def test_c3_what_arrives_during_a_sync_shares_the_next_group() -> None:
     assert [(frame.first_sequence, frame.count) for frame in frames(env, queue)] == [(1, 1), (2, 2)]
 
 
-def test_c2_c4_a_key_is_unsettled_until_its_group_is_committed() -> None:
+def test_a_key_is_unsettled_until_its_group_is_committed() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     sync = HeldSync(env)
@@ -131,7 +131,7 @@ def test_c2_c4_a_key_is_unsettled_until_its_group_is_committed() -> None:
     assert queue.committed < queue.last
 
 
-def test_c4_a_range_change_unsettles_every_key() -> None:
+def test_a_range_change_unsettles_every_key() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     sync = HeldSync(env)
@@ -146,7 +146,7 @@ def test_c4_a_range_change_unsettles_every_key() -> None:
     assert queue.committed_at(b"some other key") == 0
 
 
-def test_c6_a_batch_that_changes_a_key_twice_says_so_before_it_is_applied() -> None:
+def test_a_batch_that_changes_a_key_twice_says_so_before_it_is_applied() -> None:
     queue = make_queue()
     write(queue, b"a")
     queue.write(Batch(None, [put(0, b"b", b"1"), put(0, b"c", b"1")]))
@@ -174,7 +174,7 @@ class Between:
 
 
 @pytest.mark.skipif(state() == "compiled", reason="compiled, no thread comes between two looks")
-def test_c4_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> None:
+def test_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     write(queue, b"a")
@@ -209,7 +209,7 @@ def test_c4_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> 
 
 
 @pytest.mark.skipif(state() == "compiled", reason="compiled, it is a struct")
-def test_c2_the_point_is_replaced_in_one_step() -> None:
+def test_the_point_is_replaced_in_one_step() -> None:
     queue = make_queue()
     before = queue.point
     assert queue.point is before
@@ -218,7 +218,7 @@ def test_c2_the_point_is_replaced_in_one_step() -> None:
     assert queue.point != before
 
 
-def test_c5_after_a_failure_nothing_is_committed_any_more() -> None:
+def test_after_a_failure_nothing_is_committed_any_more() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
 
@@ -256,7 +256,7 @@ def mapped_queue(env: MemoryEnv, sync_within_ns: int = 0) -> CommitQueue:
     return queue
 
 
-def test_c2_a_batch_written_at_once_is_in_the_log_before_it_is_committed() -> None:
+def test_a_batch_written_at_once_is_in_the_log_before_it_is_committed() -> None:
     env = MemoryEnv()
     queue = mapped_queue(env)
     logged = queue.log.end
@@ -274,7 +274,7 @@ def test_c2_a_batch_written_at_once_is_in_the_log_before_it_is_committed() -> No
 
 
 @pytest.mark.parametrize("why", ["open", "writing", "taken", "synced", "no window", "bound"])
-def test_c3_no_batch_is_written_at_once_past_another(why: str) -> None:
+def test_no_batch_is_written_at_once_past_another(why: str) -> None:
     env = MemoryEnv()
     queue = mapped_queue(env)
     sync = HeldSync(env)
@@ -300,7 +300,7 @@ def test_c3_no_batch_is_written_at_once_past_another(why: str) -> None:
         writer.join(10)
 
 
-def test_c7_what_is_not_synced_was_written_within_the_limit() -> None:
+def test_what_is_not_synced_was_written_within_the_limit() -> None:
     env = MemoryEnv()
     queue = mapped_queue(env, 100 * 10**6)
     env.advance(100)
@@ -317,7 +317,7 @@ def test_c7_what_is_not_synced_was_written_within_the_limit() -> None:
     assert at_once(queue, b"e")
 
 
-def test_c5_a_store_that_fails_latches() -> None:
+def test_a_store_that_fails_latches() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("write", "*/logfile.0", nth=3))  # header, first, this
     queue = mapped_queue(env)  # type: ignore[arg-type]
     position = write(queue, b"a")
@@ -332,7 +332,7 @@ def test_c5_a_store_that_fails_latches() -> None:
 # -- units -----------------------------------------------------------------------------------------
 
 
-def test_c9_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None:
+def test_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     write(queue, b"before")
@@ -351,7 +351,7 @@ def test_c9_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None
     assert found[1].changes == [put(0, b"a", b"v"), put(0, b"b", b"2"), put(0, b"a", b"3")]
 
 
-def test_c9_a_unit_counts_in_the_size_of_its_frame() -> None:
+def test_a_unit_counts_in_the_size_of_its_frame() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     queue.begin_unit(2 * SHARED_BYTES)
@@ -363,7 +363,7 @@ def test_c9_a_unit_counts_in_the_size_of_its_frame() -> None:
     assert counts == [1, 1], "no frame grows without end"
 
 
-def test_c9_a_unit_without_a_write_is_nothing() -> None:
+def test_a_unit_without_a_write_is_nothing() -> None:
     queue = make_queue()
     queue.begin_unit(100)
     assert queue.end_unit() == 0
@@ -371,7 +371,7 @@ def test_c9_a_unit_without_a_write_is_nothing() -> None:
     assert (queue.last, write(queue, b"a")) == (0, 1)
 
 
-def test_c9_nobody_comes_into_a_unit_and_no_group_takes_half_of_it() -> None:
+def test_nobody_comes_into_a_unit_and_no_group_takes_half_of_it() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     queue.begin_unit(100)
@@ -392,7 +392,7 @@ def test_c9_nobody_comes_into_a_unit_and_no_group_takes_half_of_it() -> None:
     assert logged_keys(env) == [b"a", b"b", b"other"]
 
 
-def test_c9_a_part_that_finds_no_room_is_refused_alone() -> None:
+def test_a_part_that_finds_no_room_is_refused_alone() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
     queue = make_queue(env)  # type: ignore[arg-type]
     queue.begin_unit(100)
@@ -404,7 +404,7 @@ def test_c9_a_part_that_finds_no_room_is_refused_alone() -> None:
     assert logged_keys(env) == [b"a", b"c"]  # type: ignore[arg-type]
 
 
-def test_c9_a_unit_that_no_frame_has_room_for_does_not_begin() -> None:
+def test_a_unit_that_no_frame_has_room_for_does_not_begin() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     with pytest.raises(InvalidArgument, match="write it in several"):
@@ -413,7 +413,7 @@ def test_c9_a_unit_that_no_frame_has_room_for_does_not_begin() -> None:
     assert logged_keys(env) == [b"a"]
 
 
-def test_c9_a_unit_that_has_no_room_does_not_begin() -> None:
+def test_a_unit_that_has_no_room_does_not_begin() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
     queue = make_queue(env)  # type: ignore[arg-type]
     with pytest.raises(StoreFull):
@@ -439,7 +439,7 @@ def interrupt_at(env: MemoryEnv, operation: str, nth: int = 1) -> None:
 
 
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
-def test_c8_an_interrupted_writer_leaves_its_group_to_the_next(operation: str) -> None:
+def test_an_interrupted_writer_leaves_its_group_to_the_next(operation: str) -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     interrupt_at(env, operation)
@@ -457,7 +457,7 @@ def test_c8_an_interrupted_writer_leaves_its_group_to_the_next(operation: str) -
     assert queue.point == (0, queue.log.end, 3, 1, folded)
 
 
-def test_c8_frames_that_an_interrupted_writer_wrote_are_not_written_again() -> None:
+def test_frames_that_an_interrupted_writer_wrote_are_not_written_again() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     write(queue, b"a")
@@ -472,7 +472,7 @@ def test_c8_frames_that_an_interrupted_writer_wrote_are_not_written_again() -> N
     assert logged_keys(env) == [b"a", b"b", b"c"]
 
 
-def test_c8_who_takes_the_log_first_writes_what_an_interrupted_writer_left() -> None:
+def test_who_takes_the_log_first_writes_what_an_interrupted_writer_left() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     interrupt_at(env, "sync_data")
@@ -486,7 +486,7 @@ def test_c8_who_takes_the_log_first_writes_what_an_interrupted_writer_left() -> 
     assert logged_keys(env) == [b"a"]
 
 
-def test_c8_who_waits_while_the_writer_is_interrupted_writes_the_rest() -> None:
+def test_who_waits_while_the_writer_is_interrupted_writes_the_rest() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     entered, release = threading.Event(), threading.Event()
@@ -592,7 +592,7 @@ def test_who_holds_the_lock_may_write_and_not_wait() -> None:
 
 @pytest.mark.parametrize("in_main", [True, False])
 @pytest.mark.parametrize("is_handed", [True, False], ids=["before", "after"])
-def test_i2_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bool) -> None:
+def test_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bool) -> None:
     """The outer call's thread is busy with the inner one: handed the log, it would keep it.
 
     is_handed: that happens before the inner call waits.
@@ -634,7 +634,7 @@ def test_i2_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bo
     assert (queue.committed, queue.wait_queue.turns) == (3, [])
 
 
-def test_i2_all_look_where_the_main_thread_wants_the_log() -> None:
+def test_all_look_where_the_main_thread_wants_the_log() -> None:
     """Were it handed to a writer, there would always be another one."""
     wait_queue = WaitQueue()
     wait_queue.add(Turn(0, True))
@@ -647,7 +647,7 @@ def test_i2_all_look_where_the_main_thread_wants_the_log() -> None:
     assert wants_the_log.sleep(0), "it was woken"
 
 
-def test_i2_the_main_thread_gets_the_log_from_busy_writers() -> None:
+def test_the_main_thread_gets_the_log_from_busy_writers() -> None:
     queue = make_queue()
     is_over = threading.Event()
 
@@ -669,7 +669,7 @@ def test_i2_the_main_thread_gets_the_log_from_busy_writers() -> None:
     assert queue.committed == queue.last
 
 
-def test_i5_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
+def test_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
     wait_queue, figures, now_ns = WaitQueue(), Figures(), 5000
     figures.recent_sync_ns = 1000
 
@@ -712,7 +712,7 @@ def test_i5_who_could_write_a_group_waits_for_those_who_shared_the_last() -> Non
     assert not wait_queue.is_to_wait(turn(9), figures, clock), "it took long before"
 
 
-def test_i5_threads_that_write_again_and_again_share_each_group() -> None:
+def test_threads_that_write_again_and_again_share_each_group() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
 
@@ -748,7 +748,7 @@ def interrupts() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("interrupts")
-def test_c8_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
+def test_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
     """The main thread and two others sleep; it is interrupted, and they are woken all the same."""
     env = MemoryEnv()
     queue = make_queue(env)
@@ -783,7 +783,7 @@ def test_c8_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
     assert queue.committed == position
 
 
-def test_c8_who_waits_for_replicas_is_not_handed_the_log() -> None:
+def test_who_waits_for_replicas_is_not_handed_the_log() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     queue.set_bound(0)
@@ -810,7 +810,7 @@ def test_c8_who_waits_for_replicas_is_not_handed_the_log() -> None:
     assert (queue.committed, queue.wait_queue.turns) == (held, [])
 
 
-def test_c8_who_gives_up_is_waited_for_by_nobody() -> None:
+def test_who_gives_up_is_waited_for_by_nobody() -> None:
     env = MemoryEnv()
     queue = make_queue(env)
     sync = HeldSync(env)

@@ -77,7 +77,7 @@ def test_lru_of_few_keys_is_exact_and_replays_find_the_same() -> None:
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("policy", EVICTIONS)
-def test_v2_the_bound_holds_after_each_write_and_only_keys_of_the_policy_go(
+def test_the_bound_holds_after_each_write_and_only_keys_of_the_policy_go(
     engine: str, policy: str
 ) -> None:
     rng = random.Random(f"{SEED} {policy}")
@@ -111,7 +111,7 @@ def test_v2_the_bound_holds_after_each_write_and_only_keys_of_the_policy_go(
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 @pytest.mark.parametrize("policy", [policy for policy in EVICTIONS if policy != "none"])
-def test_v2_a_large_write_takes_the_room_of_many_small_keys_though_others_stay(
+def test_a_large_write_takes_the_room_of_many_small_keys_though_others_stay(
     engine: str, policy: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for few in (1000, 50):
@@ -196,7 +196,7 @@ def test_lru_of_many_keys_is_nearly_as_good_as_exact(monkeypatch: pytest.MonkeyP
     assert hits["lru"] > 0.95 * hits["exact"]
 
 
-def test_v4_one_write_evicts_so_many_keys_and_the_next_goes_on(
+def test_one_write_evicts_so_many_keys_and_the_next_goes_on(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(eviction, "KEYS_MAX", 10)
@@ -211,7 +211,7 @@ def test_v4_one_write_evicts_so_many_keys_and_the_next_goes_on(
         assert db.store.engine.bounded_bytes() <= 10_000
 
 
-def test_v5_what_has_expired_goes_first_and_locks_never() -> None:
+def test_what_has_expired_goes_first_and_locks_never() -> None:
     env = MemoryEnv()
     assert (LOCKS.encode(), QUEUES.encode()) == eviction._KEPT
     with open_db(env, max_bytes=10 * (KEY_BYTES + 30), eviction="lru") as db:
@@ -230,7 +230,7 @@ def test_v5_what_has_expired_goes_first_and_locks_never() -> None:
         assert lock in db
 
 
-def test_v5_few_keys_that_may_go_are_found_among_many_that_stay() -> None:
+def test_few_keys_that_may_go_are_found_among_many_that_stay() -> None:
     with open_db(MemoryEnv(), eviction="lru") as db:
         for number in range(5000):
             db.put(QUEUES.encode() + b"%d" % number, b"")
@@ -244,7 +244,7 @@ def test_v5_few_keys_that_may_go_are_found_among_many_that_stay() -> None:
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_v1_a_snapshot_keeps_what_is_evicted_and_a_transaction_notices(engine: str) -> None:
+def test_a_snapshot_keeps_what_is_evicted_and_a_transaction_notices(engine: str) -> None:
     with open_db(MemoryEnv(), engine=engine, max_bytes=2000, eviction="lru") as db:
         db.put(b"a", bytes(900))
         with db.snapshot() as snapshot, pytest.raises(Conflict), db.transaction() as transaction:
@@ -255,7 +255,7 @@ def test_v1_a_snapshot_keeps_what_is_evicted_and_a_transaction_notices(engine: s
             assert snapshot.get(b"a") == bytes(900)
 
 
-def test_v1_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
+def test_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
     primary = open_store(MemoryEnv())
     put(primary, *(b"%d" % number for number in range(5)), value=bytes(500))
     store = open_store(MemoryEnv(), max_bytes=1000, eviction="lru")
@@ -271,7 +271,7 @@ def test_v1_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
     store.close()
 
 
-def test_v3_a_unit_may_pass_the_bound_and_what_is_too_much_goes_after_it() -> None:
+def test_a_unit_may_pass_the_bound_and_what_is_too_much_goes_after_it() -> None:
     store = open_store(MemoryEnv(), max_bytes=5000, eviction="lru")
     for _ in range(2):
         store.commit.begin_unit(1000)
@@ -290,7 +290,7 @@ def keys_of(count: int) -> list[bytes]:
     return [b"key %d" % number for number in range(count)]
 
 
-def test_u1_uses_by_time_keep_their_order_while_keys_come() -> None:
+def test_uses_by_time_keep_their_order_while_keys_come() -> None:
     uses = KeyUsage(1000, by_frequency=False)
     keys = keys_of(40_000)
     for number, key in enumerate(keys):

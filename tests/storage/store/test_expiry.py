@@ -43,7 +43,7 @@ def test_deadlines_of_fields_outlive_a_restart(engine: str, checkpoint: bool) ->
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_t1_a_field_that_was_seen_as_gone_stays_gone(engine: str) -> None:
+def test_a_field_that_was_seen_as_gone_stays_gone(engine: str) -> None:
     env = MemoryEnv()
     start = env.wall_ms()
     fields = {b"%d" % number: b"v" for number in range(3 * PAID_KEYS)}
@@ -60,7 +60,7 @@ def test_t1_a_field_that_was_seen_as_gone_stays_gone(engine: str) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_y2_checkpoints_and_who_sets_deadlines_remove_fields_that_nobody_reads(
+def test_checkpoints_and_who_sets_deadlines_remove_fields_that_nobody_reads(
     engine: str,
 ) -> None:
     env = MemoryEnv()
@@ -76,7 +76,7 @@ def test_y2_checkpoints_and_who_sets_deadlines_remove_fields_that_nobody_reads(
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_d1_keys_that_are_gone_are_not_waited_for(engine: str) -> None:
+def test_keys_that_are_gone_are_not_waited_for(engine: str) -> None:
     with marram.open("data", env=MemoryEnv(), engine=engine) as db:
         for line in ("DEL h", "HDEL h a", "HPERSIST h FIELDS 1 a", "RENAME h i"):
             run(db, "HSETEX h EX 1000000 FIELDS 1 a v")
@@ -88,7 +88,7 @@ def test_d1_keys_that_are_gone_are_not_waited_for(engine: str) -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_y4_however_many_fields_a_hash_had_it_goes_with_the_last_one(engine: str) -> None:
+def test_however_many_fields_a_hash_had_it_goes_with_the_last_one(engine: str) -> None:
     env = MemoryEnv()
     fields = " ".join(map(str, range(3 * PAID_KEYS)))
     with marram.open("data", env=env, engine=engine) as db:

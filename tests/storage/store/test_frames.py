@@ -128,7 +128,7 @@ def test_frames_that_wait_share_one_sync_and_one_frame() -> None:
     assert [(f.count, f.time_ms) for f in read_all(store, 0)] == [(10, 10)]
 
 
-def test_c7_batches_of_differing_epochs_never_share_a_frame() -> None:
+def test_batches_of_differing_epochs_never_share_a_frame() -> None:
     store = open_store(MemoryEnv())
     store.write_frame(frame_of(1, b"a", b"b", epoch=1))
     store.write_frame(frame_of(3, b"c", epoch=4))
@@ -209,7 +209,7 @@ def test_a_frame_is_taken_apart_into_few_batches(
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_c6_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
+def test_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
     store = open_store(MemoryEnv(), engine)
     store.write_frame(frame_of(1, b"a", b"b"))
     assert store.commit.stepwise == 0
@@ -222,7 +222,7 @@ def test_c6_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 300, 5000, 70_000])
-def test_c7_a_checksum_that_is_known_makes_the_log_it_would_be_without(size: int) -> None:
+def test_a_checksum_that_is_known_makes_the_log_it_would_be_without(size: int) -> None:
     """Of any piece of it: before the first, at the third, of a history that is not this one."""
     frames = [frame_of(first, b"k%d" % first, value=b"v" * size) for first in range(1, 9)]
     marks = [0]
@@ -281,7 +281,7 @@ def test_a_frame_without_room_changes_nothing(engine: str) -> None:
     store.close()
 
 
-def test_w1_room_is_reserved_for_every_frame_of_a_group() -> None:
+def test_room_is_reserved_for_every_frame_of_a_group() -> None:
     env = MemoryEnv()
     store = open_store(env)
     for first in range(1, 2001):  # each reign has a frame of its own

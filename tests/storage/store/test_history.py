@@ -163,7 +163,7 @@ def test_a_frame_is_a_group_and_a_read_gives_as_many_as_fit_or_one() -> None:
         assert tail.position == store.last
 
 
-def test_q2_a_tail_never_gives_what_is_not_durable_yet() -> None:
+def test_a_tail_never_gives_what_is_not_durable_yet() -> None:
     env = MemoryEnv()
     store = open_store(env)
     put(store, b"a")
@@ -294,7 +294,7 @@ def generations(store: Store, count: int, size: int = 1000) -> None:
         store.checkpoint()
 
 
-def test_q3_logs_are_kept_up_to_the_bytes_and_not_one_more() -> None:
+def test_logs_are_kept_up_to_the_bytes_and_not_one_more() -> None:
     env = MemoryEnv()
     store = open_store(env, replica_log_bytes=KEEP)
     generations(store, 4)
@@ -314,7 +314,7 @@ def test_q3_logs_are_kept_up_to_the_bytes_and_not_one_more() -> None:
     assert (logs_of(env), store.history.oldest) == ([4], 4)
 
 
-def test_q3_old_logs_go_unless_a_follower_needs_them() -> None:
+def test_old_logs_go_unless_a_follower_needs_them() -> None:
     env = MemoryEnv()
     store = open_store(env, replica_log_bytes=KEEP, replica_log_age_s=100)
     generations(store, 2)
@@ -340,7 +340,7 @@ def test_q3_old_logs_go_unless_a_follower_needs_them() -> None:
     assert read_all(store, 3) == []
 
 
-def test_q3_what_a_follower_goes_on_from_stays_for_as_long_as_the_disk_has_room() -> None:
+def test_what_a_follower_goes_on_from_stays_for_as_long_as_the_disk_has_room() -> None:
     env = MemoryEnv()
     store = open_store(env)  # which keeps nothing for those who are away
     store.history.hold("copying", 0)
@@ -355,7 +355,7 @@ def test_q3_what_a_follower_goes_on_from_stays_for_as_long_as_the_disk_has_room(
     assert logs_of(env) == [4]
 
 
-def test_q3_what_is_needed_goes_where_the_disk_has_no_room_and_that_is_warned_of(
+def test_what_is_needed_goes_where_the_disk_has_no_room_and_that_is_warned_of(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     env = MemoryEnv()
@@ -385,7 +385,7 @@ def test_a_log_is_not_removed_while_files_are_being_read() -> None:
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
-def test_q1_recovery_keeps_what_leads_up_to_the_generation_and_drops_what_does_not(
+def test_recovery_keeps_what_leads_up_to_the_generation_and_drops_what_does_not(
     engine: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     env = MemoryEnv()
@@ -431,7 +431,7 @@ def read_base(env: MemoryEnv, number: int) -> int:
     return header.base_sequence
 
 
-def test_q1_a_kept_log_of_another_course_of_the_store_is_dropped(
+def test_a_kept_log_of_another_course_of_the_store_is_dropped(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """As after a copy of the directory went on separately: number, sizes, sequences are right."""
@@ -464,7 +464,7 @@ def test_q1_a_kept_log_of_another_course_of_the_store_is_dropped(
 
 
 @pytest.mark.parametrize("part", ["header", "payload"])
-def test_q2_damage_in_a_kept_log_is_told_with_its_place_and_never_given_out(
+def test_damage_in_a_kept_log_is_told_with_its_place_and_never_given_out(
     part: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     env = MemoryEnv()
@@ -491,7 +491,7 @@ def test_q2_damage_in_a_kept_log_is_told_with_its_place_and_never_given_out(
     assert logs_of(env) == [1, 2]
 
 
-def test_q2_damage_in_the_present_log_is_told_every_time() -> None:
+def test_damage_in_the_present_log_is_told_every_time() -> None:
     env = MemoryEnv()
     store = open_store(env, replica_log_bytes=KEEP)
     put(store, b"a", b"b", b"c")
@@ -657,7 +657,7 @@ def test_a_directory_that_lost_its_version_keeps_what_was_set_aside() -> None:
     assert env.contents(path) == b"kept"
 
 
-def test_q1_logging_of_nothing_is_not_needed(caplog: pytest.LogCaptureFixture) -> None:
+def test_logging_of_nothing_is_not_needed(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
     env = MemoryEnv()
     for _ in range(3):

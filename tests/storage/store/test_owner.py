@@ -59,7 +59,7 @@ def owner_of(path: Path) -> Iterator[int]:
 
 
 @pytest.mark.parametrize("text", ["", '{"pid": 1, "host": "gone", "address": "resp=1:1"}\n'])
-def test_k1_the_owner_is_named_though_lock_does_not_say_so_yet(tmp_path: Path, text: str) -> None:
+def test_the_owner_is_named_though_lock_does_not_say_so_yet(tmp_path: Path, text: str) -> None:
     """While it recovers the store, LOCK has what the last one left: nothing, or a dead owner."""
     (tmp_path / "LOCK").write_text(text)
     with owner_of(tmp_path) as pid, pytest.raises(Locked, match=f"in use by pid {pid};") as caught:
@@ -94,7 +94,7 @@ def test_an_owner_stays_the_owner_without_its_lock_file(
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("durability", ["sync", "none"])
-def test_k3_a_store_whose_directory_was_moved_never_touches_the_one_in_its_place(
+def test_a_store_whose_directory_was_moved_never_touches_the_one_in_its_place(
     engine: str, durability: str
 ) -> None:
     env = MemoryEnv()
@@ -125,7 +125,7 @@ def test_k3_a_store_whose_directory_was_moved_never_touches_the_one_in_its_place
 @pytest.mark.parametrize(
     ("durability", "emptied"), [("sync", False), ("interval", True), ("none", False)]
 )
-def test_w6_a_store_whose_files_were_removed_refuses_writes_within_a_second(
+def test_a_store_whose_files_were_removed_refuses_writes_within_a_second(
     tmp_path: Path, durability: str, emptied: bool
 ) -> None:
     db = marram.open(tmp_path / "db", durability=durability)
@@ -141,7 +141,7 @@ def test_w6_a_store_whose_files_were_removed_refuses_writes_within_a_second(
     assert not emptied or os.listdir(tmp_path / "db") == []
 
 
-def test_w6_a_checkpoint_in_a_directory_that_is_gone_says_so(tmp_path: Path) -> None:
+def test_a_checkpoint_in_a_directory_that_is_gone_says_so(tmp_path: Path) -> None:
     with marram.open(tmp_path / "db") as db:
         db.put(b"k", b"v")
         shutil.rmtree(tmp_path / "db")
@@ -170,7 +170,7 @@ def test_a_compaction_goes_on_in_the_directory_that_was_locked(tmp_path: Path) -
 
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("durability", ["sync", "interval", "none"])
-def test_o3_a_lost_handle_gives_the_directory_up_and_says_so(
+def test_a_lost_handle_gives_the_directory_up_and_says_so(
     tmp_path: Path, engine: str, durability: str
 ) -> None:
     db = marram.open(tmp_path, engine=engine, durability=durability)
@@ -182,7 +182,7 @@ def test_o3_a_lost_handle_gives_the_directory_up_and_says_so(
         assert again.stats()["recovery"]["cut_bytes"] == 0, "closed, not just let go"
 
 
-def test_o3_a_lost_handle_may_end_just_after_the_lock_was_refused(tmp_path: Path) -> None:
+def test_a_lost_handle_may_end_just_after_the_lock_was_refused(tmp_path: Path) -> None:
     env, may_end = posix_env(), threading.Event()
 
     def end(lock: DirectoryLock) -> None:
@@ -209,7 +209,7 @@ def test_o3_a_lost_handle_may_end_just_after_the_lock_was_refused(tmp_path: Path
     DirectoryLock.acquire(cast("Env", Late()), str(tmp_path)).release()
 
 
-def test_o3_a_handle_lost_in_a_cycle_goes_with_the_cycle(tmp_path: Path) -> None:
+def test_a_handle_lost_in_a_cycle_goes_with_the_cycle(tmp_path: Path) -> None:
     circle: dict[str, Any] = {"db": marram.open(tmp_path, durability="interval")}
     circle["self"] = circle
     circle["db"].put(b"k", b"v")
@@ -220,7 +220,7 @@ def test_o3_a_handle_lost_in_a_cycle_goes_with_the_cycle(tmp_path: Path) -> None
         assert dict(again) == {b"k": b"v"}
 
 
-def test_o3_whatever_a_handle_gave_out_keeps_it(tmp_path: Path) -> None:
+def test_whatever_a_handle_gave_out_keeps_it(tmp_path: Path) -> None:
     db = marram.open(tmp_path)
     db.put(b"k", b"v")
     parts: list[Any] = [db.snapshot(), db.keyspace(1), db.scan(), iter(db)]
@@ -235,7 +235,7 @@ def test_o3_whatever_a_handle_gave_out_keeps_it(tmp_path: Path) -> None:
     marram.open(tmp_path).close()
 
 
-def test_o3_a_lost_handle_ends_its_checkpoint_first(tmp_path: Path) -> None:
+def test_a_lost_handle_ends_its_checkpoint_first(tmp_path: Path) -> None:
     db = marram.open(tmp_path)
     db.put_many([(b"%d" % number, bytes(100)) for number in range(20_000)])
     assert db.store.start_checkpoint()

@@ -127,7 +127,7 @@ def test_an_empty_directory_is_no_store_unless_asked(tmp_path: pathlib.Path) -> 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_v5_a_directory_of_other_files_is_never_made_a_store(tmp_path: pathlib.Path) -> None:
+def test_a_directory_of_other_files_is_never_made_a_store(tmp_path: pathlib.Path) -> None:
     (tmp_path / "thesis.tex").write_text("dear")
     with pytest.raises(NotAStore, match=r"thesis\.tex"):
         marram.open(tmp_path)
@@ -245,7 +245,7 @@ def test_a_full_disk_is_no_reason_for_a_close_to_fail() -> None:
     assert fault.fired
 
 
-def test_g1_writers_go_on_while_a_checkpoint_runs() -> None:
+def test_writers_go_on_while_a_checkpoint_runs() -> None:
     env = MemoryEnv()
     store = open_store(env)
     for number in range(20_000):
@@ -400,7 +400,7 @@ class InterruptedEngine(MemoryEngine):
 
 @pytest.mark.parametrize("durability", ["sync", "none"])
 @pytest.mark.parametrize("batch", [put_of(None, 0, b"b", b"2"), Batch(None, [put(0, b"b", b"2")])])
-def test_c5_an_interrupt_while_a_batch_is_applied_latches(batch: Batch, durability: str) -> None:
+def test_an_interrupt_while_a_batch_is_applied_latches(batch: Batch, durability: str) -> None:
     env = MemoryEnv()
     db = marram.open(DIRECTORY, env=env, durability=durability)
     db.put(b"a", b"1")
@@ -525,7 +525,7 @@ def test_interval_durability_syncs_by_itself() -> None:
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_c10_a_crash_keeps_all_of_a_unit_or_nothing_of_it(engine: str) -> None:
+def test_a_crash_keeps_all_of_a_unit_or_nothing_of_it(engine: str) -> None:
     env = MemoryEnv()
     store = open_store(env, engine=engine)
     store.wait(store.write(put_of(None, 0, b"a", b"0")))
@@ -564,7 +564,7 @@ def test_a_memory_limit_refuses_what_adds_data_only() -> None:
 # -- deadlines -------------------------------------------------------------------------------------
 
 
-def test_t2_a_wall_clock_step_expires_nothing_and_revives_nothing() -> None:
+def test_a_wall_clock_step_expires_nothing_and_revives_nothing() -> None:
     env = MemoryEnv()
     with marram.open(DIRECTORY, env=env) as db:
         db.put(b"k", b"v", ttl=100)
@@ -578,7 +578,7 @@ def test_t2_a_wall_clock_step_expires_nothing_and_revives_nothing() -> None:
         assert db.get(b"k") is None
 
 
-def test_t1_an_expired_key_stays_gone_over_a_restart_with_the_clock_set_back() -> None:
+def test_an_expired_key_stays_gone_over_a_restart_with_the_clock_set_back() -> None:
     env = MemoryEnv()
     start = env.wall_ms()
     db = marram.open(DIRECTORY, env=env)
@@ -613,7 +613,7 @@ def test_expire_due_deletes_in_the_log() -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_y2_who_sets_deadlines_pays_for_the_deletion_of_keys_that_are_due(engine: str) -> None:
+def test_who_sets_deadlines_pays_for_the_deletion_of_keys_that_are_due(engine: str) -> None:
     env = MemoryEnv()
     with marram.open(DIRECTORY, env=env, engine=engine) as db:
         store, most = db.store, 0
@@ -630,7 +630,7 @@ def test_y2_who_sets_deadlines_pays_for_the_deletion_of_keys_that_are_due(engine
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_y2_a_checkpoint_deletes_what_is_past_its_deadline(engine: str) -> None:
+def test_a_checkpoint_deletes_what_is_past_its_deadline(engine: str) -> None:
     env = MemoryEnv()
     with marram.open(DIRECTORY, env=env, engine=engine) as db:
         db.put_many({b"%d" % number: b"v" for number in range(1000)}, ttl=1)
@@ -642,7 +642,7 @@ def test_y2_a_checkpoint_deletes_what_is_past_its_deadline(engine: str) -> None:
         assert db.get(b"live") == b"v"
 
 
-def test_y2_a_key_that_was_given_a_new_deadline_in_time_is_not_deleted() -> None:
+def test_a_key_that_was_given_a_new_deadline_in_time_is_not_deleted() -> None:
     env = MemoryEnv()
     with marram.open(DIRECTORY, env=env) as db:
         store = db.store
@@ -788,7 +788,7 @@ def test_what_had_expired_before_a_transaction_is_no_conflict_once_it_is_deleted
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_c10_a_write_that_finds_no_memory_is_refused_and_the_store_goes_on(
+def test_a_write_that_finds_no_memory_is_refused_and_the_store_goes_on(
     tmp_path: pathlib.Path, engine: str
 ) -> None:
     code = """

@@ -79,7 +79,7 @@ def written(request: pytest.FixtureRequest) -> Iterator[Written]:
     made.store.close()
 
 
-def test_n3_every_moment_since_the_backup_began_can_be_restored(written: Written) -> None:
+def test_every_moment_since_the_backup_began_can_be_restored(written: Written) -> None:
     written.write(3)
     backup(written.store, "/copy")
     first, begun_ms = written.store.last, written.machine.wall_ms()
@@ -122,7 +122,7 @@ def test_a_moment_is_by_the_wall_clock_that_people_read(written: Written) -> Non
     assert written.restored("/copy", Moment(time_ms)) == written.states[6]
 
 
-def test_b3_a_crash_or_a_full_disk_leaves_what_the_backup_had(written: Written) -> None:
+def test_a_crash_or_a_full_disk_leaves_what_the_backup_had(written: Written) -> None:
     written.write(2)
     backup(written.store, "/copy")
     written.write(2)
@@ -169,7 +169,7 @@ def test_a_backup_of_another_history_is_not_added_to(written: Written) -> None:
             extend(db._store, "/copy")
 
 
-def test_n4_a_position_after_the_backup_is_none_of_the_restored_store(written: Written) -> None:
+def test_a_position_after_the_backup_is_none_of_the_restored_store(written: Written) -> None:
     written.write(2)
     backup(written.store, "/copy")
     kept = written.store.position
@@ -184,7 +184,7 @@ def test_n4_a_position_after_the_backup_is_none_of_the_restored_store(written: W
             next(db.watch(after=lost))
 
 
-def test_a1_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -> None:
+def test_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -> None:
     series = Series(written.store, "/backups", keep_s=2 * DAY_MS // 1000)
     for _ in range(16):
         written.write(2, every_ms=DAY_MS // 8)
@@ -230,7 +230,7 @@ def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Wr
     assert newest.epoch > epoch
 
 
-def test_a1_a_store_removes_no_backup_of_another_one(written: Written) -> None:
+def test_a_store_removes_no_backup_of_another_one(written: Written) -> None:
     # Once: two stores with one directory for their backups removed each other's.
     machine = written.machine
     quiet, other = (Written(machine, machine, Options(), name) for name in ("/quiet", "/other"))
@@ -247,7 +247,7 @@ def test_a1_a_store_removes_no_backup_of_another_one(written: Written) -> None:
             choose(machine, "/backups", to)
 
 
-def test_a1_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Written) -> None:
+def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Written) -> None:
     # Once: each made a whole copy every time, which held one moment.
     machine = written.machine
     written.write(2)
@@ -296,7 +296,7 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
         assert written.restored(newest.path, None) == written.state
 
 
-def test_b6_a_backup_leaves_room_for_the_store(written: Written) -> None:
+def test_a_backup_leaves_room_for_the_store(written: Written) -> None:
     written.write(1)
     series = Series(written.store, "/backups", keep_s=DAY_MS)
     series.run()
@@ -313,9 +313,7 @@ def test_b6_a_backup_leaves_room_for_the_store(written: Written) -> None:
     now=st.integers(50, 70),
     keep=st.integers(0, 70),
 )
-def test_a1_pruning_keeps_each_moment_that_is_to_stay(
-    begun: list[int], now: int, keep: int
-) -> None:
+def test_pruning_keeps_each_moment_that_is_to_stay(begun: list[int], now: int, keep: int) -> None:
     # Each ends where the next one begins (A2), the last one now.
     ends = [*begun[1:], now]
     backups = [
@@ -341,7 +339,7 @@ def test_moments_are_times_or_positions() -> None:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_n3_under_load_a_moment_has_what_was_acknowledged_before_it(
+def test_under_load_a_moment_has_what_was_acknowledged_before_it(
     engine: str, tmp_path: Path
 ) -> None:
     """On a real disk, by real clocks: the store's is within 50 ms of the wall clock (clock.py)."""

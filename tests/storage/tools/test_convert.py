@@ -69,7 +69,7 @@ def filled(env: MemoryEnv, engine: str) -> Store:
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_e2_the_copy_holds_the_same_rows_at_the_same_position(engine: str) -> None:
+def test_the_copy_holds_the_same_rows_at_the_same_position(engine: str) -> None:
     env = MemoryEnv()
     store = filled(env, engine)
     env.advance(50)
@@ -94,7 +94,7 @@ def test_e2_the_copy_holds_the_same_rows_at_the_same_position(engine: str) -> No
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_e1_the_source_stays_as_it_is_even_its_torn_tail(engine: str) -> None:
+def test_the_source_stays_as_it_is_even_its_torn_tail(engine: str) -> None:
     env = MemoryEnv()
     store = filled(env, engine)
     store.wait(store.write(Batch(None, [put(0, b"last", b"v")])))
@@ -114,7 +114,7 @@ def test_e1_the_source_stays_as_it_is_even_its_torn_tail(engine: str) -> None:
     again.close()
 
 
-def test_e3_an_interrupted_copy_is_no_store() -> None:
+def test_an_interrupted_copy_is_no_store() -> None:
     env = MemoryEnv()
     filled(env, "memory").close()
 
@@ -129,7 +129,7 @@ def test_e3_an_interrupted_copy_is_no_store() -> None:
         convert(env, "/source", "/copy", "lsm")
 
 
-def test_e3_a_new_disk_is_empty_and_what_others_put_beside_an_unfinished_copy_stays() -> None:
+def test_a_new_disk_is_empty_and_what_others_put_beside_an_unfinished_copy_stays() -> None:
     env = MemoryEnv()
     filled(env, "memory").close()
     env.put_file("/disk/lost+found/1", b"")
@@ -141,7 +141,7 @@ def test_e3_a_new_disk_is_empty_and_what_others_put_beside_an_unfinished_copy_st
     assert env.contents("/copy/notes") == b"precious"
 
 
-def test_e4_the_copy_is_another_store() -> None:
+def test_the_copy_is_another_store() -> None:
     env = MemoryEnv()
     store = filled(env, "memory")
     store_id = store.store_id

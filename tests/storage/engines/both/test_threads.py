@@ -359,7 +359,7 @@ def test_readers_writers_and_upkeep_do_not_see_each_other(name: str, tmp_path: P
 
 
 @pytest.mark.parametrize("name", OPTIONS)
-def test_o3_closing_under_use_gives_closed_and_loses_nothing(name: str, tmp_path: Path) -> None:
+def test_closing_under_use_gives_closed_and_loses_nothing(name: str, tmp_path: Path) -> None:
     workshop = Workshop(tmp_path, OPTIONS[name], SEED)
 
     def close(workshop: Workshop, random: Random) -> None:

@@ -108,7 +108,7 @@ def test_a_blob_larger_than_a_read_is_verified() -> None:
     assert opened(env, ref).value(pointer_of(pointers[1])) == values[1]
 
 
-def test_l1_no_flipped_bit_is_served() -> None:
+def test_no_flipped_bit_is_served() -> None:
     values = [b"one" * 9, b"two" * 9]
     env, ref, packed = made(values)
     path = blob_path(DIR, 7)
@@ -126,7 +126,7 @@ def test_l1_no_flipped_bit_is_served() -> None:
                 assert path in str(error)
 
 
-def test_l3_a_blob_cut_short_or_longer_is_refused() -> None:
+def test_a_blob_cut_short_or_longer_is_refused() -> None:
     env, ref, _ = made([b"value" * 20])
     path = blob_path(DIR, 7)
     data = env.contents(path)
@@ -139,7 +139,7 @@ def test_l3_a_blob_cut_short_or_longer_is_refused() -> None:
         opened(env, ref)
 
 
-def test_l3_a_blob_of_another_store_number_or_course_is_refused() -> None:
+def test_a_blob_of_another_store_number_or_course_is_refused() -> None:
     env, ref, _ = made([b"value" * 20])
     other, other_ref, _ = made([b"VALUE" * 20], seed=2)
     path = blob_path(DIR, 7)
@@ -171,7 +171,7 @@ def test_what_is_no_pointer_is_corruption(data: bytes) -> None:
         pointer_of(data)
 
 
-def test_l2_a_blob_without_values_is_no_file() -> None:
+def test_a_blob_without_values_is_no_file() -> None:
     env = MemoryEnv()
     env.make_dir(tables_path(DIR))
     writer = BlobWriter(env, DIR, lambda: 7, STORE_ID, PLAIN)

@@ -91,7 +91,7 @@ def ref(number: int, rows: int, live_bytes: int, size_bytes: int = 1112) -> Blob
     return BlobRef(number, size_bytes, number * 3, rows, live_bytes)
 
 
-def test_v6_a_version_sums_up_what_its_tables_point_into() -> None:
+def test_a_version_sums_up_what_its_tables_point_into() -> None:
     first = meta(1, ref(8, 2, 100), ref(9, 1, 10))
     second = meta(2, ref(8, 3, 300), key=b"z")
     version = Version().apply(VersionEdit(((6, first), (6, second))))
@@ -109,13 +109,13 @@ def test_v6_a_version_sums_up_what_its_tables_point_into() -> None:
     [ref(8, 1, 1, 1113), ref(8, 1, 1)._replace(stamp=1), ref(8, 1, 901)],
     ids=["size", "stamp", "more than there is"],
 )
-def test_v6_tables_that_do_not_agree_on_a_blob_are_refused(other: BlobRef) -> None:
+def test_tables_that_do_not_agree_on_a_blob_are_refused(other: BlobRef) -> None:
     tables = ((6, meta(1, ref(8, 2, 100))), (6, meta(2, other, key=b"z")))
     with pytest.raises(InvalidArgument):
         Version().apply(VersionEdit(tables))
 
 
-def test_v1_a_table_and_a_blob_have_different_numbers() -> None:
+def test_a_table_and_a_blob_have_different_numbers() -> None:
     tables = ((6, meta(1, ref(2, 1, 100))), (6, meta(2, key=b"z")))
     with pytest.raises(InvalidArgument):
         Version().apply(VersionEdit(tables))
@@ -160,7 +160,7 @@ def test_an_edit_comes_back_with_its_blobs(refs: list[BlobRef]) -> None:
     assert decode_edit(encode_edit(edit)) == edit
 
 
-def test_n3_a_blob_numbered_after_what_comes_next_is_refused() -> None:
+def test_a_blob_numbered_after_what_comes_next_is_refused() -> None:
     tables = VersionEdit(((6, meta(1, ref(8, 2, 100))),))
     counts = (None,) * KEYSPACES
 
@@ -346,7 +346,7 @@ def test_a_flush_counts_keys_without_reading_blobs(
     assert "not counted" not in caplog.text
 
 
-def test_l2_a_flush_is_durable_with_its_blob() -> None:
+def test_a_flush_is_durable_with_its_blob() -> None:
     env = MemoryEnv(seed=5)
     with marram.open(DIR, env=env, **SMALL) as db:
         data = fill(db)
@@ -371,7 +371,7 @@ def test_a_flush_that_finds_no_room_leaves_no_blob() -> None:
 
 
 @pytest.mark.parametrize("operation", ["write", "sync", "read"])
-def test_k3_collecting_that_fails_leaves_nothing(operation: str) -> None:
+def test_collecting_that_fails_leaves_nothing(operation: str) -> None:
     inner = MemoryEnv(seed=5)
     env = FaultyEnv(inner)
     with marram.open(DIR, env=env, **SMALL) as db:
@@ -413,7 +413,7 @@ def test_compactions_carry_pointers_and_no_values(store: tuple[MemoryEnv, DB]) -
     check_counted(db)
 
 
-def test_v6_counts_are_exact_after_every_step() -> None:
+def test_counts_are_exact_after_every_step() -> None:
     rng = random.Random(7)
     env = MemoryEnv(seed=7)
     model: dict[bytes, bytes] = {}
@@ -492,7 +492,7 @@ def test_a_full_compaction_leaves_little_garbage(store: tuple[MemoryEnv, DB]) ->
     assert blobs_on(env) == before, "nothing to do, and it was done"
 
 
-def test_g2_a_snapshot_keeps_its_blobs(store: tuple[MemoryEnv, DB]) -> None:
+def test_a_snapshot_keeps_its_blobs(store: tuple[MemoryEnv, DB]) -> None:
     env, db = store
     data = fill(db)
     snapshot = db.snapshot()

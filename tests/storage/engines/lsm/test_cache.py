@@ -66,7 +66,7 @@ def test_ids_tell_tables_and_blocks_apart() -> None:
         st.tuples(st.sampled_from("gpppd"), st.integers(0, 3), st.integers(0, 9)), max_size=120
     ),
 )
-def test_c1_no_steps_lead_beyond_the_capacity(
+def test_no_steps_lead_beyond_the_capacity(
     capacity_bytes: int, steps: list[tuple[str, int, int]]
 ) -> None:
     cache = BlockCache(capacity_bytes)
@@ -87,7 +87,7 @@ def test_c1_no_steps_lead_beyond_the_capacity(
         cache._check()
 
 
-def test_c1_sizes_are_what_blocks_take() -> None:
+def test_sizes_are_what_blocks_take() -> None:
     cache = BlockCache(64 * MIB)
     tracemalloc.start()
     try:
@@ -102,7 +102,7 @@ def test_c1_sizes_are_what_blocks_take() -> None:
     assert 0.9 < (after - before) / cache.stats().bytes < 1.03
 
 
-def test_c3_what_is_used_again_outlives_a_scan() -> None:
+def test_what_is_used_again_outlives_a_scan() -> None:
     block = make_block()
     cache = BlockCache(20 * block.memory_bytes)
     hot = range(5)
@@ -118,7 +118,7 @@ def test_c3_what_is_used_again_outlives_a_scan() -> None:
     assert cache.get(100) is None
 
 
-def test_c3_what_is_no_longer_used_goes() -> None:
+def test_what_is_no_longer_used_goes() -> None:
     block = make_block()
     cache = BlockCache(20 * block.memory_bytes)
     for number in range(5):
@@ -130,7 +130,7 @@ def test_c3_what_is_no_longer_used_goes() -> None:
     assert not any(cache.get(number) for number in range(5))
 
 
-def test_c3_if_all_was_used_the_oldest_goes() -> None:
+def test_if_all_was_used_the_oldest_goes() -> None:
     block = make_block()
     cache = BlockCache(10 * (block.memory_bytes + 200))
     for number in range(10):
@@ -141,7 +141,7 @@ def test_c3_if_all_was_used_the_oldest_goes() -> None:
     assert [number for number in range(11) if cache.get(number)] == list(range(1, 11))
 
 
-def test_c4_a_block_of_more_than_an_eighth_is_not_kept() -> None:
+def test_a_block_of_more_than_an_eighth_is_not_kept() -> None:
     small, large = make_block(100), make_block(101)
     cache = BlockCache(8 * small.memory_bytes)
 
@@ -366,7 +366,7 @@ def test_a_table_is_kept_ahead_as_far_as_there_is_room() -> None:
         assert not BlockCache(MIB).has_room(MIB // 8)  # it would be read in vain
 
 
-def test_c5_blocks_may_take_what_tables_leave() -> None:
+def test_blocks_may_take_what_tables_leave() -> None:
     disk, blocks = Disk(range(2)), BlockCache(0)
     tables = tables_of(disk, blocks, capacity_bytes=MIB)
     for number in range(2):
@@ -415,7 +415,7 @@ def test_a_table_is_opened_once() -> None:
     tables._check()
 
 
-def test_c1_tables_say_what_they_take() -> None:
+def test_tables_say_what_they_take() -> None:
     disk = Disk(range(8))
     tables = tables_of(disk)
     tracemalloc.start()
@@ -430,7 +430,7 @@ def test_c1_tables_say_what_they_take() -> None:
     assert 0.8 < (after - before) / tables.stats().bytes < 1.1
 
 
-def test_c1_no_more_files_are_open_than_allowed() -> None:
+def test_no_more_files_are_open_than_allowed() -> None:
     disk = Disk(range(10))
     tables = tables_of(disk, max_tables=3)
     generator = random.Random(4)
@@ -443,7 +443,7 @@ def test_c1_no_more_files_are_open_than_allowed() -> None:
     assert tables.stats().evictions > 50
 
 
-def test_c1_no_more_memory_is_used_than_allowed_but_for_one_table() -> None:
+def test_no_more_memory_is_used_than_allowed_but_for_one_table() -> None:
     disk = Disk(range(4))
     one = tables_of(disk).get(0).memory_bytes
     tables = tables_of(disk, capacity_bytes=int(2.5 * one))
@@ -458,7 +458,7 @@ def test_c1_no_more_memory_is_used_than_allowed_but_for_one_table() -> None:
     assert tiny.stats().entries == 1
 
 
-def test_c3_a_table_that_is_used_again_outlives_others() -> None:
+def test_a_table_that_is_used_again_outlives_others() -> None:
     disk = Disk(range(10))
     tables = tables_of(disk, max_tables=3)
     used = tables.get(0)
@@ -469,7 +469,7 @@ def test_c3_a_table_that_is_used_again_outlives_others() -> None:
     assert tables.stats().misses == 10
 
 
-def test_c2_whoever_reads_a_table_goes_on_when_it_is_let_go_of() -> None:
+def test_whoever_reads_a_table_goes_on_when_it_is_let_go_of() -> None:
     disk = Disk(range(3))
     tables = tables_of(disk, max_tables=1)
     table = tables.get(0)
@@ -579,7 +579,7 @@ def test_threads_open_each_table_once_and_read_rows() -> None:
     st.integers(0, 40_000),
     st.lists(st.tuples(st.integers(0, 30), st.integers(0, 400)), max_size=200),
 )
-def test_c1_rows_never_take_more_than_allowed(
+def test_rows_never_take_more_than_allowed(
     capacity_bytes: int, puts: list[tuple[int, int]]
 ) -> None:
     cache = RowCache(capacity_bytes)
@@ -589,7 +589,7 @@ def test_c1_rows_never_take_more_than_allowed(
         assert (b"%d" % number in cache.young) or capacity_bytes < 64 * (size + 200)
 
 
-def test_c1_rows_that_do_not_divide_the_capacity_stay_below_it() -> None:
+def test_rows_that_do_not_divide_the_capacity_stay_below_it() -> None:
     cache = RowCache(100_000)
     for number in range(200):
         cache.put(b"%d" % number, bytes(2500))

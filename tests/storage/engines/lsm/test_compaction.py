@@ -236,7 +236,7 @@ def test_a_merge_equals_the_model(
     check_outputs(env, job, outcome, inputs)
 
 
-def test_k2_outputs_are_synced_where_no_thread_can_be_started(
+def test_outputs_are_synced_where_no_thread_can_be_started(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def no_thread(*_: object) -> None:
@@ -309,7 +309,7 @@ def many(count: int, sequence: int = 5) -> list[VersionRow]:
 LARGE_BLOCKS = TableOptions(block_bytes=4096, filter_bits_per_key=10)
 
 
-def test_k4_without_boundaries_outputs_have_the_target_size() -> None:
+def test_without_boundaries_outputs_have_the_target_size() -> None:
     env = MemoryEnv()
     job = merge_job(write_table(env, 1, many(3000)), target_bytes=50_000)
 
@@ -320,7 +320,7 @@ def test_k4_without_boundaries_outputs_have_the_target_size() -> None:
     assert all(50_000 <= size <= 53_000 for size in sizes[:-1])  # index and filter come on top
 
 
-def test_k4_outputs_end_at_boundaries_near_the_target() -> None:
+def test_outputs_end_at_boundaries_near_the_target() -> None:
     env = MemoryEnv()
     keys = [stored_key(0, b"%06d" % n) for n in range(0, 3000, 120)]
     job = merge_job(
@@ -336,7 +336,7 @@ def test_k4_outputs_end_at_boundaries_near_the_target() -> None:
     assert all(found.rows == 480 for found in tables[:-1])
 
 
-def test_k4_outputs_meet_little_of_the_level_below() -> None:
+def test_outputs_meet_little_of_the_level_below() -> None:
     env = MemoryEnv()
     keys = [stored_key(0, b"%06d" % n) for n in range(0, 1000, 100)]
     job = merge_job(
@@ -351,7 +351,7 @@ def test_k4_outputs_meet_little_of_the_level_below() -> None:
     assert [found.start for found in tables] == keys[::3]
 
 
-def test_k4_a_range_deletion_without_rows_is_cut_as_well() -> None:
+def test_a_range_deletion_without_rows_is_cut_as_well() -> None:
     env = MemoryEnv()
     keys = [stored_key(0, b"%06d" % n) for n in range(100, 1000, 100)]
     deletion = RangeDeletion(0, b"000050", b"000950", 9)
@@ -371,7 +371,7 @@ def test_k4_a_range_deletion_without_rows_is_cut_as_well() -> None:
     assert all(len(part) == 1 and part[0].sequence == 9 for part in parts)
 
 
-def test_k4_range_deletions_that_start_between_rows_part_no_output_from_its_rows() -> None:
+def test_range_deletions_that_start_between_rows_part_no_output_from_its_rows() -> None:
     env = MemoryEnv()
     ranges = [RangeDeletion(0, b"%06d" % n, b"%06d" % (n + 1), 3) for n in range(2, 995, 7)]
     old = write_table(env, 1, [], [*ranges[::2], RangeDeletion(1, b"", None, 3)])
@@ -385,7 +385,7 @@ def test_k4_range_deletions_that_start_between_rows_part_no_output_from_its_rows
     assert sum(found.range_deletions for found in tables) == len(ranges[::2]) + 1
 
 
-def test_k4_an_output_full_of_range_deletions_ends_before_the_next_mark() -> None:
+def test_an_output_full_of_range_deletions_ends_before_the_next_mark() -> None:
     """What a range deletion weighs counts after its mark was asked for, so at any moment."""
     env = MemoryEnv()
     ranges = [RangeDeletion(0, b"b%03d" % n, b"b%03d" % (n + 1), 3) for n in range(0, 90, 7)]
@@ -400,7 +400,7 @@ def test_k4_an_output_full_of_range_deletions_ends_before_the_next_mark() -> Non
         assert sum(found.rows for found in tables) == 100
 
 
-def test_k4_a_large_row_does_not_swell_the_output_by_its_neighbours() -> None:
+def test_a_large_row_does_not_swell_the_output_by_its_neighbours() -> None:
     env = MemoryEnv()
     rows = [row(b"%06d" % n, 5, bytes(10 if n < 500 else 20_000)) for n in range(520)]
     job = merge_job(write_table(env, 1, rows), target_bytes=40_000)
@@ -410,7 +410,7 @@ def test_k4_a_large_row_does_not_swell_the_output_by_its_neighbours() -> None:
     assert max(found.size_bytes for found in tables[1:]) < 65_000
 
 
-def test_k4_the_last_number_takes_all_the_rest() -> None:
+def test_the_last_number_takes_all_the_rest() -> None:
     env = MemoryEnv()
     job = merge_job(write_table(env, 1, many(3000)), target_bytes=50_000)
 
@@ -450,7 +450,7 @@ def test_compressed_inputs_do_not_run_out_of_numbers() -> None:
     ],
     ids=lambda changes: next(iter(changes)),
 )
-def test_k1_a_table_that_is_not_the_listed_one_is_refused(changes: dict[str, Any]) -> None:
+def test_a_table_that_is_not_the_listed_one_is_refused(changes: dict[str, Any]) -> None:
     env = MemoryEnv()
     new, old = two_tables(env)
 
@@ -461,7 +461,7 @@ def test_k1_a_table_that_is_not_the_listed_one_is_refused(changes: dict[str, Any
     assert names(env) == ["1.sst", "2.sst"]
 
 
-def test_k1_an_older_file_in_a_tables_place_is_refused() -> None:
+def test_an_older_file_in_a_tables_place_is_refused() -> None:
     env = MemoryEnv()
     write_table(env, 1, [row(b"%04d" % n, 5, b"old" * 9) for n in range(60)])
     yesterday = env.contents("/db/tables/1.sst")
@@ -473,7 +473,7 @@ def test_k1_an_older_file_in_a_tables_place_is_refused() -> None:
         run(env, task_of(merge_job(table)))
 
 
-def test_k1_a_table_that_differs_in_nothing_but_its_rows_is_refused() -> None:
+def test_a_table_that_differs_in_nothing_but_its_rows_is_refused() -> None:
     """As of a copy of the store that went on separately."""
     env, other = MemoryEnv(seed=1), MemoryEnv(seed=2)
     table = write_table(env, 1, [row(b"a", 5, b"here")])
@@ -487,7 +487,7 @@ def test_k1_a_table_that_differs_in_nothing_but_its_rows_is_refused() -> None:
     assert caught.value.path == "/db/tables/1.sst"
 
 
-def test_k1_a_table_without_a_stamp_is_refused() -> None:
+def test_a_table_without_a_stamp_is_refused() -> None:
     env = MemoryEnv()
     table = write_table(env, 1, [row(b"a", 5)])
     env.remove("/db/tables/1.sst")
@@ -500,7 +500,7 @@ def test_k1_a_table_without_a_stamp_is_refused() -> None:
         run(env, task_of(merge_job(replace(table, size_bytes=size_bytes, stamp=0))))
 
 
-def test_k1_a_missing_or_swapped_table_is_refused() -> None:
+def test_a_missing_or_swapped_table_is_refused() -> None:
     env = MemoryEnv()
     new, old = two_tables(env)
     env.put_file("/db/tables/1.sst", env.contents("/db/tables/2.sst"))
@@ -511,7 +511,7 @@ def test_k1_a_missing_or_swapped_table_is_refused() -> None:
         run(env, task_of(merge_job(new, old)))
 
 
-def test_k3_damage_met_half_way_leaves_no_output() -> None:
+def test_damage_met_half_way_leaves_no_output() -> None:
     env = MemoryEnv()
     table = write_table(env, 1, many(3000))
     env.mutate("/db/tables/1.sst", table.size_bytes // 2, b"!!!!!")
@@ -522,7 +522,7 @@ def test_k3_damage_met_half_way_leaves_no_output() -> None:
     assert names(env) == ["1.sst"]
 
 
-def test_k5_tables_of_an_ordered_level_are_open_one_at_a_time() -> None:
+def test_tables_of_an_ordered_level_are_open_one_at_a_time() -> None:
     env = Counting()
     tables = [
         write_table(env, number, many(5000)[number * 1000 : number * 1000 + 1000])
@@ -564,7 +564,7 @@ class _Counted:
 # -- errors, cancellation ------------------------------------------------------------------------
 
 
-def test_k3_a_fault_at_any_call_leaves_no_output_and_no_open_file() -> None:
+def test_a_fault_at_any_call_leaves_no_output_and_no_open_file() -> None:
     base = Counting()
     new, old = two_tables(base)
     job = merge_job(new, old, target_bytes=700)
@@ -587,7 +587,7 @@ def test_k3_a_fault_at_any_call_leaves_no_output_and_no_open_file() -> None:
     assert nth > 40
 
 
-def test_k3_who_was_abandoned_touches_no_file_of_the_next_owner() -> None:
+def test_who_was_abandoned_touches_no_file_of_the_next_owner() -> None:
     disk = MemoryEnv()
     job = merge_job(*two_tables(disk), target_bytes=700)
     env = FaultyEnv(disk, Fault("write", f"*/{FIRST + 1}.sst", error=errno.EIO))
@@ -599,7 +599,7 @@ def test_k3_who_was_abandoned_touches_no_file_of_the_next_owner() -> None:
     assert names(disk) == ["1.sst", f"{FIRST}.sst", f"{FIRST + 1}.sst", "2.sst"]
 
 
-def test_k3_what_cannot_be_removed_does_not_hide_the_error() -> None:
+def test_what_cannot_be_removed_does_not_hide_the_error() -> None:
     disk = MemoryEnv()
     new, old = two_tables(disk)
     sync = Fault("sync", error=errno.ENOSPC)
@@ -611,7 +611,7 @@ def test_k3_what_cannot_be_removed_does_not_hide_the_error() -> None:
     assert caught.value.errno == errno.ENOSPC
 
 
-def test_k3_a_file_that_was_there_is_not_touched() -> None:
+def test_a_file_that_was_there_is_not_touched() -> None:
     env = MemoryEnv()
     new, old = two_tables(env)
     env.put_file("/db/tables/100.sst", b"somebody's")
@@ -622,7 +622,7 @@ def test_k3_a_file_that_was_there_is_not_touched() -> None:
     assert env.contents("/db/tables/100.sst") == b"somebody's"
 
 
-def test_k3_cancelled_at_any_read_it_leaves_nothing() -> None:
+def test_cancelled_at_any_read_it_leaves_nothing() -> None:
     disk = MemoryEnv()
     new, old = two_tables(disk)
     job = merge_job(new, old, target_bytes=700)

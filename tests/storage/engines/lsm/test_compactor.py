@@ -60,7 +60,7 @@ class CountingEnv(MemoryEnv):
         return super().start(name, work)
 
 
-def test_z1_many_pokes_start_one_task() -> None:
+def test_many_pokes_start_one_task() -> None:
     env = CountingEnv()
     db = open_lsm(env)
     env.run_background()
@@ -91,7 +91,7 @@ def test_a_poke_while_it_works_is_not_lost() -> None:
     assert len(looked) == 3, "the job, none, and once more for the poke"
 
 
-def test_z2_inputs_go_only_after_the_edit_is_durable() -> None:
+def test_inputs_go_only_after_the_edit_is_durable() -> None:
     env = MemoryEnv()
     db = due(env)
     before = db.store.store_id
@@ -111,7 +111,7 @@ def test_z2_inputs_go_only_after_the_edit_is_durable() -> None:
     assert lost == [set()] * TRIGGER, "whoever opens it then reads the outputs"
 
 
-def test_z3_for_want_of_room_it_is_tried_again_later_and_not_sooner() -> None:
+def test_for_want_of_room_it_is_tried_again_later_and_not_sooner() -> None:
     env = MemoryEnv()
     faulty = FaultyEnv(env)
     db = due(env, faulty)
@@ -137,7 +137,7 @@ def test_z3_for_want_of_room_it_is_tried_again_later_and_not_sooner() -> None:
     assert db.store.failure is None
 
 
-def test_z3_damage_ends_compactions_and_is_told_while_reading_and_writing_go_on() -> None:
+def test_damage_ends_compactions_and_is_told_while_reading_and_writing_go_on() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"damaged", z=b"0")
@@ -159,7 +159,7 @@ def test_z3_damage_ends_compactions_and_is_told_while_reading_and_writing_go_on(
     assert db.get(b"a") == b"new"
 
 
-def test_z3_p4_an_edit_that_cannot_be_made_durable_is_final() -> None:
+def test_p4_an_edit_that_cannot_be_made_durable_is_final() -> None:
     env = MemoryEnv()
     faulty = FaultyEnv(env)
     db = due(env, faulty)
@@ -221,7 +221,7 @@ def compact_tables(db: DB) -> None:
         (patch(0, b"k", 1, b"A"), b"vAlue"),
     ],
 )
-def test_z4_a_row_that_a_replay_needs_outlives_its_deadline(change: Change, after: bytes) -> None:
+def test_a_row_that_a_replay_needs_outlives_its_deadline(change: Change, after: bytes) -> None:
     # Once: the compaction took the row away, as expired, and after a crash the log's EXPIRE found
     # nothing there to keep: an acknowledged write was lost.
     env = MemoryEnv()
@@ -245,7 +245,7 @@ def test_z4_a_row_that_a_replay_needs_outlives_its_deadline(change: Change, afte
         assert (again.get(b"k"), len(again)) == (after, 3)
 
 
-def test_z4_what_expires_before_that_row_goes_and_what_does_later_waits_for_a_flush() -> None:
+def test_what_expires_before_that_row_goes_and_what_does_later_waits_for_a_flush() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     for ttl in (1, 2, 3):
@@ -262,7 +262,7 @@ def test_z4_what_expires_before_that_row_goes_and_what_does_later_waits_for_a_fl
     assert (db.get(b"2"), len(db.store.engine.spaces[0])) == (b"1", 3)
 
 
-def test_z4_a_change_that_is_being_flushed_needs_the_row_still() -> None:
+def test_a_change_that_is_being_flushed_needs_the_row_still() -> None:
     env = MemoryEnv()
     faulty = FaultyEnv(env)
     db = open_lsm(faulty)
@@ -284,7 +284,7 @@ def test_z4_a_change_that_is_being_flushed_needs_the_row_still() -> None:
         assert again.get(b"k") == b"1"
 
 
-def test_z4_a_change_that_comes_late_ends_the_job_that_took_its_row() -> None:
+def test_a_change_that_comes_late_ends_the_job_that_took_its_row() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     db.put(b"k", b"1", ttl=1)

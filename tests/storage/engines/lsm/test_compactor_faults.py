@@ -65,7 +65,7 @@ def test_compact_goes_on_after_verify_had_its_turn() -> None:
     assert db.stats()["lsm"]["level0_depth"] == 0
 
 
-def test_o3_compact_raises_closed_where_the_store_is_closed_meanwhile() -> None:
+def test_compact_raises_closed_where_the_store_is_closed_meanwhile() -> None:
     db = two_tables(MemoryEnv())
     compactor = db.store.engine.compactor
 

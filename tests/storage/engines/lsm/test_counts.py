@@ -52,7 +52,7 @@ def no_look_up(number: int, key: bytes) -> Stored | None:
     raise AssertionError("nothing has to be looked up")
 
 
-def test_t1_what_nobody_held_before_adds_to_the_base() -> None:
+def test_what_nobody_held_before_adds_to_the_base() -> None:
     memtables = [memtable_with(a=b"1"), memtable_with(b=TIMED, c=b"1")]
 
     found = counts.resolve(memtables, base_of((10, 2)), 0, behind_of({}, {}), no_scan)
@@ -60,7 +60,7 @@ def test_t1_what_nobody_held_before_adds_to_the_base() -> None:
     assert found == (13, 3)
 
 
-def test_t1_each_unsure_key_is_looked_up_behind_its_own_memtable() -> None:
+def test_each_unsure_key_is_looked_up_behind_its_own_memtable() -> None:
     newer, older = memtable_with(k=b"2"), memtable_with(k=TIMED)
     behind = behind_of({b"k": TIMED}, {b"k": b"0"})
 
@@ -69,7 +69,7 @@ def test_t1_each_unsure_key_is_looked_up_behind_its_own_memtable() -> None:
     assert (older.tallies[0].keys, older.tallies[0].volatile) == (0, 1)
 
 
-def test_t1_a_deletion_takes_off_what_is_behind_and_nothing_where_nothing_is() -> None:
+def test_a_deletion_takes_off_what_is_behind_and_nothing_where_nothing_is() -> None:
     memtable = memtable_with(there=GONE, never=GONE, gone=GONE)
     behind = behind_of({b"there": TIMED, b"gone": GONE})
 
@@ -83,7 +83,7 @@ def test_what_was_looked_up_is_not_looked_up_again() -> None:
     assert counts.resolve([memtable], base_of((1, 0)), 0, no_look_up, no_scan) == (1, 0)
 
 
-def test_t1_a_cleared_tally_hides_all_behind_it() -> None:
+def test_a_cleared_tally_hides_all_behind_it() -> None:
     newest, cleared, oldest = memtable_with(a=b"1"), memtable_with(), memtable_with(b=b"1")
     clear(cleared)
     write(cleared, b"c", b"1")
@@ -153,7 +153,7 @@ def settled_with(**behind: Stored) -> Callable[[Memtable], Memtable]:
     return settle
 
 
-def test_t2_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None:
+def test_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None:
     base = base_of((5, 2))
 
     counts.take_expired([memtable_with(other=b"1")], base, stored_key(0, b"k"))
@@ -162,7 +162,7 @@ def test_t2_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None
     assert base[1] == (5, 2)
 
 
-def test_t2_who_took_the_row_off_already_gives_it_back() -> None:
+def test_who_took_the_row_off_already_gives_it_back() -> None:
     memtable = settled_with(k=TIMED)(memtable_with(k=b"new"))
     base = base_of((1, 1))
     before = counts.settled([memtable], base, 0)
@@ -173,7 +173,7 @@ def test_t2_who_took_the_row_off_already_gives_it_back() -> None:
     assert counts.settled([memtable], base, 0) == (1, 0), "the key is there still, and counted once"
 
 
-def test_t2_who_did_not_take_it_off_yet_finds_nothing_to_take_off() -> None:
+def test_who_did_not_take_it_off_yet_finds_nothing_to_take_off() -> None:
     memtable, base = memtable_with(k=b"new"), base_of((1, 1))
 
     counts.take_expired([memtable], base, stored_key(0, b"k"))
@@ -181,7 +181,7 @@ def test_t2_who_did_not_take_it_off_yet_finds_nothing_to_take_off() -> None:
     assert counts.resolve([memtable], base, 0, behind_of({}), no_scan) == (1, 0)
 
 
-def test_t2_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> None:
+def test_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> None:
     older = settled_with(k=TIMED)(memtable_with(k=b"1"))
     newer = settled_with(k=b"1")(memtable_with(k=b"2"))
     base = base_of((1, 1))
@@ -193,7 +193,7 @@ def test_t2_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> Non
     assert counts.settled([newer, older], base, 0) == (1, 0)
 
 
-def test_t2_behind_a_cleared_memtable_nothing_changes_in_front() -> None:
+def test_behind_a_cleared_memtable_nothing_changes_in_front() -> None:
     cleared = memtable_with()
     clear(cleared)
     write(cleared, b"k", b"new")
@@ -204,7 +204,7 @@ def test_t2_behind_a_cleared_memtable_nothing_changes_in_front() -> None:
 
 
 @pytest.mark.parametrize("since", [{}, {"k": b"new"}], ids=["nothing since", "written again"])
-def test_t2_a_range_that_took_the_row_off_gives_it_back(since: dict[str, Stored]) -> None:
+def test_a_range_that_took_the_row_off_gives_it_back(since: dict[str, Stored]) -> None:
     memtable = memtable_with(**since)
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", b"z", 1),))
     memtable.tallies[0].keys -= 1

@@ -23,7 +23,7 @@ def newest(ranges: list[RangeDeletion], keyspace: int, key: bytes) -> int:
 
 @settings(max_examples=deep(150))
 @given(range_lists(9))
-def test_g1_the_newest_counts(ranges: list[RangeDeletion]) -> None:
+def test_the_newest_counts(ranges: list[RangeDeletion]) -> None:
     coverage = Coverage(ranges)
 
     for keyspace, key in EVERY_KEY:
@@ -33,7 +33,7 @@ def test_g1_the_newest_counts(ranges: list[RangeDeletion]) -> None:
 
 @settings(max_examples=deep(150))
 @given(range_lists(9))
-def test_g2_segments_are_disjoint_and_cover_the_same(ranges: list[RangeDeletion]) -> None:
+def test_segments_are_disjoint_and_cover_the_same(ranges: list[RangeDeletion]) -> None:
     segments = list(Coverage(ranges).segments())
 
     for keyspace, key in EVERY_KEY:

@@ -37,7 +37,7 @@ def freeze(db: DB) -> LsmGeneration:
         )
 
 
-def test_x1_the_newest_place_that_says_anything_is_believed() -> None:
+def test_the_newest_place_that_says_anything_is_believed() -> None:
     db = open_lsm()
     flush(db, a=b"table", b=b"table", c=b"table")
     db.put_many([(b"b", b"frozen"), (b"c", b"frozen")])
@@ -52,7 +52,7 @@ def test_x1_the_newest_place_that_says_anything_is_believed() -> None:
     assert db.get(b"b") is None
 
 
-def test_x1_who_has_a_tree_reads_on_in_it_whatever_is_frozen_and_flushed() -> None:
+def test_who_has_a_tree_reads_on_in_it_whatever_is_frozen_and_flushed() -> None:
     db = open_lsm()
     db.put(b"a", b"1")
     engine = engine_of(db)
@@ -67,7 +67,7 @@ def test_x1_who_has_a_tree_reads_on_in_it_whatever_is_frozen_and_flushed() -> No
     assert engine.get(0, b"a") == b"2"
 
 
-def test_x2_a_batch_that_needs_what_cannot_be_read_is_refused_whole() -> None:
+def test_a_batch_that_needs_what_cannot_be_read_is_refused_whole() -> None:
     env = FaultyEnv(MemoryEnv())
     db = open_lsm(env, max_open_tables=1)
     flush(db, k=b"1")
@@ -85,7 +85,7 @@ def test_x2_a_batch_that_needs_what_cannot_be_read_is_refused_whole() -> None:
     assert db.ttl(b"k") is not None
 
 
-def test_x2_within_a_batch_a_change_sees_those_before_it() -> None:
+def test_within_a_batch_a_change_sees_those_before_it() -> None:
     db = open_lsm()
     flush(db, k=b"behind", r=b"behind", s=b"behind")
 
@@ -98,7 +98,7 @@ def test_x2_within_a_batch_a_change_sees_those_before_it() -> None:
     assert dict(db.scan()) == {b"k": b"aXc", b"r": b"\0\0Y"}
 
 
-def test_x3_freezing_gives_an_empty_memtable_and_nothing_for_an_empty_one() -> None:
+def test_freezing_gives_an_empty_memtable_and_nothing_for_an_empty_one() -> None:
     db = open_lsm()
     db.put(b"a", b"1")
 

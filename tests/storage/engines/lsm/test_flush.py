@@ -70,7 +70,7 @@ def rows_of(env: MemoryEnv) -> list[VersionRow]:
     return [row for rows in table_of(env).versions(b"", b"\xff") for row in rows]
 
 
-def test_f1_all_rows_and_ranges_have_the_number_of_the_last_batch() -> None:
+def test_all_rows_and_ranges_have_the_number_of_the_last_batch() -> None:
     env = env_with_folder()
 
     meta = flushed(env, frozen())
@@ -86,7 +86,7 @@ def test_f1_all_rows_and_ranges_have_the_number_of_the_last_batch() -> None:
     assert list(table_of(env).ranges) == [RangeDeletion(1, b"x", None, 9)]
 
 
-def test_f2_where_nothing_is_behind_only_values_are_written() -> None:
+def test_where_nothing_is_behind_only_values_are_written() -> None:
     env = env_with_folder()
 
     meta = flushed(env, frozen(), bottom=True)
@@ -95,7 +95,7 @@ def test_f2_where_nothing_is_behind_only_values_are_written() -> None:
     assert (meta.rows, meta.tombstones, meta.range_deletions) == (2, 0, 0)
 
 
-def test_f2_a_memtable_of_deletions_alone_makes_no_table() -> None:
+def test_a_memtable_of_deletions_alone_makes_no_table() -> None:
     env, memtable = env_with_folder(), Memtable(0)
     memtable.spaces[0].put(b"b", GONE, 5, -1)
     memtable.ranges = RangeSet((RangeDeletion(1, b"x", None, 6),))
@@ -104,7 +104,7 @@ def test_f2_a_memtable_of_deletions_alone_makes_no_table() -> None:
     assert env.list_dir(layout.tables_path(DIRECTORY)) == []
 
 
-def test_f3_the_lock_is_free_whenever_rows_are_written() -> None:
+def test_the_lock_is_free_whenever_rows_are_written() -> None:
     env, memtable, lock = env_with_folder(), Memtable(0), threading.Lock()
     for n in range(2000):
         memtable.spaces[0].put(b"%05d" % n, bytes(100), 1, -1)

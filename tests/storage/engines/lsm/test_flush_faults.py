@@ -84,7 +84,7 @@ class Written(Exception):
     """A manifest was about to be written."""
 
 
-def test_t2_counts_are_not_written_down_while_a_key_is_being_settled(
+def test_counts_are_not_written_down_while_a_key_is_being_settled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Once: LsmGeneration.switching() asks counts.settled() without the store's lock: in settle() a
@@ -126,7 +126,7 @@ def test_t2_counts_are_not_written_down_while_a_key_is_being_settled(
     assert written in ([(1, 0)], [None])
 
 
-def test_t1_the_writing_thread_counts_right_beside_a_flush(
+def test_the_writing_thread_counts_right_beside_a_flush(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # Once: the server's loop calls len(space) without the lock, as space.py allows; adopt() moves
@@ -148,7 +148,7 @@ def test_t1_the_writing_thread_counts_right_beside_a_flush(
     assert len(db.store.engine.spaces[0]) == 1
 
 
-def test_x2_a_batch_with_a_swap_is_refused_where_the_disk_cannot_be_read() -> None:
+def test_a_batch_with_a_swap_is_refused_where_the_disk_cannot_be_read() -> None:
     # Once: prepare() reads the key of the keyspace that is in the place before the swap; apply()
     # then reads the other one, after the batch was numbered: the store is latched.
     env = FaultyEnv(MemoryEnv())
@@ -169,7 +169,7 @@ def test_x2_a_batch_with_a_swap_is_refused_where_the_disk_cannot_be_read() -> No
 @pytest.mark.skipif(
     compiled.state() == "compiled", reason="compiled, nothing runs between the two assignments"
 )
-def test_b1_a_reader_beside_a_clear_sees_no_older_value() -> None:
+def test_a_reader_beside_a_clear_sees_no_older_value() -> None:
     # The range comes first and the empty map afterwards: the other way round, a look-up without the
     # lock would go through to the tables.
     db = open_lsm(MemoryEnv())

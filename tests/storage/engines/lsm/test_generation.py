@@ -30,7 +30,7 @@ def frozen_count(db: DB) -> int:
     return len(engine_of(db).tree.frozen)
 
 
-def test_w1_the_new_manifest_lists_the_old_tables_and_the_new_one() -> None:
+def test_the_new_manifest_lists_the_old_tables_and_the_new_one() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1")
@@ -44,7 +44,7 @@ def test_w1_the_new_manifest_lists_the_old_tables_and_the_new_one() -> None:
     assert loaded.counts[0] == (2, 0)
 
 
-def test_w1_the_manifest_is_durable_before_version_names_it() -> None:
+def test_the_manifest_is_durable_before_version_names_it() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     db.put(b"a", b"1")
@@ -80,7 +80,7 @@ def test_w1_the_manifest_is_durable_before_version_names_it() -> None:
     ],
     ids=lambda fault: f"{fault.operation} {fault.path_glob[2:]}",
 )
-def test_w2_without_room_the_memtable_is_read_on_and_flushed_by_the_next_generation(
+def test_without_room_the_memtable_is_read_on_and_flushed_by_the_next_generation(
     fault: Fault,
 ) -> None:
     fault.seen = fault.fired = 0
@@ -108,7 +108,7 @@ def test_w2_without_room_the_memtable_is_read_on_and_flushed_by_the_next_generat
         assert len(again) == 3
 
 
-def test_f5_what_was_cleared_before_its_flush_is_not_written() -> None:
+def test_what_was_cleared_before_its_flush_is_not_written() -> None:
     inner, env, db = faulty()
     env.add(Fault("write", "*/tables/2.sst", error=ENOSPC))
     with pytest.raises(StoreFull):

@@ -48,7 +48,7 @@ def test_a_job_ends_in_the_edit_of_its_kind() -> None:
     assert (moved.start, moved.stop, moved.input_bytes) == (b"b", b"f", 300)
 
 
-def test_j4_outputs_stay_within_their_job() -> None:
+def test_outputs_stay_within_their_job() -> None:
     for outside in (table(9, b"a", b"c"), table(9, b"e", b"g")):
         with pytest.raises(InvalidArgument, match="beyond"):
             job_of(MERGE).edit([outside])
@@ -57,7 +57,7 @@ def test_j4_outputs_stay_within_their_job() -> None:
             job_of(kind).edit([table(9, b"b", b"c")])
 
 
-def test_j5_what_may_be_below_is_what_the_ranges_say() -> None:
+def test_what_may_be_below_is_what_the_ranges_say() -> None:
     job = job_of(MERGE)
     found = {key: job.may_be_below(key) for key in (b"b", b"c", b"c\xff", b"d", b"n", b"o", b"z")}
     assert [key for key, may_be in found.items() if may_be] == [b"c", b"c\xff", b"n"]

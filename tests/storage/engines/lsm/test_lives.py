@@ -178,7 +178,7 @@ def test_a_backup_leaves_no_obsolete_tables_behind() -> None:
     ]
 
 
-def test_n1_a_snapshot_closed_by_another_thread_gives_an_error_and_no_answer() -> None:
+def test_a_snapshot_closed_by_another_thread_gives_an_error_and_no_answer() -> None:
     # Once: let_go() puts an empty version in the place of the pin's: a look-up under way says
     # "missing".
     db = open_lsm(MemoryEnv())

@@ -224,7 +224,7 @@ def flips(data: bytes, start: int, stop: int) -> set[int | str]:
     return found
 
 
-def test_n2_a_flipped_bit_is_corruption_or_takes_nothing_but_the_last_mark() -> None:
+def test_a_flipped_bit_is_corruption_or_takes_nothing_but_the_last_mark() -> None:
     data = make(EDITS[:2]).contents(PATH)
     *_, last_record, last_mark = frame_starts(data)
 
@@ -233,13 +233,13 @@ def test_n2_a_flipped_bit_is_corruption_or_takes_nothing_but_the_last_mark() -> 
     assert flips(data, last_mark, len(data)) == {2}  # a torn mark: every record is there
 
 
-def test_n1_a_flipped_bit_in_a_listing_alone_is_corruption() -> None:
+def test_a_flipped_bit_in_a_listing_alone_is_corruption() -> None:
     data = make([]).contents(PATH)
 
     assert flips(data, 0, len(data)) == {"Corruption"}
 
 
-def test_n2_a_flipped_bit_in_a_record_that_was_not_acknowledged_is_a_torn_tail() -> None:
+def test_a_flipped_bit_in_a_record_that_was_not_acknowledged_is_a_torn_tail() -> None:
     data = make(EDITS[:2]).contents(PATH)
     *_, last_record, last_mark = frame_starts(data)
     unmarked = data[:last_mark]  # the power failed between the two syncs
@@ -286,7 +286,7 @@ def test_damage_is_reported_where_it_is() -> None:
     assert (caught.value.path, caught.value.offset) == (PATH, second)
 
 
-def test_n4_load_changes_nothing() -> None:
+def test_load_changes_nothing() -> None:
     env = make(EDITS)
     env.put_file(PATH, env.contents(PATH)[:-20])
     data, calls = env.contents(PATH), env.total_calls
@@ -317,7 +317,7 @@ class Crashes:
                 self.clones.append((self.step, clone))
 
 
-def test_n2_a_crash_in_an_append_leaves_the_version_before_or_after_it() -> None:
+def test_a_crash_in_an_append_leaves_the_version_before_or_after_it() -> None:
     env = make([], new_env(block_size=64))
     manifest = Manifest.resume(env, "/db", NUMBER, load_it(env))
     crashes = Crashes(env)
@@ -336,7 +336,7 @@ def test_n2_a_crash_in_an_append_leaves_the_version_before_or_after_it() -> None
     assert found == {(n, n) for n in range(4)} | {(n, n + 1) for n in range(3)}
 
 
-def test_n4_a_crash_in_a_resume_after_a_crash_loses_nothing_that_was_seen() -> None:
+def test_a_crash_in_a_resume_after_a_crash_loses_nothing_that_was_seen() -> None:
     env = make(EDITS[:1], new_env(block_size=64))  # so that a record can be torn
     manifest = Manifest.resume(env, "/db", NUMBER, load_it(env))
     first = Crashes(env)
@@ -370,7 +370,7 @@ def test_n4_a_crash_in_a_resume_after_a_crash_loses_nothing_that_was_seen() -> N
     assert {(2, True, True), (3, False, False), (3, True, False)} <= kinds
 
 
-def test_n1_a_crash_in_create_leaves_nothing_half_made_once_it_returned() -> None:
+def test_a_crash_in_create_leaves_nothing_half_made_once_it_returned() -> None:
     env = new_env()
     crashes = Crashes(env)
     manifest = Manifest.create(env, "/db", NUMBER, ORIGIN, SPACES, LISTING)
@@ -386,7 +386,7 @@ def test_n1_a_crash_in_create_leaves_nothing_half_made_once_it_returned() -> Non
         assert state_of(load_it(make([], clone))) == STATES[0]
 
 
-def test_n4_a_record_of_a_process_that_died_before_its_sync_is_made_durable_by_resume() -> None:
+def test_a_record_of_a_process_that_died_before_its_sync_is_made_durable_by_resume() -> None:
     env = make([], new_env(block_size=64))
     manifest = Manifest.resume(env, "/db", NUMBER, load_it(env))
 
@@ -644,7 +644,7 @@ EDIT = module._encode(EDITS[0], None)
         ((EDIT + b"x", KIND_EDIT, 1, 2, 3, ORIGIN.time_ms), "1 bytes after an edit"),
     ],
 )
-def test_n3_a_frame_that_does_not_fit_is_corruption(
+def test_a_frame_that_does_not_fit_is_corruption(
     frame: tuple[bytes, int, int, int, int, int], message: str
 ) -> None:
     data = lying(frame)
@@ -653,7 +653,7 @@ def test_n3_a_frame_that_does_not_fit_is_corruption(
     assert caught.value.offset == frame_starts(data)[1]
 
 
-def test_n2_a_frame_that_does_not_vouch_for_all_before_it_is_corruption() -> None:
+def test_a_frame_that_does_not_vouch_for_all_before_it_is_corruption() -> None:
     edit = (EDIT, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms)
     mark = (b"", KIND_MARK, 0, 3, 3, ORIGIN.time_ms)  # without a sync between them
     assert outcome(lying(edit)) == 1
@@ -687,7 +687,7 @@ BAD_RECORDS = [
 
 
 @pytest.mark.parametrize(("record", "message"), BAD_RECORDS, ids=[m for _, m in BAD_RECORDS])
-def test_n3_what_load_would_refuse_is_not_written(record: Record, message: str) -> None:
+def test_what_load_would_refuse_is_not_written(record: Record, message: str) -> None:
     payload = module._encode(record, None)
     with pytest.raises(Corruption, match=message):
         load_bytes(lying((payload, KIND_EDIT, 1, 2, 3, ORIGIN.time_ms)))
@@ -703,7 +703,7 @@ def test_n3_what_load_would_refuse_is_not_written(record: Record, message: str) 
     assert state_of(load_it(env)) == STATES[1]
 
 
-def test_n3_an_append_is_checked_against_those_before_it() -> None:
+def test_an_append_is_checked_against_those_before_it() -> None:
     env = make([])
     manifest = Manifest.resume(env, "/db", NUMBER, load_it(env))
     for edit in EDITS:
@@ -724,14 +724,14 @@ def test_n3_an_append_is_checked_against_those_before_it() -> None:
         LISTING._replace(edit=VersionEdit(removed=((0, 1),))),
     ],
 )
-def test_n3_a_listing_that_cannot_be_is_not_written(record: Record) -> None:
+def test_a_listing_that_cannot_be_is_not_written(record: Record) -> None:
     env = new_env()
     with pytest.raises(InvalidArgument):
         Manifest.create(env, "/db", NUMBER, ORIGIN, SPACES, record)
     assert env.list_dir("/db") == []
 
 
-def test_n3_an_origin_or_keyspaces_that_cannot_be_are_not_written() -> None:
+def test_an_origin_or_keyspaces_that_cannot_be_are_not_written() -> None:
     env = new_env()
     for origin in (
         ORIGIN._replace(store_id=b"short"),
@@ -747,7 +747,7 @@ def test_n3_an_origin_or_keyspaces_that_cannot_be_are_not_written() -> None:
     assert env.list_dir("/db") == []
 
 
-def test_n3_a_listing_that_lies_is_corruption() -> None:
+def test_a_listing_that_lies_is_corruption() -> None:
     def listing(payload: bytes, header: LogHeader) -> bytes:
         env = new_env()
         env.put_file(PATH, pack_header(header, MANIFEST))

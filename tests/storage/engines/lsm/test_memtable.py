@@ -45,11 +45,11 @@ def covered(ranges: tuple[RangeDeletion, ...], keyspace: int, key: bytes) -> boo
     )
 
 
-def test_b1_a_key_that_was_not_written_says_nothing() -> None:
+def test_a_key_that_was_not_written_says_nothing() -> None:
     assert Memtable(7).get(0, b"k") is None
 
 
-def test_b1_a_deleted_key_and_a_covered_one_are_gone() -> None:
+def test_a_deleted_key_and_a_covered_one_are_gone() -> None:
     memtable = Memtable(0)
     memtable.spaces[0].put(b"k", GONE, 1, -1)
     memtable.ranges = RangeSet((RangeDeletion(0, b"m", b"n", 2),))
@@ -60,7 +60,7 @@ def test_b1_a_deleted_key_and_a_covered_one_are_gone() -> None:
     assert memtable.get(1, b"m") is None
 
 
-def test_b2_what_was_put_into_a_deleted_range_afterwards_is_there() -> None:
+def test_what_was_put_into_a_deleted_range_afterwards_is_there() -> None:
     memtable = Memtable(0)
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", None, 1),))
     memtable.spaces[0].put(b"k", b"new", 2, -1)
@@ -148,7 +148,7 @@ def test_a_range_meets_another_where_they_share_a_key_and_it_came_later() -> Non
 # -- rows ------------------------------------------------------------------------------------------
 
 
-def test_b3_rows_of_a_frozen_memtable_have_its_last_batch_and_tombstones() -> None:
+def test_rows_of_a_frozen_memtable_have_its_last_batch_and_tombstones() -> None:
     memtable = Memtable(3)
     memtable.spaces[2].put(b"a", b"1", 4, -1)
     memtable.spaces[2].put(b"b", GONE, 5, -1)
@@ -237,7 +237,7 @@ def test_rows_at_a_position_are_those_of_then() -> None:
 # -- tallies ---------------------------------------------------------------------------------------
 
 
-def test_b4_a_key_that_comes_is_counted_and_unsure_once() -> None:
+def test_a_key_that_comes_is_counted_and_unsure_once() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
 
@@ -247,7 +247,7 @@ def test_b4_a_key_that_comes_is_counted_and_unsure_once() -> None:
     assert (tally.keys, tally.volatile, tally.unsure()) == (1, 1, [b"k"])
 
 
-def test_b4_a_deletion_takes_off_what_the_memtable_itself_added() -> None:
+def test_a_deletion_takes_off_what_the_memtable_itself_added() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
 
@@ -261,7 +261,7 @@ def test_b4_a_deletion_takes_off_what_the_memtable_itself_added() -> None:
     assert set(tally.unsure()) == {b"k", b"gone"}, "what is behind them is still to be taken off"
 
 
-def test_b4_behind_a_cleared_keyspace_there_is_nothing_to_be_unsure_of() -> None:
+def test_behind_a_cleared_keyspace_there_is_nothing_to_be_unsure_of() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held, cleared=True)
 
@@ -271,7 +271,7 @@ def test_b4_behind_a_cleared_keyspace_there_is_nothing_to_be_unsure_of() -> None
     assert not tally.is_unsure(b"k")
 
 
-def test_b4_what_a_range_deletion_takes_out_is_taken_off_and_sure() -> None:
+def test_what_a_range_deletion_takes_out_is_taken_off_and_sure() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
     change(tally, held, b"a", Entry(b"1", 50, 0))
@@ -283,7 +283,7 @@ def test_b4_what_a_range_deletion_takes_out_is_taken_off_and_sure() -> None:
     assert (tally.keys, tally.volatile, tally.unsure_count, tally.unsure()) == (0, 0, 0, [])
 
 
-def test_b4_what_came_since_all_were_sure_is_unsure() -> None:
+def test_what_came_since_all_were_sure_is_unsure() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
     for key in (b"a", b"b", b"c"):

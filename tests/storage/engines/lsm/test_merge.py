@@ -76,7 +76,7 @@ def stretches(rows: list[VersionRow], sizes: list[int]) -> Iterator[Part]:
 
 @settings(max_examples=EXAMPLES)
 @given(histories(), sizes, st.booleans())
-def test_m1_the_newest_row_of_each_key_counts_however_they_are_merged(
+def test_the_newest_row_of_each_key_counts_however_they_are_merged(
     history: History, sizes: list[int], in_blocks: bool
 ) -> None:
     newest: dict[bytes, VersionRow] = {}
@@ -105,7 +105,7 @@ def test_m1_the_newest_row_of_each_key_counts_however_they_are_merged(
 
 @settings(max_examples=EXAMPLES)
 @given(histories(), sizes, st.sampled_from([1, 60, 100]), st.booleans())
-def test_m2_m3_a_reader_sees_the_newest_of_each_key(
+def test_a_reader_sees_the_newest_of_each_key(
     history: History, sizes: list[int], now_ms: int, reverse: bool
 ) -> None:
     sources = [chunked(rows, sizes, reverse=reverse) for rows in history.sources]
@@ -117,7 +117,7 @@ def test_m2_m3_a_reader_sees_the_newest_of_each_key(
     assert seen == (expected[::-1] if reverse else expected)
 
 
-def test_m3_a_memtable_is_a_source_above_all_tables() -> None:
+def test_a_memtable_is_a_source_above_all_tables() -> None:
     # Its range deletion came between the writes of a and b, before those of c and d.
     memtable = [gone(b"a", 30), row(b"c", 30), row(b"d", 30)]
     newer, older = [row(b"b", 20), row(b"z", 20)], [row(key, 10) for key in (b"a", b"b", b"e")]
@@ -218,7 +218,7 @@ def test_a_compaction_changes_what_no_reader_can_see(
 
 @settings(max_examples=EXAMPLES)
 @given(compactions(), sizes, st.none() | gone_limits)
-def test_m4_to_m7_a_compaction_keeps_and_reports_what_the_rules_say(
+def test_to_m7_a_compaction_keeps_and_reports_what_the_rules_say(
     made: tuple[History, list[VersionRow], Retention], sizes: list[int], gone_limit: int | None
 ) -> None:
     history, _, retention = made
@@ -251,7 +251,7 @@ def sequence(found: VersionRow) -> int:
     return found[5]
 
 
-def test_m6_what_cannot_be_reported_is_left_for_the_next_compaction() -> None:
+def test_what_cannot_be_reported_is_left_for_the_next_compaction() -> None:
     rows = [row(b"%04d" % n, 9, deadline_ms=50) for n in range(1000)]
     retention = Retention(expired_ms=50, below=())
     reported: list[bytes] = []
@@ -267,7 +267,7 @@ def test_m6_what_cannot_be_reported_is_left_for_the_next_compaction() -> None:
     assert rounds == 4
 
 
-def test_m6_a_key_is_reported_only_where_the_newest_of_it_expired() -> None:
+def test_a_key_is_reported_only_where_the_newest_of_it_expired() -> None:
     old = [row(key, 5, deadline_ms=50) for key in (b"a", b"b", b"c", b"d", b"e")]
     new = [row(b"a", 9), gone(b"b", 9), row(b"c", 9, deadline_ms=60)]
     reported: list[bytes] = []
@@ -287,7 +287,7 @@ def test_m6_a_key_is_reported_only_where_the_newest_of_it_expired() -> None:
 
 @settings(max_examples=EXAMPLES // 2)
 @given(histories(deadlines=False), sizes)
-def test_m8_at_the_bottom_nothing_but_the_newest_values_is_left(
+def test_at_the_bottom_nothing_but_the_newest_values_is_left(
     history: History, sizes: list[int]
 ) -> None:
     sources = [chunked(rows, sizes, reverse=False) for rows in history.sources]
@@ -299,7 +299,7 @@ def test_m8_at_the_bottom_nothing_but_the_newest_values_is_left(
     assert kept_ranges(history.ranges, retention) == []
 
 
-def test_m8_a_range_deletion_goes_only_where_nothing_is_below_it() -> None:
+def test_a_range_deletion_goes_only_where_nothing_is_below_it() -> None:
     deletion = RangeDeletion(3, b"c", b"f", 7)
 
     def kept(**facts: object) -> list[RangeDeletion]:
@@ -320,7 +320,7 @@ def test_m8_a_range_deletion_goes_only_where_nothing_is_below_it() -> None:
     assert kept_ranges(last, Retention(below=((b"\xffy", b"\xffz"),))) == last
 
 
-def test_m8_of_range_deletions_the_newest_is_left() -> None:
+def test_of_range_deletions_the_newest_is_left() -> None:
     ranges = [
         RangeDeletion(0, b"a", b"z", 3),
         RangeDeletion(0, b"c", b"f", 8),
@@ -336,7 +336,7 @@ def test_m8_of_range_deletions_the_newest_is_left() -> None:
     ]
 
 
-def test_m6_an_expired_row_hides_what_is_below_it() -> None:
+def test_an_expired_row_hides_what_is_below_it() -> None:
     source = [[row(b"a", 9, deadline_ms=50), row(b"b", 9, deadline_ms=51)]]
 
     kept = flat(compact([iter(source)], Retention(expired_ms=50)))
@@ -344,7 +344,7 @@ def test_m6_an_expired_row_hides_what_is_below_it() -> None:
     assert kept == [gone(b"a", 9), row(b"b", 9, deadline_ms=51)]
 
 
-def test_m7_tombstones_are_dropped_only_beside_what_is_below() -> None:
+def test_tombstones_are_dropped_only_beside_what_is_below() -> None:
     source = [[gone(b"%d" % n, 9) for n in range(9)]]
     below = ((b"\x00" + b"2", b"\x00" + b"4"), (b"\x00" + b"7", b"\x00" + b"77"))
 
@@ -353,7 +353,7 @@ def test_m7_tombstones_are_dropped_only_beside_what_is_below() -> None:
     assert [found[1] for found in kept] == [b"2", b"3", b"7"]
 
 
-def test_m3_m5_a_range_deletion_hides_from_its_start_to_before_its_stop() -> None:
+def test_a_range_deletion_hides_from_its_start_to_before_its_stop() -> None:
     keys = [b"a", b"b", b"b\x00", b"c", b"c\x00", b"d", b"e"]
     rows = [row(key, 4) for key in keys]
     newer = [row(key, 9) for key in keys]

@@ -54,7 +54,7 @@ def expected(sources: list[Said], reverse: bool) -> list[tuple[bytes, Stored]]:
     st.lists(st.integers(1, 9), min_size=1, max_size=4),
     st.booleans(),
 )
-def test_o1_o2_the_newest_source_is_what_is_seen(
+def test_the_newest_source_is_what_is_seen(
     sources: list[Said], sizes: list[int], reverse: bool
 ) -> None:
     for laid in (
@@ -84,7 +84,7 @@ def stretches(said: Said, sizes: list[int], reverse: bool) -> Iterator[Stretch]:
     st.booleans(),
     st.integers(1, 12),
 )
-def test_o1_o2_blocks_and_columns_are_laid_over_each_other(
+def test_blocks_and_columns_are_laid_over_each_other(
     sources: list[tuple[Said, bool]], sizes: list[int], reverse: bool, most: int
 ) -> None:
     parts: list[Iterator[Part]] = [

@@ -216,7 +216,7 @@ def test_the_histories_reach_every_kind_of_job() -> None:
     }, picks  # fmt: skip
 
 
-def test_j5_below_covers_all_deeper_tables_in_a_bounded_number_of_ranges() -> None:
+def test_below_covers_all_deeper_tables_in_a_bounded_number_of_ranges() -> None:
     def at(number: int) -> bytes:
         return b"\0%04d" % number
 

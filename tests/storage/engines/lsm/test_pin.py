@@ -68,7 +68,7 @@ def write_and_compact(db: DB) -> None:
 @pytest.mark.parametrize(
     "later", [overwrite, clear, delete_some, ranges_later, write_and_flush, write_and_compact]
 )
-def test_n1_n2_a_pin_shows_what_was_whatever_comes_later(later: Callable[[DB], None]) -> None:
+def test_a_pin_shows_what_was_whatever_comes_later(later: Callable[[DB], None]) -> None:
     db = written()
     pin = db.store.snapshot()
 
@@ -81,7 +81,7 @@ def test_n1_n2_a_pin_shows_what_was_whatever_comes_later(later: Callable[[DB], N
     ]  # fmt: skip
 
 
-def test_n1_a_pin_keeps_files_and_versions_until_it_is_released() -> None:
+def test_a_pin_keeps_files_and_versions_until_it_is_released() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", z=b"1")
@@ -210,7 +210,7 @@ def test_a_flush_or_a_compaction_alone_changes_no_key(after: Callable[[DB], None
     assert not changed(db, pin, ranges=((0, b"", b"x"),))
 
 
-def test_x7_a_range_that_was_deleted_has_changed_though_no_table_is_left_of_it() -> None:
+def test_a_range_that_was_deleted_has_changed_though_no_table_is_left_of_it() -> None:
     db = open_lsm()
     flush(db, a=b"1", b=b"1", x=b"1")
     pin = db.store.snapshot()
@@ -226,7 +226,7 @@ def test_x7_a_range_that_was_deleted_has_changed_though_no_table_is_left_of_it()
     assert not changed(db, pin, keys="c", ranges=((0, b"c", b"x"),))
 
 
-def test_x7_compactions_keep_deletions_for_a_pin_and_no_longer() -> None:
+def test_compactions_keep_deletions_for_a_pin_and_no_longer() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", x=b"1")

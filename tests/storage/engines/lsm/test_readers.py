@@ -29,7 +29,7 @@ def held_s(env: MemoryEnv, readers: Readers) -> float:
     return steps * STEP_S
 
 
-def test_w1_a_merge_waits_only_while_tables_are_read() -> None:
+def test_a_merge_waits_only_while_tables_are_read() -> None:
     env, tables = MemoryEnv(), Tables(FEW + 1)
     readers = Readers(env, tables.reads)
 
@@ -38,7 +38,7 @@ def test_w1_a_merge_waits_only_while_tables_are_read() -> None:
     assert not readers.come_first()
 
 
-def test_w2_it_waits_for_a_tenth_of_the_time_at_most() -> None:
+def test_it_waits_for_a_tenth_of_the_time_at_most() -> None:
     env = MemoryEnv()
     readers = Readers(env, Tables(10_000).reads)
 
@@ -49,7 +49,7 @@ def test_w2_it_waits_for_a_tenth_of_the_time_at_most() -> None:
     assert held_s(env, readers) == pytest.approx(MOST_S, abs=2 * STEP_S)
 
 
-def test_w2_a_wait_that_takes_longer_counts_for_what_it_took() -> None:
+def test_a_wait_that_takes_longer_counts_for_what_it_took() -> None:
     env = MemoryEnv()
     readers = Readers(env, Tables(10_000).reads)
 
@@ -58,7 +58,7 @@ def test_w2_a_wait_that_takes_longer_counts_for_what_it_took() -> None:
     assert not readers.come_first()
 
 
-def test_w2_a_merge_that_ended_while_it_waited_costs_no_more_than_the_longest_wait() -> None:
+def test_a_merge_that_ended_while_it_waited_costs_no_more_than_the_longest_wait() -> None:
     env = MemoryEnv()
     readers = Readers(env, Tables(10_000).reads)
 

@@ -206,7 +206,7 @@ def test_get_many_keeps_order_and_duplicates_and_refuses_what_is_no_bytes(db: DB
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
-def test_d2_get_many_waits_for_its_own_unsettled_keys(engine: str) -> None:
+def test_get_many_waits_for_its_own_unsettled_keys(engine: str) -> None:
     env = MemoryEnv()
     env.make_dir("/data")
     with marram.open("/data/db", engine=engine, env=env) as db:

@@ -41,7 +41,7 @@ def pass_time(env: MemoryEnv, ms: int) -> None:
     env.run_background()
 
 
-def test_y1_level_0_is_taken_down_once_nobody_wrote_for_a_pause(env: MemoryEnv, db: DB) -> None:
+def test_level_0_is_taken_down_once_nobody_wrote_for_a_pause(env: MemoryEnv, db: DB) -> None:
     pass_time(env, PAUSE_MS - 1)
     assert depth(db) == 2
 
@@ -51,7 +51,7 @@ def test_y1_level_0_is_taken_down_once_nobody_wrote_for_a_pause(env: MemoryEnv, 
     assert list(db.scan()) == [(b"a", b"2"), (b"m", b"2"), (b"z", b"1")]
 
 
-def test_y1_heartbeats_do_not_count_and_writers_do(env: MemoryEnv, db: DB) -> None:
+def test_heartbeats_do_not_count_and_writers_do(env: MemoryEnv, db: DB) -> None:
     db.put(b"load", bytes(QUIET_BYTES))
     pass_time(env, PAUSE_MS)
     assert depth(db) == 2
@@ -61,7 +61,7 @@ def test_y1_heartbeats_do_not_count_and_writers_do(env: MemoryEnv, db: DB) -> No
     assert depth(db) == 0
 
 
-def test_y2_y3_a_burst_ends_the_job_and_the_next_pause_is_longer(env: MemoryEnv, db: DB) -> None:
+def test_a_burst_ends_the_job_and_the_next_pause_is_longer(env: MemoryEnv, db: DB) -> None:
     merges = engine_of(db).compactor.figures  # type: ignore[union-attr]
     begun: list[str] = []
 
@@ -82,7 +82,7 @@ def test_y2_y3_a_burst_ends_the_job_and_the_next_pause_is_longer(env: MemoryEnv,
     assert depth(db) == 0
 
 
-def test_y3_pauses_have_a_longest(env: MemoryEnv, db: DB) -> None:
+def test_pauses_have_a_longest(env: MemoryEnv, db: DB) -> None:
     rest = engine_of(db).compactor._rest  # type: ignore[union-attr]
 
     for _ in range(20):
@@ -91,14 +91,14 @@ def test_y3_pauses_have_a_longest(env: MemoryEnv, db: DB) -> None:
     assert rest._pause_s == LONGEST_PAUSE_S
 
 
-def test_y4_nothing_is_waited_for_where_nothing_is_to_do(env: MemoryEnv, db: DB) -> None:
+def test_nothing_is_waited_for_where_nothing_is_to_do(env: MemoryEnv, db: DB) -> None:
     pass_time(env, PAUSE_MS)
 
     assert not env.timers
     assert env.run_background() == 0
 
 
-def test_y4_a_store_that_was_closed_meanwhile_is_left_alone(env: MemoryEnv, db: DB) -> None:
+def test_a_store_that_was_closed_meanwhile_is_left_alone(env: MemoryEnv, db: DB) -> None:
     db.close()
     names = env.list_dir("/data/db/tables")
 
@@ -107,7 +107,7 @@ def test_y4_a_store_that_was_closed_meanwhile_is_left_alone(env: MemoryEnv, db: 
     assert env.list_dir("/data/db/tables") == names
 
 
-def test_z5_a_memtable_that_is_no_small_one_is_flushed_and_taken_down(env: MemoryEnv) -> None:
+def test_a_memtable_that_is_no_small_one_is_flushed_and_taken_down(env: MemoryEnv) -> None:
     db = open_lsm(env, memory_limit=16 * MIB)
     part = engine_of(db).budget.memtable_bytes // 8
     db.put(b"small", bytes(part // 2))

@@ -43,16 +43,16 @@ def test_reads_look_into_few_tables(figures: Figures) -> None:
     assert figures.probes_worst <= 4
 
 
-def test_v4_every_key_is_found_where_a_read_looks_first(figures: Figures) -> None:
+def test_every_key_is_found_where_a_read_looks_first(figures: Figures) -> None:
     assert figures.lost == 0
 
 
-def test_m1_figures_are_the_same_for_the_same_seed(figures: Figures) -> None:
+def test_figures_are_the_same_for_the_same_seed(figures: Figures) -> None:
     assert simulate(LOAD) == figures
     assert simulate(replace(LOAD, seed=2)) != figures
 
 
-def test_m2_figures_depend_on_how_sizes_relate_not_on_sizes(figures: Figures) -> None:
+def test_figures_depend_on_how_sizes_relate_not_on_sizes(figures: Figures) -> None:
     quarter = simulate(replace(LOAD, keys=LOAD.keys // 4, memtable_bytes=LOAD.memtable_bytes // 4))
     assert quarter.write_amplification == pytest.approx(figures.write_amplification, rel=0.05)
     assert quarter.space_amplification == pytest.approx(figures.space_amplification, rel=0.05)

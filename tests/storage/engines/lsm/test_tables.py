@@ -40,7 +40,7 @@ def layers() -> tuple[Tables, Version]:
 # -- looking up ------------------------------------------------------------------------------------
 
 
-def test_g1_the_newest_table_that_says_anything_is_believed() -> None:
+def test_the_newest_table_that_says_anything_is_believed() -> None:
     tables, version = layers()
 
     assert tables.find(version, 0, b"a") == b"old"
@@ -107,7 +107,7 @@ def test_a_row_is_held_as_the_engine_holds_it() -> None:
     assert stored_of((0, b"k", b"", 0, TOMBSTONE, 9)) is GONE
 
 
-def test_g4_what_was_just_written_is_there_before_anybody_asks() -> None:
+def test_what_was_just_written_is_there_before_anybody_asks() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", b=b"2")
@@ -118,7 +118,7 @@ def test_g4_what_was_just_written_is_there_before_anybody_asks() -> None:
     assert (blocks.entries, blocks.misses) == (1, 0)
 
 
-def test_g4_a_table_that_no_version_had_yet_is_read_the_next_time() -> None:
+def test_a_table_that_no_version_had_yet_is_read_the_next_time() -> None:
     db = open_lsm()
     engine = engine_of(db)
     before = engine.tree.version
@@ -134,7 +134,7 @@ def test_g4_a_table_that_no_version_had_yet_is_read_the_next_time() -> None:
 # -- when files go ---------------------------------------------------------------------------------
 
 
-def test_g2_a_file_stays_while_any_version_that_names_it_lives() -> None:
+def test_a_file_stays_while_any_version_that_names_it_lives() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1", z=b"1")
@@ -155,7 +155,7 @@ def test_g2_a_file_stays_while_any_version_that_names_it_lives() -> None:
     assert not tables.has_obsolete()
 
 
-def test_g2_a_scan_under_way_keeps_its_files() -> None:
+def test_a_scan_under_way_keeps_its_files() -> None:
     env = MemoryEnv()
     db = open_lsm(env, max_open_tables=1)
     for n in range(3):
@@ -170,7 +170,7 @@ def test_g2_a_scan_under_way_keeps_its_files() -> None:
     assert sum(len(rows) for source in sources for rows in source) == 18
 
 
-def test_g2_a_file_that_is_in_a_live_version_is_not_removed_though_it_is_retired() -> None:
+def test_a_file_that_is_in_a_live_version_is_not_removed_though_it_is_retired() -> None:
     tables, version = layers()
 
     tables.retire([1])
@@ -203,7 +203,7 @@ def test_what_cannot_be_removed_is_left_for_the_next_opening(
 # -- the right files -------------------------------------------------------------------------------
 
 
-def test_g3_a_table_in_the_place_of_another_is_corruption_never_an_answer() -> None:
+def test_a_table_in_the_place_of_another_is_corruption_never_an_answer() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1")
@@ -215,7 +215,7 @@ def test_g3_a_table_in_the_place_of_another_is_corruption_never_an_answer() -> N
         again.get(b"a")
 
 
-def test_g3_a_table_of_a_copy_that_went_on_by_itself_is_corruption() -> None:
+def test_a_table_of_a_copy_that_went_on_by_itself_is_corruption() -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1")
@@ -234,7 +234,7 @@ def test_g3_a_table_of_a_copy_that_went_on_by_itself_is_corruption() -> None:
 
 
 @pytest.mark.parametrize("harm", ["missing", "longer"])
-def test_g3_a_store_with_a_table_missing_or_of_another_size_is_not_opened(harm: str) -> None:
+def test_a_store_with_a_table_missing_or_of_another_size_is_not_opened(harm: str) -> None:
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1")

@@ -90,7 +90,7 @@ def versions(draw: st.DrawFn) -> Version:
 
 @settings(max_examples=EXAMPLES)
 @given(versions(), keys)
-def test_v4_holding_gives_the_tables_of_a_key_in_read_order(version: Version, key: bytes) -> None:
+def test_holding_gives_the_tables_of_a_key_in_read_order(version: Version, key: bytes) -> None:
     expected = [
         table
         for level in version.levels
@@ -141,7 +141,7 @@ def test_a_range_that_stops_after_a_key_has_it_and_none_that_follows() -> None:
 # -- edits ----------------------------------------------------------------------------------------
 
 
-def test_v5_an_edit_makes_another_version_and_shares_the_levels_it_leaves() -> None:
+def test_an_edit_makes_another_version_and_shares_the_levels_it_leaves() -> None:
     before = version_of((0, table(3, b"a", b"z")), (5, table(1, b"a", b"m")))
     after = before.apply(
         VersionEdit(added=((6, table(1, b"a", b"m")), (0, table(4, b"a", b"b"))), removed=((5, 1),))
@@ -154,7 +154,7 @@ def test_v5_an_edit_makes_another_version_and_shares_the_levels_it_leaves() -> N
     assert (len(before), len(after), after.size_bytes) == (2, 3, 300)
 
 
-def test_v5_weak_references_find_the_versions_that_are_alive() -> None:
+def test_weak_references_find_the_versions_that_are_alive() -> None:
     alive: weakref.WeakSet[Version] = weakref.WeakSet()
     held = version_of((6, table(1, b"a", b"m")))
     alive.add(held)
@@ -184,7 +184,7 @@ def test_v5_weak_references_find_the_versions_that_are_alive() -> None:
         ),
     ],
 )
-def test_v1_v2_v3_an_edit_that_breaks_them_is_refused(edit: VersionEdit, message: str) -> None:
+def test_an_edit_that_breaks_them_is_refused(edit: VersionEdit, message: str) -> None:
     version = version_of((6, table(1, b"a", b"d")), (0, table(2, b"a", b"z")))
     with pytest.raises(InvalidArgument, match=message):
         version.apply(edit)
@@ -192,7 +192,7 @@ def test_v1_v2_v3_an_edit_that_breaks_them_is_refused(edit: VersionEdit, message
     assert len(version) == 2
 
 
-def test_v3_level_0_is_newest_first_whatever_the_order_of_the_edits() -> None:
+def test_level_0_is_newest_first_whatever_the_order_of_the_edits() -> None:
     version = version_of((0, table(7, b"a", b"z")), (0, table(9, b"a", b"z")))
     version = version.apply(VersionEdit(added=((0, table(8, b"a", b"z")),)))
     assert [table.number for table in version.levels[0].tables] == [9, 8, 7]

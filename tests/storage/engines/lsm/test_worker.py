@@ -169,7 +169,7 @@ def a_task(env: Env, directory: str = DIR, count: int = 60, **fields: Any) -> Ta
 # -- W1 ------------------------------------------------------------------------------------------
 
 
-def test_w1_the_helper_does_as_inline(runner: Callable[[Env], Runner]) -> None:
+def test_the_helper_does_as_inline(runner: Callable[[Env], Runner]) -> None:
     disk, inline = Machine(), MemoryEnv()
     told: list[tuple[int, int]] = []
 
@@ -185,7 +185,7 @@ def test_w1_the_helper_does_as_inline(runner: Callable[[Env], Runner]) -> None:
     assert disk.spawned == 1
 
 
-def test_w1_the_helper_is_kept_for_the_next_merge(runner: Callable[[Env], Runner]) -> None:
+def test_the_helper_is_kept_for_the_next_merge(runner: Callable[[Env], Runner]) -> None:
     disk = Machine()
     runs, task = runner(disk), a_task(disk)
     first = runs.run(task)
@@ -194,7 +194,7 @@ def test_w1_the_helper_is_kept_for_the_next_merge(runner: Callable[[Env], Runner
     assert disk.spawned == 1
 
 
-def test_w1_without_processes_merges_run_inline(runner: Callable[[Env], Runner]) -> None:
+def test_without_processes_merges_run_inline(runner: Callable[[Env], Runner]) -> None:
     env, other = MemoryEnv(), MemoryEnv()
     told: list[tuple[int, int]] = []
     runs = runner(env)
@@ -218,7 +218,7 @@ def test_w1_without_processes_merges_run_inline(runner: Callable[[Env], Runner])
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_w1_errors_are_raised_as_they_were(
+def test_errors_are_raised_as_they_were(
     runner: Callable[[Env], Runner], monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     def fail(*_: object, **__: object) -> Outcome:
@@ -240,7 +240,7 @@ def test_w1_errors_are_raised_as_they_were(
     assert disk.spawned == 1
 
 
-def test_w1_what_only_a_bug_raises_comes_with_its_name(
+def test_what_only_a_bug_raises_comes_with_its_name(
     runner: Callable[[Env], Runner], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> Outcome:
@@ -279,7 +279,7 @@ def dying(times: int, *, writes: bool = True) -> Callable[[Env, End], None]:
     return behave
 
 
-def test_w2_after_a_death_another_helper_does_the_merge(
+def test_after_a_death_another_helper_does_the_merge(
     runner: Callable[[Env], Runner], caplog: pytest.LogCaptureFixture
 ) -> None:
     disk = Machine(dying(1))
@@ -392,7 +392,7 @@ def test_a_merge_waits_from_hold_to_go_on(monkeypatch: pytest.MonkeyPatch) -> No
     assert [wait_s for wait_s in waits if wait_s] == [MOST_S]
 
 
-def test_w4_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], Runner]) -> None:
+def test_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], Runner]) -> None:
     def behave(env: Env, channel: End) -> None:
         channel.is_ready = lambda wait_s=0.0: not wait_s and End.is_ready(channel)  # type: ignore[method-assign]
         serve(env, channel)
@@ -433,7 +433,7 @@ def telling(env: Env, channel: End) -> None:
         time.sleep(0.001)
 
 
-def test_w2_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], Runner]) -> None:
+def test_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], Runner]) -> None:
     disk = Machine(telling)
     asked = iter([False, False, False, True])
     runs = runner(disk)
@@ -445,7 +445,7 @@ def test_w2_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], Runner]) ->
     assert runs.run(task).tables
 
 
-def test_w2_what_progress_raises_leaves_nothing(runner: Callable[[Env], Runner]) -> None:
+def test_what_progress_raises_leaves_nothing(runner: Callable[[Env], Runner]) -> None:
     def progress(read_bytes: int, written_bytes: int) -> None:
         raise KeyboardInterrupt
 
@@ -463,7 +463,7 @@ def silent(env: Env, channel: End) -> None:
     channel.receive(1)
 
 
-def test_w3_close_ends_a_merge_that_does_not_answer(runner: Callable[[Env], Runner]) -> None:
+def test_close_ends_a_merge_that_does_not_answer(runner: Callable[[Env], Runner]) -> None:
     disk = Machine(silent)
     runs = runner(disk)
     task = a_task(disk)
@@ -544,7 +544,7 @@ def start(runs: Runner, task: Task) -> tuple[threading.Thread, list[object]]:
     return thread, ends
 
 
-def test_w1_a_real_process_does_as_inline(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
+def test_a_real_process_does_as_inline(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
     one, other = str(tmp_path / "1"), str(tmp_path / "2")
     runs = runner(ENV)
 
@@ -561,9 +561,7 @@ def test_w1_a_real_process_does_as_inline(runner: Callable[[Env], Runner], tmp_p
         assert rows_of(ENV, [there], one) == rows_of(ENV, [here], other)
 
 
-def test_w1_errors_of_a_real_process_travel(
-    runner: Callable[[Env], Runner], tmp_path: Path
-) -> None:
+def test_errors_of_a_real_process_travel(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
     task = a_task(ENV, str(tmp_path))
     runs = runner(ENV)
     (tmp_path / "tables/100.sst").mkdir()
@@ -576,7 +574,7 @@ def test_w1_errors_of_a_real_process_travel(
     assert corrupt.value.path == f"{tmp_path}/tables/1.sst"
 
 
-def test_w2_a_killed_process_is_replaced(
+def test_a_killed_process_is_replaced(
     runner: Callable[[Env], Runner], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     runs = runner(ENV)
@@ -593,7 +591,7 @@ def test_w2_a_killed_process_is_replaced(
     assert not Path(f"/proc/{first}").exists(), "no zombie"
 
 
-def test_w3_close_ends_a_real_process(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
+def test_close_ends_a_real_process(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
     runs = runner(ENV)
     thread, ends = start(runs, slow_task(tmp_path))
     pid = runs.pid
@@ -604,7 +602,7 @@ def test_w3_close_ends_a_real_process(runner: Callable[[Env], Runner], tmp_path:
     assert not Path(f"/proc/{pid}").exists(), "no zombie"
 
 
-def test_w3_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
+def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(worker, "SILENT_S", 1)
@@ -653,7 +651,7 @@ thread.join()
 
 
 @pytest.mark.parametrize("way", [signal.SIGKILL, signal.SIGINT])
-def test_w4_the_parents_death_ends_a_merge(tmp_path: Path, way: signal.Signals) -> None:
+def test_the_parents_death_ends_a_merge(tmp_path: Path, way: signal.Signals) -> None:
     root = str(Path(__file__).parents[4])
     with subprocess.Popen(
         [sys.executable, "-c", PARENT, root, str(tmp_path)],

@@ -118,7 +118,7 @@ def test_a_snapshot_by_column_is_the_snapshot_by_row(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(deep(50)))
-def test_s7_a_checkpoint_has_the_state_it_pinned_whatever_is_written_meanwhile(
+def test_a_checkpoint_has_the_state_it_pinned_whatever_is_written_meanwhile(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Snapshots that others take in between show theirs, too."""

@@ -207,7 +207,7 @@ def never(keyspace: int, key: bytes) -> bool:
     return False
 
 
-def test_s3_keys_that_are_new_since_a_pin_share_one_link() -> None:
+def test_keys_that_are_new_since_a_pin_share_one_link() -> None:
     engine = MemoryEngine()
     engine.apply(put_of(None, 0, b"old", b"0"), 1)
     first = engine.snapshot(1)
@@ -229,7 +229,7 @@ def test_s3_keys_that_are_new_since_a_pin_share_one_link() -> None:
     ]  # fmt: skip
 
 
-def test_s6_what_comes_after_a_checkpoint_began_has_no_history() -> None:
+def test_what_comes_after_a_checkpoint_began_has_no_history() -> None:
     engine = MemoryEngine()
     engine.apply(put_of(None, 0, b"old", b"0"), 1)
     pin = engine.begin_generation(Any, 1, 1)._pin  # type: ignore[arg-type]

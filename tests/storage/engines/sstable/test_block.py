@@ -37,12 +37,12 @@ def accepted(column: list[int]) -> bool:
 
 @settings(max_examples=deep(500))
 @given(columns)
-def test_b2_a_column_of_ends_is_taken_if_and_only_if_it_never_goes_back(column: list[int]) -> None:
+def test_a_column_of_ends_is_taken_if_and_only_if_it_never_goes_back(column: list[int]) -> None:
     assert accepted(column) == all(a <= b for a, b in pairwise(column))
 
 
 @pytest.mark.parametrize("count", [2, 3, 250, _LANES - 1, _LANES, _LANES + 1, 2 * _LANES])
-def test_b2_one_end_that_goes_back_is_found_wherever_it_is(count: int) -> None:
+def test_one_end_that_goes_back_is_found_wherever_it_is(count: int) -> None:
     column = list(accumulate([124] * count))
     assert accepted(column)
     assert accepted([7] * count)
@@ -62,7 +62,7 @@ rows = st.lists(
 
 @settings(max_examples=deep(300))
 @given(rows, st.lists(st.binary(max_size=5), max_size=5), st.booleans())
-def test_b1_a_row_is_found_by_its_key_listed_or_not(
+def test_a_row_is_found_by_its_key_listed_or_not(
     rows: list[tuple[bytes, bytes, int, int]], others: list[bytes], listed: bool
 ) -> None:
     keys, values, deadlines, types = (list(column) for column in zip(*rows, strict=True))
@@ -87,7 +87,7 @@ def test_b1_a_row_is_found_by_its_key_listed_or_not(
 
 @settings(max_examples=deep(300))
 @given(st.lists(st.tuples(st.binary(max_size=2), st.integers(0, 3)), min_size=1, max_size=6))
-def test_b3_rows_are_in_order_or_refused(rows: list[tuple[bytes, int]]) -> None:
+def test_rows_are_in_order_or_refused(rows: list[tuple[bytes, int]]) -> None:
     keys, sequences = [row[0] for row in rows], [row[1] for row in rows]
     zeros = [0] * len(rows)
     block = DataBlock(b"".join(encode_rows(0, keys, [b""] * len(rows), zeros, zeros, sequences)))

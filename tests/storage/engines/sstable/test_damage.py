@@ -103,7 +103,7 @@ def assert_refused(data: bytes, place: Place = PLACE) -> Corruption:
 
 
 @pytest.mark.parametrize("compression", ["none", "zlib", ZSTD])
-def test_r1_a_flipped_bit_of_any_byte_is_found_without_verify(compression: str) -> None:
+def test_a_flipped_bit_of_any_byte_is_found_without_verify(compression: str) -> None:
     data = small_table(compression)
     starts = [0, *(handle.offset for handle in handles_of(data)), len(data) - FOOTER_SIZE]
     table = open_table(data, verify=True)
@@ -122,7 +122,7 @@ def test_r1_a_flipped_bit_of_any_byte_is_found_without_verify(compression: str) 
 
 
 @pytest.mark.parametrize("length", [2, 4, 40, 300])
-def test_r1_wiped_stretches_are_found(length: int) -> None:
+def test_wiped_stretches_are_found(length: int) -> None:
     data = small_table()
     for at in range(len(data) - length):
         for fill in (b"\x00", b"\xff"):
@@ -131,7 +131,7 @@ def test_r1_wiped_stretches_are_found(length: int) -> None:
                 assert_refused(wiped)
 
 
-def test_r2_every_truncation_and_every_addition_is_found() -> None:
+def test_every_truncation_and_every_addition_is_found() -> None:
     data = small_table()
     for size in range(len(data)):
         assert_refused(data[:size])
@@ -158,7 +158,7 @@ def test_damage_costs_no_memory(compression: str) -> None:
     assert peak < 2**20
 
 
-def test_t1_exchanged_blocks_are_found() -> None:
+def test_exchanged_blocks_are_found() -> None:
     rows = [(0, b"%02d" % n, b"value %02d" % n, 0, 0) for n in range(20)]
     data, _ = make_table(rows, block_bytes=64)
     blocks = handles_of(data)[:-3]
@@ -173,7 +173,7 @@ def test_t1_exchanged_blocks_are_found() -> None:
         assert_refused(bytes(swapped))
 
 
-def test_t1_a_block_of_another_file_or_store_is_found() -> None:
+def test_a_block_of_another_file_or_store_is_found() -> None:
     data = small_table()
     for place in (Place(NUMBER + 1, STORE_ID), Place(NUMBER, b"another store id")):
         other = small_table(place=place)
@@ -192,7 +192,7 @@ def test_a_foreign_or_renamed_table_is_called_that() -> None:
     assert "not a table" in str(assert_refused(b"#!/bin/sh\n" * 30))
 
 
-def test_t2_a_newer_format_is_refused_as_newer_only_where_it_is_intact() -> None:
+def test_a_newer_format_is_refused_as_newer_only_where_it_is_intact() -> None:
     data = small_table()
     for at, message in ((8, "format version 2"), (10, "checksum kind 2")):
         header = bytearray(data[: HEADER_SIZE - 4])
@@ -466,7 +466,7 @@ def test_unknown_named_blocks_are_passed_by_but_verified() -> None:
         (0, b""),
     ],
 )
-def test_t3_a_block_inflates_to_what_it_says_or_not_at_all(raw_size: int, body: bytes) -> None:
+def test_a_block_inflates_to_what_it_says_or_not_at_all(raw_size: int, body: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(ValueError, match="inflate"):
@@ -478,7 +478,7 @@ def test_t3_a_block_inflates_to_what_it_says_or_not_at_all(raw_size: int, body: 
     assert peak < 2 * min(raw_size, 10_000_001) + 200_000
 
 
-def test_t3_a_block_as_dense_as_deflate_allows_is_read() -> None:
+def test_a_block_as_dense_as_deflate_allows_is_read() -> None:
     data, _ = make_table(
         [(0, b"k", bytes(30_000_000), 0, 0)], compression="zlib", compression_level=9
     )
@@ -510,7 +510,7 @@ def test_a_block_must_be_what_is_looked_for(block: memoryview, message: str) -> 
         unseal_block(block, DATA, 5)
 
 
-def test_b1_a_data_block_has_no_bytes_without_a_meaning() -> None:
+def test_a_data_block_has_no_bytes_without_a_meaning() -> None:
     payload = b"".join(encode_rows(0, [b"a", b"b"], [b"1", b"2"], [0, 0], [0, 0], [0, 0]))
     unknown_flag = payload[:5] + b"\x08" + payload[6:]
     not_zero = payload[:7] + b"\x01" + payload[8:]
@@ -526,14 +526,14 @@ def test_b1_a_data_block_has_no_bytes_without_a_meaning() -> None:
     [[b"b", b"a"], [b"a", b"a"], [b""], [b"\xff"]],
     ids=["order", "twice", "empty", "not-utf-8"],
 )
-def test_b1_a_map_has_one_order_and_no_name_twice(names: list[bytes]) -> None:
+def test_a_map_has_one_order_and_no_name_twice(names: list[bytes]) -> None:
     pairs = b"".join(struct.pack("<HBI", len(name), 2, 1) + name + b"v" for name in names)
 
     with pytest.raises(ValueError, match=r"out of order|utf-8"):
         decode_map(memoryview(struct.pack("<I", len(names)) + pairs))
 
 
-def test_b2_offsets_that_go_back_cannot_multiply_a_block() -> None:
+def test_offsets_that_go_back_cannot_multiply_a_block() -> None:
     rows, size = 2000, 1000
     ends = struct.pack(f"<{rows}I", *([size, 0] * (rows // 2 - 1)), 0, size)
     keys = struct.pack(f"<{rows}I", *range(2, 2 * rows + 1, 2))
@@ -645,7 +645,7 @@ def mutations(data: bytes, generator: random.Random) -> Iterator[bytes]:
         yield bytes(mutant)
 
 
-def test_b2_fuzzed_payloads_are_refused_or_mean_what_they_say() -> None:
+def test_fuzzed_payloads_are_refused_or_mean_what_they_say() -> None:
     generator = random.Random(SEED)
     sources = [(read, mutations(data, generator)) for read, data in seeds()]
     accepted, refused = Counter[str](), Counter[str]()

@@ -54,7 +54,7 @@ def make_filter(keys: list[bytes], keyspace: int = 0, bits: int = BITS) -> Filte
     st.dictionaries(st.integers(0, 255), st.sets(st.binary(max_size=20), min_size=1), min_size=1),
     st.integers(1, MAX_BITS_PER_KEY),
 )
-def test_f1_no_key_is_denied(keys: dict[int, set[bytes]], bits: int) -> None:
+def test_no_key_is_denied(keys: dict[int, set[bytes]], bits: int) -> None:
     builder = FilterBuilder()
     for keyspace, found in sorted(keys.items()):
         builder.add(keyspace, sorted(found), distinct=True)
@@ -79,7 +79,7 @@ SHAPES: dict[str, Callable[[int], bytes]] = {
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_f1_about_one_of_a_hundred_other_keys_passes_whatever_keys_look_like(shape: str) -> None:
+def test_about_one_of_a_hundred_other_keys_passes_whatever_keys_look_like(shape: str) -> None:
     keys = list(map(SHAPES[shape], range(20_000)))
     present, absent = keys[::2], keys[1::2]
     made = make_filter(present)
@@ -100,7 +100,7 @@ def test_more_bits_let_fewer_pass(bits: int, most: float) -> None:
     assert most / 4 < passed / 10_000 < most
 
 
-def test_f2_hashes_and_bits_never_change() -> None:
+def test_hashes_and_bits_never_change() -> None:
     assert key_hash(0, b"apple") == 0xA92ED050 * 0x9E3779B97F4A7C15 % 2**64
     assert key_hash(255, b"") == 255 * 0x9E3779B97F4A7C15 % 2**64
     for keyspace, key in [(0, b""), (3, b"apple"), (15, bytes(40)), (255, b"\xff" * 9)]:

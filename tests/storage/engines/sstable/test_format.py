@@ -138,5 +138,5 @@ def test_the_golden_table_with_zstd_is_readable_for_ever() -> None:
 @pytest.mark.parametrize(
     "pairs", [{}, {"a": 0}, {"b": b"", "a": -1}, {"é": b"\xff" * 300, "x" * 65535: 2**63 - 1}]
 )
-def test_b1_maps_come_back_as_they_were(pairs: dict[str, int | bytes]) -> None:
+def test_maps_come_back_as_they_were(pairs: dict[str, int | bytes]) -> None:
     assert decode_map(memoryview(encode_map(pairs))) == pairs

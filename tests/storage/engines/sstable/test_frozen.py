@@ -41,7 +41,7 @@ def test_rows_come_in_key_order_whatever_keys_have_in_common(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_z1_copies_of_rows_are_frozen_where_the_map_goes_on(seed: int) -> None:
+def test_copies_of_rows_are_frozen_where_the_map_goes_on(seed: int) -> None:
     rng = random.Random(seed)
     packed = Packed(Entry)
     held = {rng.randbytes(rng.randrange(40)): some_value(rng) for _ in range(900)}
@@ -86,7 +86,7 @@ def test_no_rows() -> None:
     assert (rows.count, rows.plain_stop(0), rows.columns(0, 0)) == (0, 0, ([], []))
 
 
-def test_z2_a_row_is_plain_up_to_a_size_and_as_bytes() -> None:
+def test_a_row_is_plain_up_to_a_size_and_as_bytes() -> None:
     held = {b"d": b"1234", b"a": b"123", b"b": b"", b"c": ("an", "entry"), b"e": b"123"}
 
     rows = FrozenRows(held, 4, nothing)

@@ -103,7 +103,7 @@ def test_the_bytes_are_those_of_columns_where_room_ends(rows: int, block_bytes: 
         pytest.param(0, 1, b"a", id="the last one again"),
     ],
 )
-def test_w1_rows_are_refused(keyspace: int, sequence: int, last: bytes | None) -> None:
+def test_rows_are_refused(keyspace: int, sequence: int, last: bytes | None) -> None:
     writer = begun(TableOptions(block_bytes=1), MemoryEnv())
     if last is not None:
         writer.add(0, last, b"", sequence=1)

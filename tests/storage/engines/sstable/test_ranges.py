@@ -26,7 +26,7 @@ def range_deletions(draw: st.DrawFn) -> RangeDeletion:
 
 @settings(max_examples=deep(200))
 @given(st.lists(range_deletions(), min_size=1, max_size=20))
-def test_d1_what_was_encoded_is_decoded_and_no_key_is_lost(ranges: list[RangeDeletion]) -> None:
+def test_what_was_encoded_is_decoded_and_no_key_is_lost(ranges: list[RangeDeletion]) -> None:
     payload = encode_ranges(ranges)
     decoded = decode_ranges(memoryview(payload))
 

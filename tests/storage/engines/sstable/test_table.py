@@ -210,7 +210,7 @@ def test_rows_added_one_by_one_give_the_same_bytes() -> None:
     ids=["key", "keyspace", "twice", "sequence-twice", "sequence-up"],
 )
 @pytest.mark.parametrize("together", [True, False])
-def test_w1_rows_out_of_order_are_refused(first: Version, second: Version, together: bool) -> None:
+def test_rows_out_of_order_are_refused(first: Version, second: Version, together: bool) -> None:
     writer = TableWriter(MemoryEnv().open("/t", write=True, create=True), *PLACE)
 
     with pytest.raises(InvalidArgument, match="out of order"):
@@ -281,7 +281,7 @@ def test_a_finished_writer_takes_nothing_more() -> None:
 
 
 @pytest.mark.parametrize("failing", ["write", "write_back"])
-def test_w3_a_failed_write_ends_the_writer(failing: str) -> None:
+def test_a_failed_write_ends_the_writer(failing: str) -> None:
     env = MemoryEnv()
     file = env.open("/t", write=True, create=True)
     writer = TableWriter(file, *PLACE)
@@ -319,7 +319,7 @@ def test_a_value_larger_than_a_block_is_alone_in_its_block() -> None:
     assert sum(sizes) == 100
 
 
-def test_w2_long_keys_share_blocks_so_that_the_index_stays_small() -> None:
+def test_long_keys_share_blocks_so_that_the_index_stays_small() -> None:
     prefix = b"p" * 8000
     rows = [(0, prefix + b"%06d" % n, b"v" * (n % 3000), 0, 0) for n in range(300)]
     data, _ = make_table(rows, block_bytes=4096)
@@ -331,7 +331,7 @@ def test_w2_long_keys_share_blocks_so_that_the_index_stays_small() -> None:
     assert table.get(0, rows[77][1]) == rows[77]
 
 
-def test_w2_a_writer_keeps_a_block_and_not_the_table(tmp_path: object) -> None:
+def test_a_writer_keeps_a_block_and_not_the_table(tmp_path: object) -> None:
     env = posix_env()
     file = env.open(f"{tmp_path}/t.sst", write=True, create=True)
     writer = TableWriter(file, NUMBER, STORE_ID)

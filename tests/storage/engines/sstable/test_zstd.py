@@ -44,7 +44,7 @@ def no_zstd(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @needs_zstd
 @pytest.mark.parametrize("level", [1, 3, 19])
-def test_t3_what_any_level_makes_is_read(level: int) -> None:
+def test_what_any_level_makes_is_read(level: int) -> None:
     # Larger than the window, and as dense as zstd gets.
     rows = [*ROWS, (1, b"k", bytes(30_000_000), 0, 0)]
 
@@ -150,7 +150,7 @@ FORGERIES: dict[str, tuple[int, Callable[[], bytes]]] = {
 
 @needs_zstd
 @pytest.mark.parametrize("name", FORGERIES)
-def test_t3_a_frame_makes_what_its_block_says_or_nothing(name: str) -> None:
+def test_a_frame_makes_what_its_block_says_or_nothing(name: str) -> None:
     raw_size, make = FORGERIES[name]
     block = sealed(DATA, 2, raw_size, make())
     tracemalloc.start()
@@ -174,7 +174,7 @@ def test_a_frame_of_no_bytes_is_an_empty_payload() -> None:
 
 
 @needs_zstd
-def test_t3_mutated_frames_with_right_checksums_are_refused_or_as_long_as_they_say() -> None:
+def test_mutated_frames_with_right_checksums_are_refused_or_as_long_as_they_say() -> None:
     generator = random.Random(7)
     plain = b"".join(b"user:%06d:name=%d;" % (n, n * n) for n in range(400))
     body = load_zstd().compress(plain, 1)
