@@ -1,11 +1,11 @@
 """Scheduled backups: when the next one is due, and how the last one went.
 
-Owns the schedule and its figures; the backups are tools/series.py's.
+A failed backup does not affect clients. It is reported in the log, in INFO and in the metrics, and
+is tried again after RETRY_S, or when the next one is due if that is sooner.
 
-J1  a backup that fails changes nothing for clients: it is told of in the log, in INFO and in the
-    metrics, and tried again after RETRY_S, or when the next one is due if that is sooner.
-
-Threading: tick() on the node's thread, the work in env's; what they share is set in one step.
+Not here: making a backup (storage/tools/series.py).
+Threading: tick() runs on the node's thread, the backup in a background thread. Each field that they
+share is set by a single assignment.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ RETRY_S: Final = 300
 
 
 class Backups:
-    """What --backup-every asks for."""
+    """Starts a backup at the interval given by --backup-every."""
 
     def __init__(self, store: Store, settings: Settings, env: Env) -> None:
         self.every_s: int = settings.backup_every_s
         self._store = store
         self._env = env
         self._settings = settings
-        self._due_ns = env.monotonic_ns()  # at once: what came since the last one is on one disk
+        self._due_ns = env.monotonic_ns()  # at once: writes since the last backup have no copy yet
         self._is_running = False
         self._newest: Backup | None = None
         self._count = 0
@@ -41,15 +41,19 @@ class Backups:
         self._last_error = ""
 
     def tick(self) -> None:
-        """Start the next one if it is due."""
+        """Start the next backup if it is due."""
         is_due = self.every_s and self._env.monotonic_ns() >= self._due_ns
         if is_due and not self._is_running and self._store.failure is None:
             self._is_running = True
             self._env.start("marram-backup", self._run)
 
     def figures(self) -> dict[str, Any]:
-        """every_s: 0 for never; last_ms: up to when the newest one has all, by the wall clock, or
-        0; last_error: "" where the last one went well."""
+        """Return the statistics for INFO and the metrics.
+
+        every_s: the interval; 0 if there are no scheduled backups.
+        last_ms: the wall-clock time up to which the newest backup has all writes; 0 for none.
+        last_error: "" if the last backup succeeded.
+        """
         newest = self._newest
         return {
             "every_s": self.every_s,
@@ -72,7 +76,7 @@ class Backups:
             self._newest = series.run()
             self._count += 1
             self._last_error = ""
-        except Exception as error:  # the thread's last line of defence: told, not lost
+        except Exception as error:  # nothing above this thread would report it
             if self._store.closed is not None:
                 return
             self._failures += 1

@@ -1,17 +1,18 @@
-"""Commands that wait for an element: BLPOP, BLMOVE, BZPOPMIN, XREAD BLOCK, ...
+"""Blocking commands: BLPOP, BLMOVE, BZPOPMIN, XREAD BLOCK and the like.
 
-Owns who waits for which keys, in the order of their coming; what they take is the commands'
-(commands/lists.py, sorted_sets.py, streams.py).
+A command that finds nothing is queued under each of its keys. Every write is shown to note(), which
+marks the awaited keys as ready. serve() then retries the blocked commands of each ready key.
 
-W1  a key that got elements serves those who wait for it, the first one first, right after the whole
-    command, EXEC or script that gave them, and before anybody else's next command. Of several such
-    keys, the one that got them first serves first.
-W2  what is taken for a session is a batch of its own, and its reply waits for it; what it is shown
-    waits for whatever wrote that.
-W3  a client that has disconnected takes nothing, also if the event loop has yet to report that; nor
-    does one whose time is over.
+* Blocked clients are served right after the whole command, EXEC or script that added the elements,
+  before any other command runs. Keys are served in the order in which they became ready, and the
+  clients of one key in the order in which they blocked.
+* A pop for a blocked client is a batch of its own, and the reply waits until that is committed. A
+  reply that only reads waits for the batch that wrote the data.
+* A client that has timed out or disconnected pops nothing, even if the event loop has not reported
+  the disconnect yet.
 
-Threading: the thread that owns the node.
+Not here: what each command pops (commands/lists.py, commands/sorted_sets.py, commands/streams.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _TAKES: Final = (DELETE, DELETE_RANGE, EXPIRE)
 
 
 class _Waiter:
-    """One command that waits."""
+    """One blocked command."""
 
     __slots__ = ("command", "deferred", "places", "session", "timer", "wish")
 
@@ -56,20 +57,21 @@ class _Waiter:
 
 
 class Waiting:
-    """The node's part. by_key: who waits; empty if nobody does."""
+    """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
 
     def __init__(self, node: Node) -> None:
         self.by_key: dict[Place, dict[_Waiter, None]] = {}
         self._by_session: dict[Session, _Waiter] = {}
-        self._mourned: dict[Place, int] = {}  # how many wait there who are told that a key is gone
+        self._mourned: dict[Place, int] = {}  # waiters that get an error on deletion
         self._node = node
         self._ready: dict[Place, None] = {}
         self._is_serving = False
 
     def wait_for(self, wish: Awaited, timeout: bytes) -> Any:
-        """The reply of an attempt for the session that asks, or one that comes later.
+        """Try the current session's command; if it finds nothing, block it and return a Deferred.
 
-        timeout: seconds, 0 for as long as it takes. Raises CommandError.
+        In a transaction or a script it never blocks.
+        timeout: seconds, as the client sent them; 0 for no limit. Raises CommandError.
         """
         timeout_s = score_of(timeout, "ERR timeout is not a float or out of range")
         if timeout_s < 0:
@@ -80,7 +82,7 @@ class Waiting:
         reply = self._try(session, wish, wish.keys)
         if not _is_nothing(reply) or node.transactions.execution is not None:
             return reply
-        assert node.notices.command is not None, "of the command that runs"
+        assert node.notices.command is not None, "the running command was recorded"
         waiter = _Waiter(session, wish, node.notices.command)
         self._by_session[session] = waiter
         for place in waiter.places:
@@ -96,25 +98,25 @@ class Waiting:
         return waiter.deferred
 
     def note(self, changes: Iterable[Change]) -> None:
-        """Changes are about to be made: some of them may be what somebody waits for."""
+        """Mark the awaited keys that these changes affect as ready. Call it before the write."""
         for change in changes:
             for place in places_of(change, self.by_key):
                 if change[0] not in _TAKES or place in self._mourned:
                     self._ready[place] = None
 
     def note_all(self) -> None:
-        """Whatever is awaited may have changed."""
+        """Mark every awaited key as ready."""
         self._ready.update(dict.fromkeys(self.by_key))
 
     def serve(self) -> None:
-        """Give what came to those who wait for it (W1)."""
+        """Retry the commands that are blocked on the ready keys."""
         if not self._ready or self._is_serving or self._node.transactions.execution is not None:
             return
         node = self._node
         before = node.session, node.waits_for
         self._is_serving = True
         try:
-            while self._ready:  # what is moved on may be what others wait for
+            while self._ready:  # serving BLMOVE can make another key ready
                 place = next(iter(self._ready))
                 del self._ready[place]
                 for waiter in list(self.by_key.get(place, ())):
@@ -125,26 +127,26 @@ class Waiting:
             node.session, node.waits_for = before
 
     def drop(self, session: Session) -> None:
-        """A session ended (W3)."""
+        """Forget the blocked command of a session that ended."""
         waiter = self._by_session.get(session)
         if waiter is not None:
             self._forget(waiter)
 
     def end_all(self) -> None:
-        """The server stops: for everybody the time is over."""
+        """Time out every blocked command, because the server is stopping."""
         for waiter in list(self._by_session.values()):
             self._end(waiter, NULL_ARRAY)
 
     def end_writers(self) -> None:
-        """No writes are taken any more."""
+        """Fail the blocked commands that write, because this node no longer accepts writes."""
         for waiter in list(self._by_session.values()):
             if waiter.command[0].writes:
                 self._end(waiter, ErrorReply(NO_MORE_WRITES))
 
     def end_moved(self, left: Slots) -> None:
-        """Keys went to another group: whoever waits for one of them is sent there.
+        """Rerun the commands whose keys moved to another shard, so that they are redirected.
 
-        left: the slots that are still here.
+        left: the slots that this shard still has.
         """
         for waiter in list(self._by_session.values()):
             if not all(slot_of(key) in left for _, key in waiter.places):
@@ -154,14 +156,14 @@ class Waiting:
     # -- private -----------------------------------------------------------------------------------
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
-        """Give one who waits what it can take; whether there is anything, for whomever it is."""
+        """Retry one blocked command. Return whether the key existed, so that others may try too."""
         node, wish, view = self._node, waiter.wish, waiter.session.view
         node.session, node.waits_for, node.notices.command = waiter.session, 0, waiter.command
         view.begin(node.now_ms)
         held = view.stored(key)
         if held is not None and entry_of(held).type == wish.type:
             if not waiter.session.is_connected():
-                return True  # the loop will report its end, which ends its wait (W3)
+                return True  # the loop will report the disconnect, which ends the wait
             try:
                 reply = self._try(waiter.session, wish, [key])
             except Exception as error:

@@ -1,19 +1,20 @@
-"""Who is connected, and CLIENT UNBLOCK and PAUSE.
+"""The connected clients, and commands that are held back: CLIENT PAUSE and CLIENT UNBLOCK.
 
-Owns the sessions by id and what is held back; not what a session is (session.py) nor its socket.
+Four independent conditions hold a command back:
 
-Four things hold commands back, each for itself: a pause, which somebody asked for and which ends
-at its time or by UNPAUSE; the stall of writes, which lasts while the store cannot keep up
-(upkeep.py); in an elected group, that nobody leads (replication/membership.py); and that the keys
-of a command are on their way to another group (cluster/shard.py).
+    pause         CLIENT PAUSE, until its timeout or CLIENT UNPAUSE
+    write stall   while the storage engine can't keep up (stalls.py)
+    no leader     while this node's shard has none (server/cluster/membership.py)
+    slot move     while the command's keys are moving to another shard (server/cluster/shard.py)
 
-L1  ids are never reused while the node lives.
-L2  held commands run in the order they came, once nothing holds them, each session's first; what
-    a session sends after a held command waits behind it (the shell's duty: Deferred).
-L3  a command that is held does not run once its client sends no more: mostly it is gone, and has
-    tried again elsewhere.
+Held commands run in their order of arrival once no condition applies to them. A session has one at
+most: its reply is a Deferred, so the listener runs nothing else of that session in the meantime.
 
-Threading: the thread that owns the node.
+A held command never runs after its client has stopped sending. Such a client has usually
+disconnected, and has retried the command elsewhere.
+
+Not here: a session's state (session.py) and its socket (server/listeners/).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from marram.server.node.loop import Loop, Timer
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
 
-_UNPAUSE: Final = "client|unpause"  # goes through a pause, or ALL could not be ended
+_UNPAUSE: Final = "client|unpause"  # is never paused, or CLIENT PAUSE ALL could not be ended
 
 _NOT_RUN: Final = "UNBLOCKED the command had to wait, and was not run"
 
@@ -41,7 +42,7 @@ Resume = Callable[[Session, list[bytes], Deferred], None]
 
 
 class Clients:
-    """Everybody connected."""
+    """The open sessions by id, and their held commands."""
 
     def __init__(
         self, env: Env, loop: Loop, resume: Resume, settle: Settle, on_pause: Callable[[], None]
@@ -58,7 +59,7 @@ class Clients:
         self.stalled: bool = False
         self.is_leaderless: bool = False
         self.is_moving: Callable[[Session, Row, list[bytes]], bool] | None = None
-        """Whether a command waits for its keys to arrive elsewhere; None: none do."""
+        """Whether a command must wait for a slot move to end. None while no slots are moving."""
         self._is_paused = False
         self._pause_ends_ns = 0
         self._pause_writes_only = False
@@ -73,17 +74,17 @@ class Clients:
         return len(self._sessions)
 
     def next_id(self) -> int:
-        """An id for a new session (L1)."""
+        """Return an id for a new session. Ids are never reused while the node runs."""
         self._next_id += 1
         return self._next_id - 1
 
     def add(self, session: Session) -> None:
-        """A client came."""
+        """Register a new session."""
         self._sessions[session.id] = session
         self.opened += 1
 
     def remove(self, session: Session) -> bool:
-        """A client left; False where it had before. What it waits for ends once it is away."""
+        """Unregister a session; False if it was not registered. Its wait is cancelled soon."""
         waiting = session.blocked
         if waiting is not None and self._held.pop(waiting, None) is None:
             self._loop.call_soon_threadsafe(partial(_forget, waiting))
@@ -94,7 +95,7 @@ class Clients:
         return self._sessions.get(session_id)
 
     def unblock(self, session: Session, *, with_error: bool) -> bool:
-        """End a waiting command, as if its time were over or with an error."""
+        """End a blocked command with a timeout or an error. Return False if none is blocked."""
         waiting = session.blocked
         if waiting is None or waiting.on_cancel is None:
             return False
@@ -102,7 +103,7 @@ class Clients:
         return True
 
     def give_up(self, session: Session) -> None:
-        """End what a client waits for that sends no more; what was held back does not run (L3)."""
+        """End the wait of a client that has stopped sending. A held command fails unrun."""
         waiting = session.blocked
         if waiting is not None and self._held.pop(waiting, None) is not None:
             self._settle(waiting, ErrorReply(_NOT_RUN))
@@ -113,11 +114,11 @@ class Clients:
 
     @property
     def paused(self) -> bool:
-        """Whether anything is held back."""
+        """Whether there is a pause or a write stall, or the shard has no leader."""
         return self._is_paused or self.stalled or self.is_leaderless
 
     def pause(self, duration_ms: int, *, writes_only: bool) -> None:
-        """Hold commands back for a while; the longer and stricter of two pauses holds."""
+        """Hold commands back for a while. Two pauses merge: the later end, the stricter mode."""
         ends_ns = self._env.monotonic_ns() + duration_ms * 1_000_000
         if self._is_paused:
             writes_only = writes_only and self._pause_writes_only
@@ -129,7 +130,7 @@ class Clients:
         self._on_pause()
 
     def unpause(self) -> None:
-        """End the pause; what a stall holds, too, waits on (L2)."""
+        """End the pause. Commands that another condition holds keep waiting."""
         if not self._is_paused:
             return
         self._is_paused = False
@@ -140,7 +141,7 @@ class Clients:
         self.release()
 
     def stall(self, stalled: bool) -> None:
-        """Hold commands that write to the store, or end that; what a pause holds waits on (L2)."""
+        """Begin or end a write stall. Commands that another condition holds keep waiting."""
         if stalled != self.stalled:
             self.stalled = stalled
             self._on_pause()
@@ -148,7 +149,7 @@ class Clients:
                 self.release()
 
     def await_leader(self, is_leaderless: bool) -> None:
-        """Hold what reads or writes data until somebody leads, or end that."""
+        """Begin or end holding the commands that read or write data, for lack of a leader."""
         if is_leaderless != self.is_leaderless:
             self.is_leaderless = is_leaderless
             self._on_pause()
@@ -175,7 +176,7 @@ class Clients:
         return False
 
     def hold(self, session: Session, row: Row, args: list[bytes]) -> Deferred:
-        """Keep a command until nothing holds it."""
+        """Keep a command until no condition holds it back; return its deferred reply."""
         deferred = session.blocked = Deferred()
 
         def over(reply: object) -> None:
@@ -186,7 +187,7 @@ class Clients:
         return deferred
 
     def release(self) -> None:
-        """Have what nothing holds any more run, soon: not within the command that ended it (L2)."""
+        """Schedule the held commands that may run now. They never run inside the caller."""
         if not self._releasing:
             self._releasing = True
             self._loop.call_soon_threadsafe(self._release)
@@ -196,8 +197,8 @@ class Clients:
         for deferred, (session, row, args) in list(self._held.items()):
             if session.id not in self._sessions:
                 self._held.pop(deferred, None)
-            # One that was resumed may end another, or begin another pause.
-            # Nor does one run whose client's end the loop has yet to report (L3).
+            # Check each command afresh: one that ran may have closed a session or begun a pause.
+            # is_connected() catches a disconnect that the loop has not reported yet.
             elif (
                 deferred in self._held
                 and not self.holds(session, row, args)
@@ -221,6 +222,6 @@ class Clients:
 
 
 def _forget(waiting: Deferred) -> None:
-    """End a wait whose client has left: a timer, or a list of those who wait, would keep it."""
+    """Cancel the wait of a client that left; a timer or a wait list would keep it alive."""
     if not waiting.done and waiting.on_cancel is not None:
         waiting.on_cancel(False)

@@ -1,8 +1,8 @@
-"""COMPACT's work: compacting on demand, and pausing what an engine does of its own accord.
+"""The work behind COMPACT: manual compaction, and pausing the automatic ones.
 
-Owns which engine can do what, and how that is told; the compactions are the engine's.
+Owns what each engine supports, and the replies. Not here: compaction itself (storage/engines/lsm/).
 
-Threading: the thread that owns the node; run() in env's threads.
+Threading: the node's thread; run() in a background thread.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PAUSED = "compactions are paused; COMPACT RESUME lets them go on"
 
 
 class Compaction:
-    """One store's."""
+    """Controls the compactions of one store."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -27,13 +27,13 @@ class Compaction:
         self._is_running = False
 
     def check(self) -> None:
-        """Whether run() would be refused now. Raises CommandError."""
+        """Raise CommandError if compactions are paused, so that run() would be refused."""
         compactor = self._store.engine.compactor
         if compactor is not None and compactor.paused:
             raise CommandError(f"ERR {PAUSED}")
 
     def run(self, where: Range | None) -> str:
-        """Compact everything, or a range; returns what was done, for people. Blocks.
+        """Compact a key range, or everything if `where` is None. Blocks; returns a status line.
 
         Raises CommandError, and what Store.compact() raises.
         """
@@ -50,7 +50,7 @@ class Compaction:
         return "OK"
 
     def set_paused(self, paused: bool) -> None:
-        """Pause or resume what the engine does of its own accord. Raises CommandError."""
+        """Pause or resume automatic compactions. Raises CommandError: the engine has no tables."""
         compactor = self._store.engine.compactor
         if compactor is None:
             raise CommandError(f"ERR {NO_TABLES}: nothing runs that could be paused")
@@ -60,7 +60,7 @@ class Compaction:
             compactor.resume()
 
     def status(self) -> dict[bytes, Any]:
-        """What runs, and what is owed; bytes and rows of tables."""
+        """Return COMPACT STATUS: running compactions, their progress, and the compaction debt."""
         found: dict[bytes, Any] = {b"engine": self._store.engine.name.encode()}
         lsm = self._store.engine.stats().get("lsm")
         if lsm is None:

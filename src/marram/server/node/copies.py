@@ -1,14 +1,13 @@
-"""SYNC's answer: all data as an RDB file, for Redis's tools.
+"""SYNC: sending all data to a client as an RDB file, for Redis's tools. MIGRATE starts here too.
 
-Owns the way of the file to a client, and where MIGRATE begins (migration.py); the file's bytes are
-storage/interchange/rdb_file.py's.
+The file is a point-in-time snapshot, and none of it is sent before that position is committed.
 
-S1  a file shows one position, and none of it leaves before that is committed.
-S2  it is made in pieces, beside the node's thread: the next one once the client took most of the
-    last. So a file costs the memory of some pieces and of the value that is written.
-S3  the state that was pinned for it is let go whichever way it ends.
+A background thread encodes the file piece by piece, and starts a piece only when the client has
+received most of the earlier ones. So a transfer needs memory for a few pieces and for the value
+that is being encoded. The snapshot is released however the transfer ends.
 
-Threading: the thread that owns the node; jobs in Work's.
+Not here: the file format (storage/interchange/rdb_file.py), and the work of MIGRATE (migration.py).
+Threading: the node's thread; the pieces are encoded in the thread of a Work.
 """
 
 from __future__ import annotations
@@ -39,43 +38,46 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 UNSENT_BYTES: Final = 256 << 10
-"""With more than this on its way to a client, no further piece is made (S2)."""
-_LOOK_S: Final = 0.002  # how often a client is looked at that takes nothing
-_KEYS: Final = 32  # read at once
+"""No further piece is encoded while more than this waits to be sent to the client."""
+_LOOK_S: Final = 0.002  # how often to check whether a slow client has caught up
+_KEYS: Final = 32  # read from the snapshot at a time
 
 
 class Target(Protocol):
-    """A connection to another server, for a thread that may block."""
+    """A blocking connection to another server, for use in a background thread."""
 
     def exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
-        """The replies to some commands. Raises OSError, ProtocolError."""
+        """Send commands and return their replies. Raises OSError, ProtocolError."""
         ...
 
     def close(self) -> None:
-        """End it; idempotent."""
+        """Close the connection. Idempotent."""
         ...
 
 
 class Copies:
-    """The node's part. connect: connect(host, port, timeout_s) gives a Target or raises OSError."""
+    """Starts SYNC and MIGRATE.
+
+    connect: set by the server. connect(host, port, timeout_s) returns a Target or raises OSError.
+    """
 
     def __init__(self, node: Node) -> None:
         self.connect: Callable[[str, int, float], Target] | None = None
         self._node = node
 
     def send_file(self, session: Session, wishes: frozenset[bytes], *, head: bytes) -> Deferred:
-        """Send a file behind `head`, then end the connection. wishes: commands/copying.py's."""
+        """Send `head` and the file, then close the connection. wishes: set by REPLCONF."""
         return _File(self._node, session, wishes, head).deferred
 
     def migrate(self, session: Session, move: Move) -> Deferred:
-        """Move keys to another server."""
+        """Move keys to another server. Raises CommandError if this one can't open connections."""
         if self.connect is None:
-            raise CommandError("ERR this server connects to no others")
+            raise CommandError("ERR this server cannot connect to other servers")
         return Migration(self._node, self.connect, session, move).deferred
 
 
 class _File:
-    """One on its way."""
+    """One RDB file that is being sent."""
 
     def __init__(self, node: Node, session: Session, wishes: frozenset[bytes], head: bytes) -> None:
         self.deferred = Deferred()
@@ -97,16 +99,16 @@ class _File:
             self._mark = node.env.random_bytes(20).hex().encode()
             self._push(head + b"$EOF:%b\r\n" % self._mark)
             self._go_on()
-        else:  # it is made twice, as its length comes first
+        else:  # the length comes first, so the file is encoded twice
             self._work.do(
                 lambda: head + b"$%d\r\n" % sum(map(len, file())), self._took
             )  # fmt: skip
 
     def _push(self, data: bytes) -> None:
-        self._session.push(Unframed(data), self._pin.position)  # S1
+        self._session.push(Unframed(data), self._pin.position)  # sent once that is committed
 
     def _took(self, piece: bytes | Exception | None) -> None:
-        """A piece was made, or there is none any more."""
+        """Send a piece that was encoded. None is the end of the file."""
         if isinstance(piece, bytes):
             self._push(piece)
             self._go_on()
@@ -118,7 +120,7 @@ class _File:
         self._end()
 
     def _go_on(self) -> None:
-        """Have the next piece made, if the client took the last ones."""
+        """Start encoding the next piece, as soon as the client has caught up."""
         node, session = self._node, self._session
         if node.closed or node.clients.get(session.id) is not session:
             self._end()
@@ -129,14 +131,14 @@ class _File:
 
     def _end(self) -> None:
         self._pieces = iter(())
-        self._node.store.release(self._pin)  # S3
+        self._node.store.release(self._pin)
         close = self._session.close
         self._node.settle(self.deferred, NO_REPLY)
         close()
 
 
 def _rows(node: Node, pin: Pin, now_ms: int, ahead_ms: int) -> Iterator[Row]:
-    """All keys of a state that this server has to show, one by one."""
+    """Yield every key of a snapshot that is in a slot which this server serves."""
     store, served = node.store, node.store.served
     for database in range(DATABASES):
         for rows in pin.scan(database, b"", None, now_ms, chunk=_KEYS, lock=store.lock):

@@ -1,10 +1,8 @@
-"""Deferred: a reply that comes later.
+"""Deferred: a reply that comes later. It is a minimal future.
 
-Owns one value and whom to tell; not when it comes.
+A Deferred is resolved at most once, and calls each of its callbacks once.
 
-F1  it is resolved at most once; on_done() calls back once, at once where the reply is there.
-
-Threading: the thread that owns the node.
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -13,14 +11,17 @@ from collections.abc import Callable
 from typing import Any, Final
 
 UNBLOCKED: Final = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
-"""What on_cancel(True) has the client told."""
+"""The error that the client gets after on_cancel(True)."""
 
 
 class Deferred:
-    """What execute() returns for a command that takes its time.
+    """What execute() returns for a command that can't be answered yet.
 
-    The shell takes no further command of the session until it is done: replies keep their order.
-    reply, waits_for: set once done; as execute()'s value and Node.waits_for.
+    The listener runs no further command of the session until it is done, so replies stay in order.
+
+    reply: once it is done, the reply.
+    waits_for: once it is done, the position that must be committed before the reply is sent.
+    on_cancel: on_cancel(with_error) ends the wait early (CLIENT UNBLOCK); None if nothing can.
     """
 
     __slots__ = ("_then", "done", "on_cancel", "reply", "waits_for")
@@ -33,14 +34,14 @@ class Deferred:
         self._then: list[Callable[[Any], None]] = []
 
     def on_done(self, then: Callable[[Any], None]) -> None:
-        """Have then(reply) called when the reply is there (F1)."""
+        """Call then(reply) when the reply is there; at once if it is there already."""
         if self.done:
             then(self.reply)
         else:
             self._then.append(then)
 
     def resolve(self, reply: Any, waits_for: int = 0) -> None:
-        """Say what the reply is; later calls change nothing (F1)."""
+        """Set the reply and run the callbacks. Later calls do nothing."""
         if self.done:
             return
         self.done = True

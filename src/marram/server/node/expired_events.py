@@ -1,10 +1,11 @@
-"""Removals: telling of what no command takes away: keys and fields that expire, evicted keys.
+"""Events for deletions that no command makes: expired keys and hash fields, and evicted keys.
 
-Owns who is to hear of them: subscribers of keyspace notifications, clients that cache, WATCH; not
-which keys go (store/expiry.py, store/eviction.py).
+The store calls this module just before it writes such a deletion. The event is passed on to
+keyspace notifications, client-side caches, WATCH and blocked commands.
 
-Threading: expired(), fields_expired() and evicted() under the store's lock, from any thread; the
-rest on the thread that owns the node.
+Not here: which keys are deleted (storage/store/expiry.py, storage/store/eviction.py).
+Threading: expired(), fields_expired() and evicted() are called under the store's lock, from any
+thread. The rest runs on the node's thread.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Removals:
-    """The node's part."""
+    """Receives the store's expiry and eviction callbacks."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -27,13 +28,13 @@ class Removals:
         node.store.expiry.tell_fields = self.fields_expired
 
     def listen(self) -> None:
-        """See whether anybody is to be told of keys whose deadlines pass."""
+        """Register for expired keys if notifications or client-side caches need them, else not."""
         node = self._node
         wanted = "x" in node.notices.classes or bool(node.tracking.by_session)
         node.store.expiry.tell = self.expired if wanted else None
 
     def expired(self, keys: list[tuple[int, bytes]]) -> None:
-        """Keys are about to be deleted, for their deadlines have passed."""
+        """Called before expired keys are deleted. keys: (keyspace, key) pairs."""
         node = self._node
         if "x" in node.notices.classes:
             node.notices.gone("expired", keys)
@@ -41,14 +42,14 @@ class Removals:
             node.tracking.expired(keys)
 
     def evicted(self, changes: list[Change]) -> None:
-        """These deletions are about to be written, to make room."""
+        """Called before the deletions of evicted keys are written."""
         node = self._node
         if "e" in node.notices.classes:
             node.notices.gone("evicted", [change[1:3] for change in changes])
         self._touch(changes)
 
     def fields_expired(self, changes: list[Change]) -> None:
-        """These changes are about to be written, which remove fields past their deadlines."""
+        """Called before the changes that remove expired hash fields are written."""
         node = self._node
         if "h" in node.notices.classes:
             node.notices.gone("hexpired", [change[1:3] for change in changes])
@@ -57,16 +58,16 @@ class Removals:
         self._touch(changes)
 
     def _touch(self, changes: list[Change]) -> None:
-        """Changes that no command makes are about to be written."""
+        """Pass the changes on to WATCH now, and to blocked commands and caches soon."""
         node = self._node
         if node.is_heard:
-            # Who watches one of the keys must know before the next command runs.
+            # WATCH can't wait for the loop: the next command may be EXEC.
             spaces, watches = node.store.engine.spaces, node.transactions.watches
             for session in watches.touched_by(changes, spaces, node.now_ms):
                 session.touched = True
             node.loop.call_soon_threadsafe(partial(self._tell, changes))
 
     def _tell(self, changes: list[Change]) -> None:
-        """Tell who waits for one of the keys, or caches it."""
+        """Notify the clients that are blocked on one of the keys, or cache it."""
         self._node.replicated(changes, self._node.store.last)
         self._node.waiting.serve()

@@ -1,17 +1,19 @@
-"""The change feeds that sessions read: CHANGES.
+"""The change feeds that sessions read with CHANGES.
 
-Owns which session reads which feed, and who waits for more; what a feed tells is store/feed.py's,
-the command's grammar is commands/changes.py's.
+A session has one feed at a time, which continues where the last reply ended. So a client in any
+language only has to keep the position from its last reply. If its connection breaks, any server
+that has the log can continue from there.
 
-A session has one feed at a time, and it goes on where the last answer ended. So a client in any
-language needs nothing but the position it was last given; and if its connection breaks, any server
-that has the log goes on from there.
+A reader is in one of two states:
 
-D1  who has read all there is follows the end of the log with all others (live.py). What is older is
-    read from the log, beside the node's thread unless it was written a moment ago.
-D2  an answer that waits ends by its time, by CLIENT UNBLOCK, or with its session.
+    behind      it reads the log with a Feed of its own: in a background thread, or on the node's
+                thread if it is close to the end of the log
+    following   it has caught up, and shares the decoded end of the log with the others (live.py)
 
-Threading: the thread that owns the node, but for the reading of D1.
+A request that waits for changes ends at its timeout, by CLIENT UNBLOCK, or with its session.
+
+Not here: a feed's events (storage/store/feed.py), the command (server/commands/changes.py).
+Threading: the node's thread, except for the background reads of the log.
 """
 
 from __future__ import annotations
@@ -34,19 +36,21 @@ if TYPE_CHECKING:
     from marram.server.node.session import Session
 
 _LIVE_BYTES: Final = 1 << 20
-"""How far behind the end of the log a feed may be, and still be read on the node's thread (D1)."""
+"""A feed at most this far behind the end of the log is read on the node's thread."""
 
 
 T = TypeVar("T")
 
 
 class Reading:
-    """A session's feed.
+    """The state of one session's feed.
 
-    place: up to where it was told, while it follows the end of the log; feed: how it reads what is
-    older, else None. token: what the last answer said to go on with. deferred: an answer that
-    waits, or None. is_read: beside the node's thread, now. is_late: the answer goes as soon as it
-    can.
+    feed: reads the log while the reader is behind; None while it is following.
+    place: while it is following, the position up to which it has got all events.
+    token: the cursor that the last reply gave, and that the next request should bring.
+    deferred: the pending reply, or None.
+    is_read: a background thread is reading `feed` right now.
+    is_late: reply as soon as possible, even without events.
     """
 
     __slots__ = (
@@ -68,19 +72,19 @@ class Reading:
 
     @property
     def is_copying(self) -> bool:
-        """Whether it tells of all there is, and holds a snapshot for it."""
+        """Whether it is sending the initial copy of all keys, for which it holds a snapshot."""
         return self.feed is not None and not self.feed.position
 
 
 class Feeds:
-    """The node's part. is_stopping: nobody waits any more."""
+    """The feeds of all sessions. is_stopping: the server is stopping, so no request may wait."""
 
     def __init__(self, node: Node) -> None:
         self.is_stopping: bool = False
         self._node = node
         self._readings: dict[Session, Reading] = {}
-        self._behind: dict[Reading, None] = {}  # they wait, and read from the log
-        self._following: ByPrefix[Reading] = ByPrefix()  # they wait, and have been told all
+        self._behind: dict[Reading, None] = {}  # with a pending reply, and reading the log
+        self._following: ByPrefix[Reading] = ByPrefix()  # with a pending reply, and caught up
         self._live = Live(node.store)
         self._numbers = count(1)
         self._work = Work(node.env, node.loop, "marram-changes")
@@ -94,7 +98,10 @@ class Feeds:
         return self._live.is_on or bool(self._behind)
 
     def read(self, session: Session, wanted: WantedChanges) -> Any:
-        """The next changes, once there are any, or the time is over; a Deferred, mostly."""
+        """Return the next changes, or a Deferred that resolves when there are some or on timeout.
+
+        The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone.
+        """
         reading = self._readings.get(session)
         if reading is None or reading.token != wanted.after or reading.wanted.scope != wanted.scope:
             self.drop(session)
@@ -121,33 +128,33 @@ class Feeds:
         reading.deferred = None
         self._rest(reading)
         if reading.feed is not None:
-            self._work.do(reading.feed.close, lambda _: None)  # after a reading that is under way
+            self._work.do(reading.feed.close, lambda _: None)  # after any read in flight
         if not self._readings:
             self._live.stop()
             self._node.replication.look_for_audience()
 
     def hurry(self, session: Session) -> None:
-        """Answer a session that waits: it has other rights from now on."""
+        """Answer a session's pending request now, because its permissions have changed."""
         reading = self._readings.get(session)
         if reading is not None and reading.deferred is not None:
             self._hurry(reading)
 
     def stop(self) -> None:
-        """Answer those who wait, and let nobody wait from now on."""
+        """Answer all pending requests, and let no later request wait."""
         self.is_stopping = True
         for reading in [*self._behind, *self._following]:
             self._hurry(reading)
 
     def advanced(self) -> None:
-        """More is committed, or another history is here: who waits may have an answer."""
+        """Answer the requests that can be, after a commit or after the history was replaced."""
         for reading in list(self._behind):
             self._look(reading)
         if not self._live.is_on:
             return
-        before = self._live.end  # up to there all who wait were told all
+        before = self._live.end  # every following reader has all its events up to here
         try:
             concerned = self._following.concerned(self._live.poll())
-        except (Error, OSError):  # each finds out for itself why the log does not go on
+        except (Error, OSError):  # each reader then reads the log itself, and gets the error
             self._live.stop()
             concerned = list(self._following)
         for reading in concerned:
@@ -155,7 +162,7 @@ class Feeds:
             self._look(reading)
 
     def tick(self) -> None:
-        """Every 100 ms. Copies that take too long end, as snapshots do (snapshots.py P1)."""
+        """Call every 100 ms. Ends initial copies that have exceeded the age limit of snapshots."""
         self.advanced()
         age_ms = 1000 * self._node.settings.snapshot_age_s
         for session, reading in list(self._readings.items()):
@@ -166,8 +173,10 @@ class Feeds:
     # -- private -----------------------------------------------------------------------------------
 
     def _has_come(self, place: FeedPosition) -> bool:
-        """Whether the store has a position, or never will: it takes writes itself, and has not
-        written so many.
+        """Whether there is no point in waiting for a position.
+
+        Either it is committed here, or it never will be: this server is a standalone primary, and
+        has not written that far.
         """
         store, replication = self._node.store, self._node.replication
         if place.epoch <= store.epoch and place.sequence <= store.committed:
@@ -187,7 +196,7 @@ class Feeds:
         )
 
     def _limit(self, session: Session, reading: Reading, deferred: Deferred) -> None:
-        """Have an answer end as D2 says."""
+        """Let a pending reply end at its timeout, or by CLIENT UNBLOCK."""
 
         def over() -> None:
             if reading.deferred is deferred:
@@ -195,7 +204,7 @@ class Feeds:
 
         def cancel(with_error: bool) -> None:
             if with_error:
-                self.drop(session)  # what is being read is not told: it is read again
+                self.drop(session)  # a read in flight is discarded; the next request repeats it
                 self._node.settle(deferred, ErrorReply(UNBLOCKED))
             else:
                 over()
@@ -206,14 +215,14 @@ class Feeds:
             deferred.on_done(lambda _: timer.cancel())
 
     def _hurry(self, reading: Reading) -> None:
-        """Have it answered with what there is, if only with how far it is."""
+        """Reply now with the events there are, or with only a cursor if there are none."""
         reading.is_late = True
         if reading.feed is None:
-            reading.place = self._live.end  # as it waits, there was nothing for it up to there
+            reading.place = self._live.end  # it still waits, so no event up to here was for it
         self._look(reading)
 
     def _look(self, reading: Reading) -> None:
-        """Answer if there is anything to tell, or nothing to wait for any more."""
+        """Reply if there are events, or if the request may wait no longer."""
         if reading.is_read:
             return
         if reading.feed is None:
@@ -233,23 +242,23 @@ class Feeds:
         self._work.do(lambda: feed.read(limit), told)
 
     def _told(self, reading: Reading, outcome: list[Event] | Exception) -> None:
-        """What reading the log came to."""
+        """Handle the result of a read of the log."""
         feed = reading.feed
         if reading.deferred is None or feed is None:
             return  # the session is gone
         if isinstance(outcome, Exception) or outcome or reading.is_late:
-            # A copy belongs to its session: nobody else can go on with it.
+            # An initial copy has no position: its cursor is valid in this session only.
             token = feed.position.encode() or b"copy-%d" % reading.number
             self._answer(reading, outcome, token)
         elif feed.position:
             self._catch_up(reading, read_feed_position(feed.position))
 
     def _catch_up(self, reading: Reading, place: FeedPosition) -> None:
-        """It was told all there is: have it follow the end of the log (D1)."""
+        """Switch a reader that has caught up from its own Feed to the shared end of the log."""
         if not self._live.is_on:
             outcome = _outcome(lambda: self._live.begin(place))
             if isinstance(outcome, Exception):
-                return  # the next look says why
+                return  # the next read of its own Feed reports the error
         if self._live.covers(place):
             del self._behind[reading]
             feed, reading.feed, reading.place = reading.feed, None, place
@@ -258,15 +267,15 @@ class Feeds:
             self._look_at_end(reading)
 
     def _look_at_end(self, reading: Reading) -> None:
-        """_look() of one that follows the end of the log."""
+        """_look() for a reader that is following."""
         live, (scope, limit) = self._live, (reading.wanted.scope, reading.wanted.limit)
-        if not live.covers(reading.place):  # it was away for too long
+        if not live.covers(reading.place):  # it has fallen too far behind
             self._go_back(reading, reading.place)
             self._look(reading)
             return
         try:
             events = live.since(reading.place, scope, limit)
-        except LogGone:  # which is told, or a copy begins
+        except LogGone:  # its own Feed will report that, or begin an initial copy
             self._go_back(reading, reading.place)
             self._look(reading)
             return
@@ -278,13 +287,13 @@ class Feeds:
             self._following.add(scope, reading)
 
     def _go_back(self, reading: Reading, place: FeedPosition | None) -> None:
-        """Have it read from the log. place: None for a first copy."""
+        """Give a reader a Feed of its own. place: None to begin with a copy of all keys."""
         self._rest(reading)
         wanted = reading.wanted
         reading.feed = Feed(self._node.store, wanted.scope, place, may_copy=wanted.may_copy)
 
     def _answer(self, reading: Reading, outcome: list[Event] | Exception, token: bytes) -> None:
-        """[what to go on with, [position, kind, key, value, number, type, ...]], or why not."""
+        """Resolve the pending reply with a cursor and the events, or with the error."""
         self._rest(reading)
         deferred, reading.deferred = reading.deferred, None
         if deferred is None:
@@ -297,14 +306,14 @@ class Feeds:
         self._node.settle(deferred, [token, to_fields(outcome)])
 
     def _rest(self, reading: Reading) -> None:
-        """It waits no longer."""
+        """Take a reader off the lists of pending requests."""
         self._behind.pop(reading, None)
         self._following.remove(reading.wanted.scope, reading)
 
 
 def _outcome(read: Callable[[], T]) -> T | Exception:
-    """What it gave, or raised."""
+    """Return what read() returns, or the exception that it raises."""
     try:
         return read()
-    except Exception as error:  # told to whoever asked
+    except Exception as error:  # becomes the client's error reply
         return error

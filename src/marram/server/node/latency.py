@@ -1,8 +1,8 @@
-"""Latency samples: when something took long, and how long.
+"""The samples behind the LATENCY command.
 
-Owns a ring of samples per event and the worst of each; not the measuring.
+Owns a ring of samples for each event, and each event's maximum. Not here: taking the measurements.
 
-Threading: the thread that owns the node.
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _SAMPLES: Final = 160  # per event, as in Redis
 
 
 class Latency:
-    """What LATENCY reports on. threshold_ms: samples below it are dropped; 0: nothing is kept."""
+    """The latency monitor. threshold_ms: shorter samples are dropped; 0 turns it off."""
 
     def __init__(self, threshold_ms: int) -> None:
         self.threshold_ms = threshold_ms
@@ -23,7 +23,7 @@ class Latency:
         self._worst_ms: dict[str, int] = {}
 
     def record(self, event: str, latency_ms: int, time_s: int) -> None:
-        """Add a sample, if it is long enough; two in one second become the longer one."""
+        """Add a sample that reaches the threshold. Of two in one second, the longer is kept."""
         if not 0 < self.threshold_ms <= latency_ms:
             return
         samples = self._events.setdefault(event, deque(maxlen=_SAMPLES))

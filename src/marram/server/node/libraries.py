@@ -1,17 +1,16 @@
-"""Functions: libraries in Lua that stay, and who calls what is in them.
+"""Redis Functions: the persistent Lua libraries behind FUNCTION and FCALL.
 
-Owns which libraries there are, where they are kept, and their interpreter; what a function may do
-while it runs is scripts.py's.
+All libraries are stored in one row of the store's internal keyspace (OWN_KEYSPACE), in the format
+of FUNCTION DUMP. So they are as durable as data, and replicas and backups have them too.
 
-F1  the libraries are a row in the store (coding/batch.py OWN_KEYSPACE), as FUNCTION DUMP gives
-    them: they are as durable as data, every replica has them, and so has a backup.
-F2  every command looks at that row first, and its reply waits for the row as for data. So each
-    server has the functions whose libraries it holds at that moment, and no others.
-F3  a library is taken as a whole, or with CommandError not at all.
-F4  what a library keeps in its own variables stays until the library is changed, the interpreter
-    has to be given up, or the server ends.
+Every command first reads that row, and recompiles what has changed. Its reply waits for the row to
+be committed, as for any other read. So a server always runs exactly the libraries in its store.
 
-Threading: the thread that owns the node.
+A library is loaded completely, or not at all (CommandError). Its Lua variables keep their values
+until the library is replaced, the interpreter has to be discarded, or the server stops.
+
+Not here: what a function may do while it runs (scripts.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ if TYPE_CHECKING:
 
 _ROW: Final = b"functions"
 _LOAD_NS: Final = 500_000_000
-"""How long a new library may take to name its functions."""
+"""The time limit for a new library's code to register its functions."""
 
 
 class Library(NamedTuple):
-    """text: with its first line, "#!lua name=..."."""
+    """A compiled library. text: its source, including the first line, "#!lua name=..."."""
 
     name: bytes
     text: bytes
@@ -55,16 +54,16 @@ class Library(NamedTuple):
 
 
 class Libraries:
-    """All of them, in the order in which they came."""
+    """All libraries, in the order in which they were loaded, and their Lua interpreter."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._view = node.store.view(OWN_KEYSPACE)
-        self._seen = b""  # the row that these are of:
+        self._seen = b""  # the stored row that the next two fields were built from
         self._by_name: dict[bytes, Library] = {}
         self._functions: dict[bytes, Function] = {}  # by their names in lower case
         self._lua: Lua | None = None
-        self._load_ends_ns = 0.0  # while one is loaded
+        self._load_ends_ns = 0.0  # the deadline of the load in progress; 0 if there is none
 
     def __iter__(self) -> Iterator[Library]:
         return iter(self._look().values())
@@ -74,14 +73,14 @@ class Libraries:
         return self._row() or libraries_payload([])
 
     def texts_at(self, pin: Pin) -> list[bytes]:
-        """The texts of those that a pinned state has."""
+        """Return the source of each library in a snapshot."""
         held = pin.get(OWN_KEYSPACE, _ROW)
         return [] if held is None else libraries_of(string_of(held))
 
     # -- changing ----------------------------------------------------------------------------------
 
     def load(self, text: bytes, *, replaces: bool) -> bytes:
-        """Add a library, or put it in the place of one; its name. Raises CommandError (F3)."""
+        """Add or replace a library; return its name. Raises CommandError, and changes nothing."""
         there = self._look()
         name, code = _read_head(text)
         if name in there and not replaces:
@@ -98,14 +97,15 @@ class Libraries:
         self._keep([library for library in there.values() if library.name != name])
 
     def flush(self) -> None:
-        """Remove them all."""
+        """Remove all libraries."""
         if self._row():
             self._keep([])
 
     def restore(self, payload: bytes, policy: bytes) -> None:
-        """Add what dump() gave. Raises CommandError (F3).
+        """Add the libraries of a dump(). Raises CommandError, and changes nothing.
 
-        policy: FLUSH removes all others, REPLACE those of the same names; APPEND wants none.
+        policy: FLUSH removes all existing libraries, REPLACE those with the same names, and APPEND
+        refuses a name that exists.
         """
         try:
             texts = libraries_of(payload)
@@ -128,7 +128,7 @@ class Libraries:
     # -- running -----------------------------------------------------------------------------------
 
     def find(self, name: bytes) -> Function:
-        """The function of a name, in any case. Raises CommandError."""
+        """Return the function with this name, ignoring case. Raises CommandError."""
         self._look()
         function = self._functions.get(name.lower())
         if function is None:
@@ -136,7 +136,7 @@ class Libraries:
         return function
 
     def call(self, function: Function, command: Args, num_keys: int, *, reads_only: bool) -> Reply:
-        """Run a function that find() gave. command: FCALL's, whole. Raises CommandError."""
+        """Run a function from find(). command: all arguments of FCALL. Raises CommandError."""
         scripts, lua = self._node.scripts, self._lua
         assert lua is not None
         flags = frozenset(function.flags)
@@ -145,7 +145,7 @@ class Libraries:
         return scripts.run_function(running, lua, function.body, command, num_keys, reads_only)
 
     def running(self) -> dict[bytes, Any] | None:
-        """The function that runs, as FUNCTION STATS tells of it. Raises CommandError: a script."""
+        """Describe the running function, or None. Raises CommandError (BUSY) if a script runs."""
         scripts = self._node.scripts
         running = scripts.running
         if running is None:
@@ -162,14 +162,14 @@ class Libraries:
     # -- private -----------------------------------------------------------------------------------
 
     def _row(self) -> bytes:
-        """What the store has now (F2)."""
+        """Read the libraries' row from the store, and make the reply wait for it."""
         self._view.begin(self._node.now_ms)
         row = self._view.string(_ROW)
         self._node.depend_on(self._view.reads_at)
         return row or b""
 
     def _look(self) -> dict[bytes, Library]:
-        """The libraries by their names (F2). Raises CommandError: there is no Lua here."""
+        """Catch up with the store; return the libraries by name. Raises CommandError: no Lua."""
         row = self._row()
         if self._lua is not None and self._lua.is_spent:
             self._lua = None
@@ -181,11 +181,11 @@ class Libraries:
                 known.get(text) or self._compiled(*_named(text), is_new=False) for text in texts
             ]
             self._become(found, row)
-        self._seen = row  # the same object: comparing takes no time then
+        self._seen = row  # keep the same object, so that the next comparison is by identity
         return self._by_name
 
     def _keep(self, libraries: list[Library]) -> None:
-        """Have these, durably."""
+        """Write these libraries to the store, and use them."""
         row = libraries_payload([library.text for library in libraries]) if libraries else b""
         change = put(OWN_KEYSPACE, _ROW, row) if row else delete(OWN_KEYSPACE, _ROW)
         self._node.append(self._node.session, [change])
@@ -201,7 +201,7 @@ class Libraries:
         self._seen = row
 
     def _compiled(self, name: bytes, text: bytes, code: bytes, *, is_new: bool) -> Library:
-        """A library with what it registers. Raises CommandError."""
+        """Compile a library and collect the functions that it registers. Raises CommandError."""
         now_ns = self._node.env.monotonic_ns()
         self._load_ends_ns = now_ns + _LOAD_NS if is_new else inf
         try:
@@ -217,7 +217,7 @@ class Libraries:
         return Library(name, text, tuple(functions))
 
     def look(self) -> str:
-        """Called by Lua now and then: why what runs has to end, or ""."""
+        """Called periodically by Lua. Return why the running code must stop, or ""."""
         if not self._load_ends_ns:
             return self._node.scripts.look()
         is_over = self._node.env.monotonic_ns() > self._load_ends_ns
@@ -225,7 +225,7 @@ class Libraries:
 
 
 class _Host(Host):
-    """What functions can reach: what scripts can."""
+    """The callbacks for functions: those of scripts, plus the time limit for loading."""
 
     def __init__(self, libraries: Libraries, scripts: Scripts) -> None:
         self._libraries = libraries
@@ -242,8 +242,9 @@ class _Host(Host):
 
 
 def _joined(there: Iterable[Library], new: list[Library]) -> list[Library]:
-    """All of them, the new ones for those of the same names. Raises CommandError: two functions
-    have one name.
+    """Merge two lists of libraries; a new one replaces an existing one with the same name.
+
+    Raises CommandError if two functions would have the same name.
     """
     names = {library.name for library in new}
     others = [library for library in there if library.name not in names]
@@ -261,7 +262,7 @@ def _named(text: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def _read_head(text: bytes) -> tuple[bytes, bytes]:
-    """(the name, what Lua compiles) of a library: its first line says "#!lua name=...".
+    """Parse a library's first line, "#!lua name=..."; return (its name, the code to compile).
 
     Raises CommandError.
     """

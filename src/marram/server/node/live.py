@@ -1,13 +1,11 @@
-"""The newest changes, read and decoded once for all who follow them.
+"""The newest changes in the log, read and decoded once for all change feeds that have caught up.
 
-Owns the end of the log as changes, and whom a change concerns; not who waits, nor for what
-(feeds.py).
+Live buffers a gapless run of committed batches, RECENT_BYTES at most. It is empty while no feed is
+open. ByPrefix finds the readers that a change concerns by their key prefixes, so each change is
+examined once, however many readers wait.
 
-L1  what it has is committed, and follows without a gap; it holds RECENT_BYTES at most, and nothing
-    while nobody follows.
-L2  a change is looked at once, however many wait: they are found by the prefixes they asked for.
-
-Threading: the thread that owns the node.
+Not here: the readers and their requests (feeds.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from marram.storage.store.store import Store
 
 RECENT_BYTES: Final = 4 << 20
 _PIECE_BYTES: Final = 256 * 1024
-_OVERHEAD: Final = 200  # bytes that a batch costs beyond what it holds
+_OVERHEAD: Final = 200  # bytes of memory that a batch needs in addition to its contents
 
 T = TypeVar("T")
 
@@ -38,7 +36,7 @@ class _Recent(NamedTuple):
 
 
 class Live:
-    """The end of the log."""
+    """A buffer of the newest committed batches. end: the position of the last one."""
 
     end: FeedPosition
 
@@ -51,18 +49,18 @@ class Live:
 
     @property
     def is_on(self) -> bool:
-        """Whether it follows the log."""
+        """Whether it is following the log."""
         return self._tail is not None
 
     def begin(self, place: FeedPosition) -> None:
-        """Follow the log from there on. Raises LogGone."""
+        """Start following the log after a position. Raises LogGone."""
         self.stop()
-        with suppress(InvalidArgument):  # the history there was is gone meanwhile
+        with suppress(InvalidArgument):  # the store's history was replaced in the meantime
             self._tail = self._store.history.tail(place.sequence)
         self._start = self.end = place
 
     def stop(self) -> None:
-        """Let go of everything; idempotent."""
+        """Stop following, and empty the buffer. Idempotent."""
         if self._tail is not None:
             self._tail.close()
             self._tail = None
@@ -70,7 +68,7 @@ class Live:
         self._size_bytes = 0
 
     def poll(self) -> list[Change]:
-        """All changes that are new since the last time. Raises LogGone, Corruption."""
+        """Read and return the changes committed since the last call. Raises LogGone, Corruption."""
         found: list[Change] = []
         tail = self._tail
         while tail is not None and self.end.sequence < self._store.committed:
@@ -88,7 +86,7 @@ class Live:
         return found
 
     def covers(self, place: FeedPosition) -> bool:
-        """Whether it has all that follows a place, which is of this history."""
+        """Whether a position belongs to this history, and all that follows it is in the buffer."""
         sequence = place.sequence - 1 if place.part else place.sequence
         if not self.is_on or not self._start.sequence <= sequence <= self.end.sequence:
             return False
@@ -97,7 +95,7 @@ class Live:
         return epoch <= place.epoch
 
     def since(self, place: FeedPosition, scope: Scope, limit: int) -> list[Event]:
-        """The next events behind a place that it covers. Raises LogGone: SWAPDB."""
+        """Return up to `limit` events after a position that it covers. Raises LogGone at SWAPDB."""
         events: list[Event] = []
         ahead_ms = self._store.clock.ahead_ms
         first = place.sequence - self._start.sequence - (1 if place.part else 0)
@@ -121,14 +119,14 @@ class Live:
 
 
 class ByPrefix(Generic[T]):
-    """Who waits for which keys (L2)."""
+    """Waiting readers, indexed by the keyspace and key prefix that they follow."""
 
     def __init__(self) -> None:
         self._waiting: dict[tuple[int, bytes], dict[T, None]] = {}  # by keyspace and prefix
-        self._lengths: dict[int, int] = {}  # of prefixes: how many scopes have it
+        self._lengths: dict[int, int] = {}  # the number of prefixes of each length
 
     def add(self, scope: Scope, who: T) -> None:
-        """Somebody waits."""
+        """Add a reader."""
         if scope[:2] not in self._waiting:
             self._waiting[scope[:2]] = {}
             size = len(scope.prefix)
@@ -136,7 +134,7 @@ class ByPrefix(Generic[T]):
         self._waiting[scope[:2]][who] = None
 
     def remove(self, scope: Scope, who: T) -> None:
-        """... and no longer; fine if it did not."""
+        """Remove a reader, if it is there."""
         waiting = self._waiting.get(scope[:2])
         if waiting is None or who not in waiting:
             return
@@ -149,7 +147,7 @@ class ByPrefix(Generic[T]):
                 del self._lengths[size]
 
     def concerned(self, changes: Sequence[Change]) -> list[T]:
-        """Whom some changes concern, or may concern."""
+        """Return the readers that these changes may concern."""
         found: dict[T, None] = {}
         for change in changes:
             kind, keyspace, key, *_ = change

@@ -1,14 +1,14 @@
-"""Logging in: AUTH and HELLO, HTTP's and gRPC's headers.
+"""Authentication: AUTH, HELLO, and the credentials in HTTP and gRPC headers.
 
-Owns its outcome, and its delay after failures; who there is, and what is kept of a password, is
-users.py's.
+If the user "default" needs a password, a new session may only run HELLO, AUTH, QUIT and RESET until
+it has logged in. Sessions that are logged in stay so when the password changes.
 
-A1  where "default" needs a password, a new session may run nothing but HELLO, AUTH, QUIT and RESET
-    until it gave one; sessions that were logged in stay so when it changes.
-A2  a wrong name costs the same as a wrong password, and each further failure of a session costs it
-    more time. It costs nobody else any: a right password lets in at once.
+A failed login is answered after a delay, which doubles with each failure of that session. It is the
+same for a wrong name and a wrong password. Other sessions are not slowed down, and a correct
+password is accepted at once.
 
-Threading: the thread that owns the node.
+Not here: the users and their password digests (users.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Logins:
         return default.needs_password or not default.is_on
 
     def accept(self, session: Session, user: User | None = None) -> None:
-        """Let a session in. user: as whom; None: as "default"."""
+        """Log a session in as `user`, or as "default" if that is None."""
         session.authenticated = True
         session.failed_logins = 0
         session.user = user or self._users.default
@@ -55,14 +55,14 @@ class Logins:
             session.on_authenticated()
 
     def find(self, name: bytes, password: bytes) -> User | None:
-        """The user who may log in so."""
+        """Return the user with these credentials, or None."""
         user = self._users.get(name.decode("utf-8", "surrogateescape"))
         return user if user is not None and user.accepts(password) else None
 
     def check(
         self, session: Session, name: bytes, password: bytes, answer: Callable[[], Any]
     ) -> Any:
-        """answer() if name and password are right, else an error after a while (A2)."""
+        """Log in and return answer(). For wrong credentials, return a deferred error."""
         user = self.find(name, password)
         if user is not None:
             self.accept(session, user)

@@ -1,9 +1,9 @@
-"""Loop: what the node asks of an event loop.
+"""Loop: the two methods that the node needs from an event loop.
 
-Owns the protocol; the server adapts asyncio to it, tests play it by hand.
+The server passes an asyncio loop; tests pass a fake that they advance themselves.
 
-Threading: call_soon_threadsafe() from any thread, the rest on the loop's own; what is scheduled
-runs there.
+Threading: call_soon_threadsafe() from any thread, the rest on the loop's thread. Callbacks run on
+the loop's thread.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import Protocol
 
 
 class Timer(Protocol):
-    """Something scheduled."""
+    """A scheduled callback."""
 
     def cancel(self) -> None:
-        """Let it not happen; fine where it has."""
+        """Cancel the callback. Does nothing if it has run already."""
         ...
 
 

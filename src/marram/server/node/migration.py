@@ -1,12 +1,13 @@
-"""MIGRATE: keys that move to another server while everybody is served.
+"""MIGRATE: moving keys to another server without blocking other clients.
 
-Owns which keys are sent, and when they are deleted here; the connection is the shell's.
+A background thread sends the keys from a snapshot, with RESTORE. It first waits until the snapshot
+is committed, so the target never gets data that a crash here could undo.
 
-M1  a key is deleted here only while it is what the other server has: one that was written meanwhile
-    is sent again, until the time is over. Whatever fails leaves it here.
-M2  the other server is told nothing that a crash here could undo.
+A key is then deleted here only if it has not changed since the snapshot. A key that was written in
+the meantime is sent again, until the timeout. After any failure the key stays here.
 
-Threading: the thread that owns the node; jobs in Work's.
+Not here: the connection to the target, which the server provides (Copies.connect).
+Threading: the node's thread; the exchange with the target in the thread of a Work.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ if TYPE_CHECKING:
     from marram.server.node.node import Node
     from marram.server.node.session import Session
 
-_PIECE_BYTES: Final = 1 << 20  # of values that are sent before the answers are read
+_PIECE_BYTES: Final = 1 << 20  # of values to send before reading the replies
 _NO_ANSWER: Final = "IOERR error or timeout {} target instance"
 
 
 class Migration:
-    """One of them."""
+    """One MIGRATE command in progress."""
 
     def __init__(
         self,
@@ -56,12 +57,12 @@ class Migration:
         self._send(move.keys, replaces=move.replaces)
 
     def _send(self, keys: Sequence[bytes], *, replaces: bool) -> None:
-        """Send keys as they are now."""
+        """Take a snapshot, and send the keys from it in the background."""
         pin = self._node.store.snapshot()
         self._work.do(partial(self._exchange, pin, keys, replaces), partial(self._sent, pin))
 
     def _sent(self, pin: Pin, outcome: tuple[list[bytes], str] | Exception) -> None:
-        """The other server answered, or did not: delete here what it has (M1)."""
+        """Delete the keys that the target has received, and resend those that changed since."""
         store = self._node.store
         try:
             if isinstance(outcome, Exception):
@@ -80,12 +81,12 @@ class Migration:
         elif not changed:
             self._end(OK)
         elif self._node.env.monotonic_ns() > self._until_ns:
-            self._end(ErrorReply("IOERR keys stay here, as they were written all the time"))
+            self._end(ErrorReply("IOERR keys were not moved: they kept changing until the timeout"))
         else:
             self._send(changed, replaces=True)
 
     def _delete(self, keys: list[bytes]) -> str:
-        """Delete keys as DEL does; why they stay, or ""."""
+        """Delete keys by running DEL. Return the error, or "" on success."""
         node = self._node
         node.begin_turn()
         node.session, node.waits_for = self._session, 0
@@ -110,8 +111,11 @@ class Migration:
     # -- in a thread -------------------------------------------------------------------------------
 
     def _exchange(self, pin: Pin, keys: Sequence[bytes], replaces: bool) -> tuple[list[bytes], str]:
-        """(the keys that the other server has now, or has not if they went, its first refusal)."""
-        self._node.store.wait(pin.position)  # M2
+        """Send keys to the target. Return (the keys that it accepted, its first error or "").
+
+        A key that no longer exists here counts as accepted.
+        """
+        self._node.store.wait(pin.position)  # send nothing that a crash could undo
         move = self._move
         if self._target is None:
             self._target = self._connect(move.host, move.port, move.timeout_ms / 1000)
@@ -133,14 +137,14 @@ class Migration:
     def _commands(
         self, pin: Pin, keys: Sequence[bytes], replaces: bool
     ) -> Iterator[list[tuple[bytes, Sequence[bytes]]]]:
-        """Commands with their keys, some at a time."""
+        """Yield lists of (key, command for the target), about _PIECE_BYTES at a time."""
         now_ms, size = self._node.store.now_ms, 0
         piece: list[tuple[bytes, Sequence[bytes]]] = []
         for key in keys:
             held = pin.get(self._keyspace, key)
             value, deadline_ms, type_ = flat(entry_of(held)) if held is not None else (b"", 1, 0)
             left_ms = deadline_ms - now_ms() if deadline_ms else 0
-            if deadline_ms and left_ms <= 0:  # sent, 0 would stand for no deadline
+            if deadline_ms and left_ms <= 0:  # expired or missing; to RESTORE, 0 means no expiry
                 command: Sequence[bytes] = (b"DEL", key) if replaces else (b"EXISTS", key)
             else:
                 ahead_ms = self._node.store.clock.ahead_ms

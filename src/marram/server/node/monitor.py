@@ -1,8 +1,8 @@
-"""MONITOR: sessions that are shown every command.
+"""MONITOR: sessions that receive a line for every command that runs.
 
-Owns the lines and who gets them; passwords are redacted (slowlog.redacted).
+Passwords in the lines are redacted, as in the slow log (slowlog.py).
 
-Threading: the thread that owns the node.
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _BYTES: Final = [
 
 
 def quoted(arg: bytes) -> str:
-    """An argument as MONITOR prints it: in quotes, whatever is not printable escaped.
+    """Format an argument as MONITOR prints it: in quotes, with unprintable bytes escaped.
 
     >>> quoted(b'a"b' + bytes([10, 255]))
     '"a\\\\"b\\\\n\\\\xff"'
@@ -39,23 +39,23 @@ def quoted(arg: bytes) -> str:
 
 
 class Monitors:
-    """Who watches."""
+    """The sessions that are in MONITOR mode."""
 
     def __init__(self) -> None:
         self.sessions: dict[Session, None] = {}
 
     def add(self, session: Session) -> None:
-        """Show a session what is run from now on."""
+        """Start sending every command to a session."""
         session.monitoring = True
         self.sessions[session] = None
 
     def drop(self, session: Session) -> None:
-        """Stop that."""
+        """Stop sending commands to a session, if it was monitoring."""
         session.monitoring = False
         self.sessions.pop(session, None)
 
     def show(self, caller: Session, args: Sequence[bytes], time_ms: int) -> None:
-        """Show everybody a command."""
+        """Send the line for one command to all monitors."""
         words = " ".join(map(quoted, redacted(args)))
         where = f"[{caller.keyspace} {caller.address}]"
         line = Simple(f"{time_ms // 1000}.{time_ms % 1000 * 1000:06d} {where} {words}")

@@ -1,13 +1,11 @@
-"""Passwords: what is kept of one, and how one is checked.
+"""The server's password, as two digests. The password itself is never kept.
 
-Owns both digests; not who must log in.
+One digest checks the logins of the user "default". The other is the secret with which replicas
+prove that they know the password without sending it. It is derived with scrypt, because its
+parameters cross the network.
 
-W1  a password is held in memory only while it is set or checked: two digests of it are kept.
-
-Replicas do not send the password but prove that they know it. The secret for that is derived by
-scrypt, since its parameters cross the network.
-
-Threading: anywhere; a Password does not change.
+Not here: which sessions must log in (logins.py).
+Threading: any thread; a Password is immutable.
 """
 
 from __future__ import annotations
@@ -20,7 +18,7 @@ from marram.cluster.replication.credentials import Secret
 from marram.errors import InvalidArgument
 from marram.server.node.rights import digest_of
 
-# 16 MiB and some 50 ms.
+# With these costs scrypt takes 16 MiB and about 50 ms.
 _LOG2_N: Final = 14
 _BLOCK: Final = 8
 _PARALLEL: Final = 1
@@ -30,14 +28,15 @@ _SECRET_BYTES: Final = 32
 _COSTS: Final = b"scrypt$%d$%d$%d" % (_LOG2_N, _BLOCK, _PARALLEL)
 
 RANDOM_BYTES: Final = _SALT_BYTES
-"""What a Password is made with."""
+"""The number of random bytes that Password() needs."""
 
 
 class Password:
-    """What is kept of a password.
+    """The digests of a password.
 
-    secret: what replicas prove that they know. digest: what the user "default" logs in with
-    (server/node/rights.py). random: RANDOM_BYTES of them, for this one alone.
+    secret: what replicas must prove that they know.
+    digest: checks the logins of the user "default" (rights.py).
+    random: the salt; RANDOM_BYTES fresh random bytes.
     """
 
     __slots__ = ("digest", "secret")
@@ -51,14 +50,14 @@ class Password:
         )
 
     def matches(self, password: bytes) -> bool:
-        """Whether this is kept of that password."""
+        """Whether these are the digests of `password`."""
         return self.digest == digest_of(password)
 
 
 def derive_secret(password: bytes, parameters: bytes) -> bytes:
-    """The digest of a Secret with these parameters, if the password is right. Takes 50 ms.
+    """Compute the digest of a peer's Secret from its parameters and the password. Takes 50 ms.
 
-    Raises InvalidArgument: other costs than ours, which a stranger may not choose.
+    Raises InvalidArgument if the scrypt costs differ from ours: a peer may not choose them.
     """
     costs, _, text = parameters.rpartition(b"$")
     try:

@@ -1,6 +1,6 @@
-"""Figures about this process, from the operating system where it tells.
+"""The memory and CPU usage of this process, read from /proc.
 
-Owns reading /proc; nothing is remembered. Zeros where there is no /proc.
+Nothing is cached. Without /proc, all values are zero.
 
 Threading: any thread.
 """
@@ -16,8 +16,7 @@ _TICKS_A_SECOND: Final = 100  # Linux's USER_HZ on every machine we know
 
 
 class Usage(NamedTuple):
-    """resident_bytes: memory in use, virtual_bytes: address space; user_s, system_s: processor time
-    since the start."""
+    """Resident and virtual memory, and the user and system CPU time since the process started."""
 
     resident_bytes: int = 0
     user_s: float = 0.0

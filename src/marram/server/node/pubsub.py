@@ -1,14 +1,13 @@
-"""Publish and subscribe: who listens to which channels and patterns.
+"""Publish and subscribe: the subscribers of each channel and pattern, and delivery to them.
 
-Owns the registry and delivery to sessions; not the subscribers' output limits, which are the
-shell's, and not the commands.
+A session gets a message once for its channel and once for each matching pattern, in the order of
+publishing. A message may reveal what its publisher has read or written, so it is not sent before
+the position that the publisher depends on is committed.
 
-B1  a session's own `channels` and `patterns` and this registry always say the same.
-B2  a message is delivered to a session once for its channel and once for each matching pattern, in
-    the order of publishing, and not before the position that its publisher depended on is
-    committed: a message reveals what its sender knew.
+Each subscription is recorded twice, here and in its session. The two always agree.
 
-Threading: the thread that owns the node.
+Not here: the commands (server/commands/pubsub.py), and output limits (server/listeners/).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from marram.server.node.settings import Settings
 
 
 class Channels:
-    """The registry."""
+    """The subscriptions of all sessions. A node has a second one for shard channels."""
 
     def __init__(self, settings: Settings, prefix: bytes = b"") -> None:
         """prefix: b"s" for sharded channels, which have no patterns."""
@@ -32,12 +31,12 @@ class Channels:
         self._channels: dict[bytes, dict[Session, None]] = {}
         self._patterns: dict[bytes, tuple[Glob, dict[Session, None]]] = {}
         self.tell_others: Callable[[bytes, bytes, int], None] = _nobody_else
-        """What publish() does beside: the other members of a group have listeners, too."""
+        """Called by publish(). In a cluster it forwards the message to the other nodes."""
 
     # -- subscribing -------------------------------------------------------------------------------
 
     def subscribe(self, session: Session, channel: bytes) -> None:
-        """Add a channel. Raises CommandError: too many."""
+        """Subscribe to a channel. Raises CommandError: too many subscriptions."""
         own = self._of(session)
         if channel not in own:
             self._check_room(session)
@@ -46,7 +45,7 @@ class Channels:
             session.update()
 
     def unsubscribe(self, session: Session, channel: bytes) -> None:
-        """Take a channel away; fine where it is not there."""
+        """Unsubscribe from a channel, if subscribed."""
         own = self._of(session)
         if channel in own:
             del own[channel]
@@ -57,7 +56,7 @@ class Channels:
             session.update()
 
     def psubscribe(self, session: Session, pattern: bytes) -> None:
-        """Add a pattern. Raises CommandError: too many."""
+        """Subscribe to a pattern. Raises CommandError: too many subscriptions."""
         if pattern not in session.patterns:
             self._check_room(session)
             if pattern not in self._patterns:
@@ -67,7 +66,7 @@ class Channels:
             session.update()
 
     def punsubscribe(self, session: Session, pattern: bytes) -> None:
-        """Take a pattern away; fine where it is not there."""
+        """Unsubscribe from a pattern, if subscribed."""
         if pattern in session.patterns:
             del session.patterns[pattern]
             listeners = self._patterns[pattern][1]
@@ -77,14 +76,14 @@ class Channels:
             session.update()
 
     def drop(self, session: Session) -> None:
-        """End all that a session has here."""
+        """End all subscriptions of a session."""
         for channel in list(self._of(session)):
             self.unsubscribe(session, channel)
         for pattern in list(session.patterns):
             self.punsubscribe(session, pattern)
 
     def leave(self, is_served: Callable[[bytes], bool]) -> None:
-        """End subscriptions to channels that are another group's now, and say so."""
+        """Unsubscribe all sessions from channels that moved to another shard, and notify them."""
         for channel in [channel for channel in self._channels if not is_served(channel)]:
             for session in list(self._channels[channel]):
                 self.unsubscribe(session, channel)
@@ -94,7 +93,7 @@ class Channels:
     # -- publishing --------------------------------------------------------------------------------
 
     def audience(self, channel: bytes) -> int:
-        """How many deliveries a message to the channel makes."""
+        """Return the number of deliveries that a message to this channel would make."""
         found = self.count(channel)
         for glob, listeners in self._patterns.values():
             if glob.matches(channel):
@@ -102,12 +101,12 @@ class Channels:
         return found
 
     def publish(self, channel: bytes, message: bytes, position: int) -> int:
-        """Send a message to all who listen, after `position`; returns the deliveries here (B2)."""
+        """Publish a message, to be sent once `position` is committed. Count local deliveries."""
         self.tell_others(channel, message, position)
         return self.deliver(channel, message, position)
 
     def deliver(self, channel: bytes, message: bytes, position: int) -> int:
-        """To those who listen here."""
+        """Deliver a message to the subscribers on this node; return the number of deliveries."""
         found = 0
         listeners = self._channels.get(channel)
         if listeners:
@@ -126,15 +125,15 @@ class Channels:
     # -- figures -----------------------------------------------------------------------------------
 
     def names(self) -> Collection[bytes]:
-        """Channels that have subscribers."""
+        """Return the channels that have subscribers, in the order in which they got their first."""
         return self._channels.keys()
 
     def count(self, channel: bytes) -> int:
-        """Subscribers of one channel, patterns aside."""
+        """Return the number of subscribers of a channel, not counting patterns."""
         return len(self._channels.get(channel, ()))
 
     def num_patterns(self) -> int:
-        """Different patterns subscribed to."""
+        """Return the number of distinct patterns that have subscribers."""
         return len(self._patterns)
 
     def _of(self, session: Session) -> dict[bytes, None]:
@@ -146,14 +145,14 @@ class Channels:
             raise CommandError(f"ERR a connection may have {limit} subscriptions")
 
     def _check(self) -> None:
-        """Verify B1; tests call it after every step."""
+        """Assert that the registry agrees with the sessions. Tests call it after every step."""
         for channel, listeners in self._channels.items():
-            assert listeners, "B1: a channel without listeners is forgotten"
-            assert all(channel in self._of(session) for session in listeners), "B1"
+            assert listeners, "a channel without listeners is forgotten"
+            assert all(channel in self._of(session) for session in listeners), "sessions agree"
         for pattern, (_, sessions) in self._patterns.items():
-            assert sessions, "B1: a pattern without listeners is forgotten"
-            assert all(pattern in session.patterns for session in sessions), "B1"
+            assert sessions, "a pattern without listeners is forgotten"
+            assert all(pattern in session.patterns for session in sessions), "sessions agree"
 
 
 def _nobody_else(channel: bytes, message: bytes, position: int) -> None:
-    """This server is alone."""
+    """Forward nothing: this server is not in a cluster."""

@@ -1,8 +1,8 @@
-"""The slow log, and how commands are shown to operators without their secrets.
+"""The slow log, and the redaction of passwords wherever commands are shown to operators.
 
-Owns the ring of entries, the truncation of arguments and redaction; not the measuring (node.py).
+Owns the ring of entries and the truncation of long arguments. Not here: timing the commands.
 
-Threading: the thread that owns the node.
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class SlowLog:
     def record(
         self, args: Sequence[bytes], elapsed_us: int, time_s: int, address: str, name: bytes
     ) -> None:
-        """Add an entry; its arguments are redacted and cut here."""
+        """Add an entry, with its arguments redacted and truncated."""
         shown = truncated(redacted(args))
         self._entries.appendleft(SlowEntry(self._next, time_s, elapsed_us, shown, address, name))
         self._next += 1
@@ -48,12 +48,12 @@ class SlowLog:
         self._entries = deque(islice(self._entries, limit), limit)
 
     def clear(self) -> None:
-        """Drop them all."""
+        """Drop all entries."""
         self._entries.clear()
 
 
 def truncated(args: Sequence[bytes]) -> list[bytes]:
-    """At most 32 arguments of at most 128 bytes, with words about what was left out."""
+    """Cut to 32 arguments of 128 bytes each, with a note on how much was left out."""
     kept = args if len(args) <= ARGS_MAX else args[: ARGS_MAX - 1]
     shown = [
         arg
@@ -67,12 +67,12 @@ def truncated(args: Sequence[bytes]) -> list[bytes]:
 
 
 def redacted(args: Sequence[bytes]) -> Sequence[bytes]:
-    """The arguments with passwords replaced; for everything that shows or keeps commands."""
+    """Return the arguments with passwords replaced. Use it wherever a command is shown or kept."""
     name = args[0].lower()
     if name == b"auth":
         return [args[0], *[REDACTED] * (len(args) - 1)]
     if name == b"hello":
-        # All that follows the first AUTH: it might itself be the value of another option.
+        # Redact all that follows the first AUTH: that word might be another option's value.
         for at in range(2, len(args)):
             if args[at].lower() == b"auth":
                 return [*args[: at + 1], *[REDACTED] * (len(args) - at - 1)]

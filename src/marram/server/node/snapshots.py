@@ -1,12 +1,11 @@
-"""The snapshots that sessions hold: opening, closing, and their limits.
+"""The snapshots that sessions hold (SNAPSHOT OPEN): opening, closing, and their limits.
 
-Owns their ids and their end; reading from them is the commands' (commands/snapshots.py).
+An open snapshot keeps old versions of keys alive. So a session may hold settings.max_snapshots at
+most, each for settings.snapshot_age_s at most. Every snapshot is released exactly once, however it
+ends.
 
-P1  a session holds at most settings.max_snapshots, each for at most settings.snapshot_age_s: old
-    versions of keys are kept for as long as one is open.
-P2  every snapshot is released once, whichever way it ends.
-
-Threading: the thread that owns the node.
+Not here: reading from a snapshot (server/commands/snapshots.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ class Snapshots:
         self._holders: dict[Session, None] = {}  # sessions that have any
 
     def open(self, session: Session, now_ms: int) -> int:
-        """Pin the session's keyspace as it is; returns the snapshot's id. Raises CommandError."""
+        """Take a snapshot of the session's keyspace; return its id. Raises CommandError."""
         limit = self._settings.max_snapshots
         if len(session.snapshots) >= limit:
             raise CommandError(f"ERR a connection may have {limit} snapshots")
@@ -43,7 +42,7 @@ class Snapshots:
         return snapshot_id
 
     def close(self, session: Session, snapshot_id: int) -> bool:
-        """Let a snapshot go; False where there is none of that id."""
+        """Release a snapshot. Return False if the session has none with this id."""
         snapshot = session.snapshots.pop(snapshot_id, None)
         if snapshot is None:
             return False
@@ -54,12 +53,12 @@ class Snapshots:
         return True
 
     def close_all(self, session: Session) -> None:
-        """Let all of a session's go."""
+        """Release all snapshots of a session."""
         for snapshot_id in list(session.snapshots):
             self.close(session, snapshot_id)
 
     def close_old(self, now_ms: int) -> None:
-        """Let those go that are too old, whosever they are (P1)."""
+        """Release the snapshots of all sessions that have exceeded the age limit."""
         born_by_ms = now_ms - 1000 * self._settings.snapshot_age_s
         for session in list(self._holders):
             for snapshot_id, snapshot in list(session.snapshots.items()):
@@ -76,7 +75,7 @@ class Snapshots:
         keys: Sequence[bytes],
         ranges: Sequence[tuple[bytes, bytes | None]],
     ) -> bool:
-        """Whether any of these was written since, or something that was shown has expired."""
+        """Whether a key or range was written since the snapshot, or a key it showed has expired."""
         keyspace = snapshot.keyspace
         return 0 < snapshot.until_ms <= self._store.now_ms() or self._store.changed_since(
             snapshot.pin,

@@ -1,14 +1,14 @@
-"""CLIENT TRACKING: telling clients that what they cached has changed.
+"""CLIENT TRACKING: invalidation messages for client-side caches.
 
-Owns who caches, which keys each was shown, and what is told; the grammar is commands/tracking.py's.
+The server remembers which clients have read each key. When the key changes, each of them gets one
+invalidation and is forgotten until it reads the key again. In broadcast mode a client gets all
+changed keys with its prefixes instead. No invalidation is sent before the change is committed.
 
-G1  whoever was shown a key is told once that it changed, and again after it was shown it again.
-G2  nobody is told before the change is committed.
-G3  while nobody caches, a command pays one truth test.
+As in Redis, a key is tracked by its name alone, whatever its database. While no client uses
+tracking, it costs a command one truth test.
 
-As in Redis a key is its name, whatever the database.
-
-Threading: the thread that owns the node; expired() from any.
+Not here: the command and its options (server/commands/tracking.py).
+Threading: the node's thread; expired() from any thread.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ if TYPE_CHECKING:
     from marram.server.node.session import Session
 
 _KEYS_MAX: Final = 1_000_000
-_READERS_LEFT: Final = 100  # of a key, beside twice as many as cache: who left is forgotten then
+_READERS_LEFT: Final = 100  # prune a key's readers beyond this plus twice the tracking sessions
 _CHANNEL: Final = b"__redis__:invalidate"
 
 
 class Tracking:
-    """The node's part. by_session: who caches, and how; empty if nobody does."""
+    """The tracking table. by_session: the options of each session that has tracking on."""
 
     def __init__(self, node: Node) -> None:
         self.by_session: dict[Session, Cached] = {}
         self._node = node
-        self._readers: dict[bytes, dict[int, None]] = {}  # by key, the ids of the sessions
+        self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
 
     def set(self, session: Session, wish: Cached | None) -> None:
-        """Have a session told from now on, or no longer."""
+        """Turn tracking on for a session, or off with None."""
         if wish is None:
             self.by_session.pop(session, None)
         else:
@@ -51,18 +51,18 @@ class Tracking:
         self._node.update_guard()
 
     def of(self, session: Session) -> Cached | None:
-        """How a session caches; None: it does not."""
+        """Return a session's tracking options, or None if tracking is off."""
         return self.by_session.get(session)
 
     def note_read(self, session: Session, row: Row, args: list[bytes]) -> None:
-        """A session ran a command; what it was shown, it may cache."""
+        """Remember the keys that a command has read, if the session may cache them."""
         wish = self.by_session.get(session)
         if wish is None or wish.is_broadcast:
             return
         said = wish.says
         in_transaction = session.queue is not None or self._node.transactions.execution is not None
         if not in_transaction and not row.name.startswith("client|"):
-            wish.says = None  # it was said of one command, or of one transaction
+            wish.says = None  # CLIENT CACHING applies to one command, or one transaction
         if row.writes or not row.has_keys or (wish.is_opt_in and said is not True):
             return
         if wish.is_opt_out and said is False:
@@ -78,7 +78,7 @@ class Tracking:
     def note_changes(
         self, changes: Iterable[Change], writer: Session | None, position: int
     ) -> None:
-        """Changes were written."""
+        """Send invalidations for changes that were written at `position`."""
         keys: dict[bytes, None] = {}
         for kind, _, key, value, _, _ in changes:
             if kind == SWAP or (kind == DELETE_RANGE and not key and value is None):
@@ -91,12 +91,12 @@ class Tracking:
         self._tell(keys, writer, position)
 
     def expired(self, keys: Iterable[tuple[int, bytes]]) -> None:
-        """Keys are about to be deleted, for their deadlines have passed."""
+        """Schedule invalidations for expired keys that are about to be deleted."""
         names = dict.fromkeys(key for _, key in keys)
         self._node.loop.call_soon_threadsafe(partial(self._tell_newest, names))
 
     def forget_all(self, position: int = 0) -> None:
-        """Whatever anybody cached may be another: tell them so, once `position` is committed."""
+        """Invalidate every client's whole cache, once `position` is committed."""
         self._readers.clear()
         for session, wish in list(self.by_session.items()):
             self._send(session, wish, None, position)
@@ -104,7 +104,7 @@ class Tracking:
     # -- private -----------------------------------------------------------------------------------
 
     def _forget_left(self, readers: dict[int, None]) -> None:
-        """Forget those who left, or do not cache any more."""
+        """Remove the readers that have disconnected or turned tracking off."""
         there = {session.id for session in self.by_session}
         for session_id in [each for each in readers if each not in there]:
             del readers[session_id]
@@ -135,7 +135,7 @@ class Tracking:
     def _send(
         self, session: Session, wish: Cached, keys: list[bytes] | None, position: int
     ) -> None:
-        """Tell one session; keys None: all of them."""
+        """Send one invalidation to a session or its redirect target. keys: None for all keys."""
         target: Any = session
         if wish.redirect:
             target = self._node.clients.get(wish.redirect)
@@ -149,7 +149,7 @@ class Tracking:
             message = Push([b"message", _CHANNEL, keys])
         else:
             return
-        if target is self._node.session:  # after the reply to what it has just sent
+        if target is self._node.session:  # it must first get the reply to its running command
             self._node.loop.call_soon_threadsafe(partial(target.push, message, position))
         else:
             target.push(message, position)

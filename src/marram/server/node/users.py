@@ -1,17 +1,18 @@
-"""The users, and what was refused to them.
+"""The ACL users, where they are stored, and ACL LOG.
 
-Owns who there is, where users are kept, and ACL LOG; what a user may do is server/node/rights.py's,
-who is logged in as whom a session's own business.
+All users are stored in one row of the store's internal keyspace (OWN_KEYSPACE). So they are as
+durable as data, every replica has them, and they survive a failover. With a users file, that file
+is used instead; changes then last until the server stops, unless ACL SAVE writes them to the file.
+Passwords are kept only as digests, in memory and in the store.
 
-U1  users are a row in the store (coding/batch.py OWN_KEYSPACE): they are as durable as data, every
-    replica has them, and a failover forgets none. With a users file they are what the file says;
-    changes count until the server stops, or ACL SAVE writes them there.
-U2  "default" is always there. Who does not log in is it, if it needs no password.
-U3  of a password a digest is kept, here and in the store.
-U4  the password that a server was given (--password, requirepass) is that server's: the row says
-    which one of "default" is its writer's, and others that have one of their own keep theirs.
+The user "default" always exists. If it needs no password, new sessions are logged in as it.
 
-Threading: the thread that owns the node.
+The password that a server was started with (--password, requirepass) is local to that server. The
+row marks which password of "default" is the local one of the server that wrote it. A server that
+loads the row replaces that password with its own, if it has one.
+
+Not here: what a user may do (rights.py), and which user a session has (session.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -37,9 +38,9 @@ if TYPE_CHECKING:
 DEFAULT: Final = "default"
 _ROW: Final = b"users"
 _OWN: Final = "0" * 64
-"""Stands in the row before the digest of its writer's own password (U4); no password has it."""
+"""In the row, this marker precedes the writer's local password. No password has this digest."""
 _GROUPED_MS: Final = 60_000
-"""Refusals that are alike count as one entry of ACL LOG while they are no further apart."""
+"""Equal denials that are at most this far apart share one entry of ACL LOG."""
 
 NO_FILE: Final = (
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users "
@@ -49,22 +50,23 @@ NO_FILE: Final = (
 
 
 class Users:
-    """Everybody who may log in."""
+    """All users. log: the entries of ACL LOG, newest first."""
 
     def __init__(self, node: Node, path: str) -> None:
-        """path: of the users file, absolute; "" for none (U1). Raises InvalidArgument: it cannot
-        be read.
+        """Load the users. Raises InvalidArgument if they can't be read.
+
+        path: the absolute path of the users file; "" to keep them in the store.
         """
         self.log: deque[Refusal] = deque(maxlen=node.settings.acl_log_entries)
         self._node = node
         self._path = path
         self._find = node.rows.lookup
         self._by_name: dict[str, User] = {}
-        self._seen = b""  # what the store's row held
-        self._own = ""  # the digest of this server's password (U4)
-        self._default = User(DEFAULT).set(EVERYTHING, self._find)  # while nothing says otherwise
+        self._seen = b""  # the stored row, as last read or written
+        self._own = ""  # the digest of this server's local password
+        self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
         self.member: User = User("(member)").set(EVERYTHING, self._find)
-        """A member of another group, which asks this one: no user can have that name."""
+        """The user for requests from other shards. No real user can have this name."""
         self.load()
 
     def __iter__(self) -> Iterator[User]:
@@ -72,30 +74,33 @@ class Users:
 
     @property
     def default(self) -> User:
-        """Who a client is that does not log in."""
+        """The user of a client that does not log in."""
         return self._by_name[DEFAULT]
 
     def is_open_to_all(self, default: User | None = None) -> bool:
-        """Whether whoever comes may do everything; default: if that were the user "default"."""
+        """Whether any client may do everything without a password.
+
+        default: answer as if this were the user "default".
+        """
         found = default or self.default
         return found.is_on and not found.needs_password and found.is_free
 
     def get(self, name: str) -> User | None:
-        """The user of that name."""
+        """Return the user with this name, or None."""
         return self._by_name.get(name)
 
     def has(self, name: bytes) -> bool:
-        """Whether there is one of that name."""
+        """Whether a user with this name exists."""
         return name.decode("utf-8", "surrogateescape") in self._by_name
 
     def load(self) -> None:
-        """Read them anew, from the file or the store. Raises InvalidArgument; nothing changed."""
+        """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
         users = self._from_file() if self._path else self._from_store()
         users.setdefault(DEFAULT, self._default)
         self._become(users)
 
     def reload(self) -> None:
-        """ACL LOAD. Raises CommandError: there is no file, or it is wrong; nothing changed."""
+        """ACL LOAD. Raises CommandError if the file is missing or invalid, and changes nothing."""
         if not self._path:
             raise CommandError(NO_FILE)
         try:
@@ -116,7 +121,7 @@ class Users:
             raise CommandError(f"ERR users_file {self._path}: {error.strerror}") from None
 
     def set_default_password(self, digest: str) -> None:
-        """What "default" logs in with from now on; "": with nothing."""
+        """Set the server's local password for "default". digest: "" for no password."""
         self._own = digest
         rules = ["resetpass", f"#{digest}"] if digest else ["nopass"]
         self._default = self._default.set(rules, self._find)
@@ -124,7 +129,7 @@ class Users:
             self._become({**self._by_name, DEFAULT: self.default.set(rules, self._find)})
 
     def change(self, name: str, rules: Sequence[str]) -> None:
-        """Make or change a user. Raises CommandError: nothing was changed."""
+        """Create or change a user; durable before the reply. Raises CommandError: no change."""
         user = self._by_name.get(name) or User(name)
         try:
             user = user.set(rules, self._find)
@@ -135,19 +140,19 @@ class Users:
         self._keep({**self._by_name, name: user})
 
     def _check_links(self, user: User) -> None:
-        """Raises CommandError: replicas and members could not come back any more."""
+        """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
         replication = self._node.replication
         if self._node.settings.password is not None or user.name != DEFAULT:
             return
         has_links = replication.membership is not None or bool(replication.replica_connections)
         if has_links and self.is_open_to_all() and not self.is_open_to_all(user):
             raise CommandError(
-                "ERR replicas and members prove themselves by a password, and there is none: first "
-                "CONFIG SET requirepass on each server"
+                "ERR this would lock out replicas and cluster nodes, which have no password yet: "
+                "first CONFIG SET requirepass on each server"
             )
 
     def _check_kept(self, user: User) -> None:
-        """Raises CommandError: it could not be read again from where it is kept."""
+        """Raise CommandError if the user would not read back the same from the row or the file."""
         lines = str(user).splitlines()
         with suppress(RuleError):
             if len(lines) == 1 and str(read_user(lines[0], self._find)) == lines[0]:
@@ -155,7 +160,7 @@ class Users:
         raise CommandError("ERR Error in ACL SETUSER: a rule has blanks or brackets in odd places")
 
     def remove(self, names: Sequence[str]) -> int:
-        """Remove users, and end their sessions; how many there were. Raises CommandError."""
+        """Remove users and close their sessions; return how many existed. Raises CommandError."""
         if DEFAULT in names:
             raise CommandError("ERR The 'default' user cannot be removed")
         gone = {name for name in names if name in self._by_name}
@@ -164,12 +169,12 @@ class Users:
         return len(gone)
 
     def look(self) -> None:
-        """Every 100 ms: see whether a replica was sent other users, or a change was undone."""
+        """Call every 100 ms. Reloads the users if replication or a rollback has changed the row."""
         if not self._path and self._row() != self._seen:
             self.load()
 
     def note(self, session: Session, denied: Denied, username: str) -> None:
-        """Something was refused."""
+        """Record a denied command or login in ACL LOG."""
         context = "toplevel" if session.queue is None else "multi"
         context = context if session.id else "lua"
         now_ms, client = self._node.now_ms, session.describe(self._node.now_ms)
@@ -187,7 +192,7 @@ class Users:
     # -- private -----------------------------------------------------------------------------------
 
     def _become(self, users: dict[str, User]) -> None:
-        """These are the users from now on, for those who are logged in, too."""
+        """Switch to these users, and apply them to the sessions that are logged in."""
         self._by_name = users
         for session in self._node.clients:
             if session.user is self.member:
@@ -203,7 +208,7 @@ class Users:
                     session.close()
 
     def _keep(self, users: dict[str, User]) -> None:
-        """Have these users, durably."""
+        """Write these users to the store, unless there is a users file, and use them."""
         if not self._path:
             text = _text({**users, DEFAULT: self._marked(users[DEFAULT])})
             self._node.append(self._node.session, [put(OWN_KEYSPACE, _ROW, text)])
@@ -220,7 +225,7 @@ class Users:
         return {user.name: self._unmarked(user) for user in map(self._read, lines)}
 
     def _marked(self, user: User) -> User:
-        """For the row (U4)."""
+        """Put the marker before this server's local password, for writing the row."""
         kept = user.passwords
         if self._own not in kept:
             return user
@@ -228,7 +233,7 @@ class Users:
         return replace(user, passwords=(*kept[:at], _OWN, *kept[at:]))
 
     def _unmarked(self, user: User) -> User:
-        """The other way: with this server's own password where the writer's stood (U4)."""
+        """Remove the marker, and replace the writer's local password with ours if we have one."""
         kept = user.passwords
         if _OWN not in kept:
             return user
@@ -264,7 +269,7 @@ class Users:
 
 
 def no_permission(denied: Denied) -> str:
-    """Redis's refusal."""
+    """Return Redis's error for a denied command."""
     if denied.kind == "command":
         return f"NOPERM this user has no permissions to run the '{denied.name.decode()}' command"
     return (
@@ -273,7 +278,7 @@ def no_permission(denied: Denied) -> str:
 
 
 def no_longer_permitted(denied: Denied) -> str:
-    """Redis's refusal within EXEC."""
+    """Return Redis's error for a queued command that is denied when EXEC runs it."""
     why = {
         "command": "no permission to execute the command or subcommand",
         "key": "no permission to touch the specified keys",
@@ -286,7 +291,7 @@ def no_longer_permitted(denied: Denied) -> str:
 
 
 def no_permission_in_script(denied: Denied) -> str:
-    """Redis's refusal of a script's command."""
+    """Return Redis's error for a denied command in a script."""
     what = {
         "command": "run this command or subcommand",
         "key": "access at least one of the keys mentioned in the command arguments",
@@ -296,7 +301,7 @@ def no_permission_in_script(denied: Denied) -> str:
 
 
 def _may_hear(session: Session) -> bool:
-    """Whether its user may have all that it is subscribed to."""
+    """Whether a session's user is allowed all channels and patterns that it is subscribed to."""
     user = session.user
     names = (*session.channels, *session.shard_channels)
     return all(user.may_hear(name, is_pattern=False) for name in names) and all(
@@ -305,6 +310,6 @@ def _may_hear(session: Session) -> bool:
 
 
 def _text(users: dict[str, User]) -> bytes:
-    """A users file, or the store's row."""
+    """Serialize users, for the users file or the store's row."""
     lines = [f"{users[name]}\n" for name in sorted(users)]
     return "".join(lines).encode("utf-8", "surrogateescape")

@@ -1,16 +1,17 @@
-"""WATCH: which sessions' transactions a batch of changes spoils.
+"""WATCH: which sessions watch which keys, and whose transaction a change aborts.
 
-Owns the registry from keys to sessions, and which keys a change is of; not MULTI and EXEC.
+A change "touches" a watched key, and EXEC then fails. The rules:
 
-K1  a change touches a watched key if it writes it, whatever it writes, and whoever does; removing
-    a key that does not exist touches nothing.
-K2  an expiry is no change: the deletion of a key past its deadline touches nobody. Instead a
-    session remembers the earliest deadline that WATCH saw, and `spoiled()` looks at the clock. (Any
-    later change of a deadline is a write, K1.)
-K3  a key that went to another group counts as written: who knows what it is when it comes back?
-K4  with nobody watching, `by_key` is empty and a writer pays one truth test.
+* Any write touches the key, whatever the value and whichever client writes it. Deleting a key that
+  does not exist touches nothing.
+* Deleting an expired key touches nothing. Instead, a session remembers the earliest deadline that
+  WATCH saw, and spoiled() compares it with the clock. (Changing a deadline is a write.)
+* A key that moves to another shard is touched, because it may have changed when it comes back.
 
-Threading: the thread that owns the node.
+While no key is watched, `by_key` is empty and a write pays one truth test.
+
+Not here: MULTI and EXEC (transactions.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _MAY_FIND_NOTHING: Final = (SWAP, DELETE_RANGE, DELETE, EXPIRE)
 
 
 class Watches:
-    """Who watches what."""
+    """The watched keys. by_key: the sessions that watch each one."""
 
     __slots__ = ("by_key",)
 
@@ -64,11 +65,11 @@ class Watches:
         session.touched = False
 
     def spoiled(self, session: Session, now_ms: int) -> bool:
-        """Whether a watched key was written, or has expired, since WATCH (K1, K2)."""
+        """Whether a watched key was written, or has expired, since WATCH."""
         return session.touched or 0 < session.watched_until_ms <= now_ms
 
     def touch_moved(self, left: Slots) -> None:
-        """Keys went to another group (K3). left: the slots that are still here."""
+        """Touch the keys that moved to another shard. left: the slots that this shard still has."""
         for (_, key), sessions in self.by_key.items():
             if slot_of(key) not in left:
                 for session in sessions:
@@ -77,7 +78,7 @@ class Watches:
     def touched_by(
         self, changes: Iterable[Change], spaces: Sequence[Space], now_ms: int
     ) -> set[Session]:
-        """Whose watched keys `changes` would touch. Before they are applied."""
+        """Return the sessions whose watched keys `changes` touch. Call it before applying them."""
         found: set[Session] = set()
         for change in changes:
             kind, keyspace, _, _, number, _ = change
@@ -91,7 +92,7 @@ class Watches:
 
 
 def places_of(change: Change, among: Mapping[Place, Any]) -> Sequence[Place]:
-    """Which of these places a change is of."""
+    """Return the keys in `among` that a change affects."""
     kind, keyspace, key, end, number, _ = change
     if kind == SWAP:
         return [place for place in among if place[0] in (keyspace, number)]

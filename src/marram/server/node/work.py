@@ -1,11 +1,9 @@
-"""Jobs that may block, one after the other, beside the loop.
+"""Work: a queue of blocking jobs that run in a background thread.
 
-Owns their order and the way of their outcomes back; not what they do.
+The jobs of one Work run one at a time, in the order in which they were added. Their results are
+delivered on the loop's thread, in the same order.
 
-W1  jobs of one Work run in the order they were given, one at a time.
-W2  every outcome is told on the loop's thread, in that order.
-
-Threading: do() on the loop's thread; jobs in env's.
+Threading: do() on the loop's thread; the jobs in a thread started through Env.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ T = TypeVar("T")
 
 
 class Work:
-    """A queue of jobs. There is a thread while it has any."""
+    """A queue of jobs. Its thread exists only while there are jobs."""
 
     def __init__(self, env: Env, loop: Loop, name: str) -> None:
         self._env = env
@@ -35,7 +33,7 @@ class Work:
         self._is_running = False  # guarded by _lock, as _jobs is
 
     def do(self, job: Callable[[], T], then: Callable[[T | Exception], None]) -> None:
-        """Run job() elsewhere, then then(what it gave or raised) here."""
+        """Run job() in the background, then call then(its result or exception) on the loop."""
         with self._lock:
             self._jobs.append((job, then))
             if self._is_running:
@@ -53,7 +51,7 @@ class Work:
             outcome: Any
             try:
                 outcome = job()
-            except Exception as error:  # whoever asked is told
+            except Exception as error:  # passed to the job's callback
                 outcome = error
-            with suppress(RuntimeError):  # the loop has ended, and nobody waits any more
+            with suppress(RuntimeError):  # the loop has stopped, so the result is not needed
                 self._loop.call_soon_threadsafe(partial(then, outcome))
