@@ -28,7 +28,7 @@ from marram.foundation.coding.entry import entry_of
 from marram.foundation.coding.slots import Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Deferred
-from marram.server.node.watches import Place, places_of
+from marram.server.node.watches import KeyId, affected_keys
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node
@@ -39,19 +39,21 @@ NO_MORE_WRITES: Final = (
     "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
 )
 _LONGEST_S: Final = 2**53 / 1000
-_TAKES: Final = (DELETE, DELETE_RANGE, EXPIRE)
+_DELETIONS: Final = (DELETE, DELETE_RANGE, EXPIRE)
 
 
 class _Waiter:
     """One blocked command."""
 
-    __slots__ = ("command", "deferred", "places", "session", "timer", "wish")
+    __slots__ = ("awaited", "command", "deferred", "key_ids", "session", "timer")
 
-    def __init__(self, session: Session, wish: Awaited, command: tuple[Row, list[bytes]]) -> None:
+    def __init__(
+        self, session: Session, awaited: Awaited, command: tuple[Row, list[bytes]]
+    ) -> None:
         self.session = session
-        self.wish = wish
+        self.awaited = awaited
         self.command = command
-        self.places = dict.fromkeys((session.keyspace, key) for key in wish.keys)
+        self.key_ids = dict.fromkeys((session.keyspace, key) for key in awaited.keys)
         self.deferred = Deferred()
         self.timer: Any = None
 
@@ -60,14 +62,14 @@ class Waiting:
     """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
 
     def __init__(self, node: Node) -> None:
-        self.by_key: dict[Place, dict[_Waiter, None]] = {}
+        self.by_key: dict[KeyId, dict[_Waiter, None]] = {}
         self._by_session: dict[Session, _Waiter] = {}
-        self._mourned: dict[Place, int] = {}  # waiters that get an error on deletion
+        self._fail_on_delete: dict[KeyId, int] = {}  # waiters that get an error on deletion
         self._node = node
-        self._ready: dict[Place, None] = {}
+        self._ready: dict[KeyId, None] = {}
         self._is_serving = False
 
-    def wait_for(self, wish: Awaited, timeout: bytes) -> Any:
+    def wait_for(self, awaited: Awaited, timeout: bytes) -> Any:
         """Try the current session's command; if it finds nothing, block it and return a Deferred.
 
         In a transaction or a script it never blocks.
@@ -79,16 +81,16 @@ class Waiting:
         if timeout_s > _LONGEST_S:
             raise CommandError("ERR timeout is out of range")
         node, session = self._node, self._node.session
-        reply = self._try(session, wish, wish.keys)
+        reply = self._try(session, awaited, awaited.keys)
         if not _is_nothing(reply) or node.transactions.execution is not None:
             return reply
         assert node.notices.command is not None, "the running command was recorded"
-        waiter = _Waiter(session, wish, node.notices.command)
+        waiter = _Waiter(session, awaited, node.notices.command)
         self._by_session[session] = waiter
-        for place in waiter.places:
-            self.by_key.setdefault(place, {})[waiter] = None
-            if wish.gone:
-                self._mourned[place] = self._mourned.get(place, 0) + 1
+        for key_id in waiter.key_ids:
+            self.by_key.setdefault(key_id, {})[waiter] = None
+            if awaited.gone:
+                self._fail_on_delete[key_id] = self._fail_on_delete.get(key_id, 0) + 1
         if timeout_s:
             waiter.timer = node.loop.call_later(timeout_s, lambda: self._end(waiter, NULL_ARRAY))
         waiter.deferred.on_cancel = lambda with_error: self._end(
@@ -100,9 +102,9 @@ class Waiting:
     def note(self, changes: Iterable[Change]) -> None:
         """Mark the awaited keys that these changes affect as ready. Call it before the write."""
         for change in changes:
-            for place in places_of(change, self.by_key):
-                if change[0] not in _TAKES or place in self._mourned:
-                    self._ready[place] = None
+            for key_id in affected_keys(change, self.by_key):
+                if change[0] not in _DELETIONS or key_id in self._fail_on_delete:
+                    self._ready[key_id] = None
 
     def note_all(self) -> None:
         """Mark every awaited key as ready."""
@@ -117,10 +119,10 @@ class Waiting:
         self._is_serving = True
         try:
             while self._ready:  # serving BLMOVE can make another key ready
-                place = next(iter(self._ready))
-                del self._ready[place]
-                for waiter in list(self.by_key.get(place, ())):
-                    if not self._serve(waiter, place[1]) and place not in self._mourned:
+                key_id = next(iter(self._ready))
+                del self._ready[key_id]
+                for waiter in list(self.by_key.get(key_id, ())):
+                    if not self._serve(waiter, key_id[1]) and key_id not in self._fail_on_delete:
                         break  # HOT: thousands may wait for one element
         finally:
             self._is_serving = False
@@ -143,13 +145,13 @@ class Waiting:
             if waiter.command[0].writes:
                 self._end(waiter, ErrorReply(NO_MORE_WRITES))
 
-    def end_moved(self, left: Slots) -> None:
+    def end_moved(self, remaining: Slots) -> None:
         """Rerun the commands whose keys moved to another shard, so that they are redirected.
 
         left: the slots that this shard still has.
         """
         for waiter in list(self._by_session.values()):
-            if not all(slot_of(key) in left for _, key in waiter.places):
+            if not all(slot_of(key) in remaining for _, key in waiter.key_ids):
                 self._forget(waiter)
                 self._node.resume(waiter.session, waiter.command[1], waiter.deferred)
 
@@ -157,27 +159,27 @@ class Waiting:
 
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the key existed, so that others may try too."""
-        node, wish, view = self._node, waiter.wish, waiter.session.view
+        node, awaited, view = self._node, waiter.awaited, waiter.session.view
         node.session, node.waits_for, node.notices.command = waiter.session, 0, waiter.command
         view.begin(node.now_ms)
-        held = view.stored(key)
-        if held is not None and entry_of(held).type == wish.type:
+        stored = view.stored(key)
+        if stored is not None and entry_of(stored).type == awaited.type:
             if not waiter.session.is_connected():
                 return True  # the loop will report the disconnect, which ends the wait
             try:
-                reply = self._try(waiter.session, wish, [key])
+                reply = self._try(waiter.session, awaited, [key])
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
         else:
-            reply = ErrorReply(wish.gone) if wish.gone else None
+            reply = ErrorReply(awaited.gone) if awaited.gone else None
         if not _is_nothing(reply):
             self._forget(waiter)
             node.depend_on(view.reads_at)
             node.settle(waiter.deferred, reply, node.waits_for)
-        return held is not None
+        return stored is not None
 
-    def _try(self, session: Session, wish: Awaited, keys: Args) -> Any:
-        found = wish.attempt(session.view, keys)
+    def _try(self, session: Session, awaited: Awaited, keys: Args) -> Any:
+        found = awaited.attempt(session.view, keys)
         if not isinstance(found, Batch):
             return found
         self._node.append(session, changes_of(found))
@@ -192,15 +194,15 @@ class Waiting:
         if waiter.timer is not None:
             waiter.timer.cancel()
         del self._by_session[waiter.session]
-        for place in waiter.places:
-            if waiter.wish.gone:
-                self._mourned[place] -= 1
-                if not self._mourned[place]:
-                    del self._mourned[place]
-            waiters = self.by_key[place]
+        for key_id in waiter.key_ids:
+            if waiter.awaited.gone:
+                self._fail_on_delete[key_id] -= 1
+                if not self._fail_on_delete[key_id]:
+                    del self._fail_on_delete[key_id]
+            waiters = self.by_key[key_id]
             del waiters[waiter]
             if not waiters:
-                del self.by_key[place]
+                del self.by_key[key_id]
         self._node.update_guard()
 
 

@@ -211,9 +211,9 @@ class Clients:
         if self._timer is not None:
             self._timer.cancel()
         left_ns = self._pause_ends_ns - self._env.monotonic_ns()
-        self._timer = self._loop.call_later(max(0, left_ns) / 1e9, self._time_is_over)
+        self._timer = self._loop.call_later(max(0, left_ns) / 1e9, self._on_timeout)
 
-    def _time_is_over(self) -> None:
+    def _on_timeout(self) -> None:
         self._timer = None
         if self._env.monotonic_ns() < self._pause_ends_ns:
             self._arm()  # the loop's clock and ours need not agree to the last millisecond

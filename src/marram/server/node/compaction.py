@@ -79,9 +79,9 @@ class Compaction:
 
     def _compact(self, where: Range | None) -> None:
         try:
-            self._store.compact(where, self._tell)
+            self._store.compact(where, self._note_progress)
         except Interrupted as error:
             raise CommandError(f"ERR {PAUSED}") from error
 
-    def _tell(self, done: int, total: int) -> None:
+    def _note_progress(self, done: int, total: int) -> None:
         self._progress = (done, total)

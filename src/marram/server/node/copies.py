@@ -39,7 +39,7 @@ _logger = logging.getLogger("marram.server.node")
 
 UNSENT_BYTES: Final = 256 << 10
 """No further piece is encoded while more than this waits to be sent to the client."""
-_LOOK_S: Final = 0.002  # how often to check whether a slow client has caught up
+_POLL_S: Final = 0.002  # how often to check whether a slow client has caught up
 _KEYS: Final = 32  # read from the snapshot at a time
 
 
@@ -67,7 +67,7 @@ class Copies:
 
     def send_file(self, session: Session, wishes: frozenset[bytes], *, head: bytes) -> Deferred:
         """Send `head` and the file, then close the connection. wishes: set by REPLCONF."""
-        return _File(self._node, session, wishes, head).deferred
+        return _Transfer(self._node, session, wishes, head).deferred
 
     def migrate(self, session: Session, move: Move) -> Deferred:
         """Move keys to another server. Raises CommandError if this one can't open connections."""
@@ -76,7 +76,7 @@ class Copies:
         return Migration(self._node, self.connect, session, move).deferred
 
 
-class _File:
+class _Transfer:
     """One RDB file that is being sent."""
 
     def __init__(self, node: Node, session: Session, wishes: frozenset[bytes], head: bytes) -> None:
@@ -98,20 +98,20 @@ class _File:
         if BY_MARK in wishes:
             self._mark = node.env.random_bytes(20).hex().encode()
             self._push(head + b"$EOF:%b\r\n" % self._mark)
-            self._go_on()
+            self._encode_next()
         else:  # the length comes first, so the file is encoded twice
             self._work.do(
-                lambda: head + b"$%d\r\n" % sum(map(len, file())), self._took
+                lambda: head + b"$%d\r\n" % sum(map(len, file())), self._send_piece
             )  # fmt: skip
 
     def _push(self, data: bytes) -> None:
         self._session.push(Unframed(data), self._pin.position)  # sent once that is committed
 
-    def _took(self, piece: bytes | Exception | None) -> None:
+    def _send_piece(self, piece: bytes | Exception | None) -> None:
         """Send a piece that was encoded. None is the end of the file."""
         if isinstance(piece, bytes):
             self._push(piece)
-            self._go_on()
+            self._encode_next()
             return
         if piece is None:
             self._push(self._mark)
@@ -119,15 +119,15 @@ class _File:
             _logger.error("a copy for %s ended early: %s", self._session.address, piece)
         self._end()
 
-    def _go_on(self) -> None:
+    def _encode_next(self) -> None:
         """Start encoding the next piece, as soon as the client has caught up."""
         node, session = self._node, self._session
         if node.closed or node.clients.get(session.id) is not session:
             self._end()
         elif session.buffers().unsent > UNSENT_BYTES:
-            node.loop.call_later(_LOOK_S, self._go_on)
+            node.loop.call_later(_POLL_S, self._encode_next)
         else:
-            self._work.do(lambda: next(self._pieces, None), self._took)
+            self._work.do(lambda: next(self._pieces, None), self._send_piece)
 
     def _end(self) -> None:
         self._pieces = iter(())
@@ -143,8 +143,8 @@ def _rows(node: Node, pin: Pin, now_ms: int, ahead_ms: int) -> Iterator[Row]:
     for database in range(DATABASES):
         for rows in pin.scan(database, b"", None, now_ms, chunk=_KEYS, lock=store.lock):
             store.check_open()
-            for key, held in rows:
+            for key, stored in rows:
                 if served is None or served[slot_of(key)]:
-                    value, deadline_ms, type_ = flat(entry_of(held))
+                    value, deadline_ms, type_ = flat(entry_of(stored))
                     value = by_clock(type_, value, -ahead_ms)
                     yield database, key, value, wall_time(deadline_ms, ahead_ms), type_

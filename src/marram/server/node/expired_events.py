@@ -65,9 +65,9 @@ class Removals:
             spaces, watches = node.store.engine.spaces, node.transactions.watches
             for session in watches.touched_by(changes, spaces, node.now_ms):
                 session.touched = True
-            node.loop.call_soon_threadsafe(partial(self._tell, changes))
+            node.loop.call_soon_threadsafe(partial(self._notify, changes))
 
-    def _tell(self, changes: list[Change]) -> None:
+    def _notify(self, changes: list[Change]) -> None:
         """Notify the clients that are blocked on one of the keys, or cache it."""
         self._node.replicated(changes, self._node.store.last)
         self._node.waiting.serve()

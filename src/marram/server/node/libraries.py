@@ -66,7 +66,7 @@ class Libraries:
         self._load_ends_ns = 0.0  # the deadline of the load in progress; 0 if there is none
 
     def __iter__(self) -> Iterator[Library]:
-        return iter(self._look().values())
+        return iter(self._refresh().values())
 
     def dump(self) -> bytes:
         """FUNCTION DUMP."""
@@ -74,32 +74,32 @@ class Libraries:
 
     def texts_at(self, pin: Pin) -> list[bytes]:
         """Return the source of each library in a snapshot."""
-        held = pin.get(OWN_KEYSPACE, _ROW)
-        return [] if held is None else libraries_of(string_of(held))
+        stored = pin.get(OWN_KEYSPACE, _ROW)
+        return [] if stored is None else libraries_of(string_of(stored))
 
     # -- changing ----------------------------------------------------------------------------------
 
     def load(self, text: bytes, *, replaces: bool) -> bytes:
         """Add or replace a library; return its name. Raises CommandError, and changes nothing."""
-        there = self._look()
+        existing = self._refresh()
         name, code = _read_head(text)
-        if name in there and not replaces:
+        if name in existing and not replaces:
             raise CommandError(f"ERR Library '{wire_to_text(name)}' already exists")
         library = self._compiled(name, text, code, is_new=True)
-        self._keep(_joined(there.values(), [library]))
+        self._store(_merged(existing.values(), [library]))
         return name
 
     def remove(self, name: bytes) -> None:
         """Remove a library. Raises CommandError: there is none."""
-        there = self._look()
-        if name not in there:
+        existing = self._refresh()
+        if name not in existing:
             raise CommandError("ERR Library not found")
-        self._keep([library for library in there.values() if library.name != name])
+        self._store([library for library in existing.values() if library.name != name])
 
     def flush(self) -> None:
         """Remove all libraries."""
         if self._row():
-            self._keep([])
+            self._store([])
 
     def restore(self, payload: bytes, policy: bytes) -> None:
         """Add the libraries of a dump(). Raises CommandError, and changes nothing.
@@ -113,23 +113,23 @@ class Libraries:
             raise CommandError("ERR DUMP payload version or checksum are wrong") from None
         except ValueError as error:
             raise CommandError(f"ERR {error}") from None
-        there = {} if policy == b"FLUSH" else self._look()
+        existing = {} if policy == b"FLUSH" else self._refresh()
         new: list[Library] = []
         for text in texts:
             name, code = _read_head(text)
             if any(name == other.name for other in new):
                 raise CommandError(f"ERR Library '{wire_to_text(name)}' already exists")
-            new = _joined(new, [self._compiled(name, text, code, is_new=True)])
+            new = _merged(new, [self._compiled(name, text, code, is_new=True)])
         for library in new:
-            if library.name in there and policy != b"REPLACE":
+            if library.name in existing and policy != b"REPLACE":
                 raise CommandError(f"ERR Library {wire_to_text(library.name)} already exists")
-        self._keep(_joined(there.values(), new))
+        self._store(_merged(existing.values(), new))
 
     # -- running -----------------------------------------------------------------------------------
 
     def find(self, name: bytes) -> Function:
         """Return the function with this name, ignoring case. Raises CommandError."""
-        self._look()
+        self._refresh()
         function = self._functions.get(name.lower())
         if function is None:
             raise CommandError("ERR Function not found")
@@ -168,30 +168,30 @@ class Libraries:
         self._node.depend_on(self._view.reads_at)
         return row or b""
 
-    def _look(self) -> dict[bytes, Library]:
+    def _refresh(self) -> dict[bytes, Library]:
         """Catch up with the store; return the libraries by name. Raises CommandError: no Lua."""
         row = self._row()
         if self._lua is not None and self._lua.is_spent:
             self._lua = None
-            self._become([], b"")
+            self._adopt([], b"")
         if row != self._seen:
             known = {library.text: library for library in self._by_name.values()}
             texts = libraries_of(row) if row else []
             found = [
                 known.get(text) or self._compiled(*_named(text), is_new=False) for text in texts
             ]
-            self._become(found, row)
+            self._adopt(found, row)
         self._seen = row  # keep the same object, so that the next comparison is by identity
         return self._by_name
 
-    def _keep(self, libraries: list[Library]) -> None:
+    def _store(self, libraries: list[Library]) -> None:
         """Write these libraries to the store, and use them."""
         row = libraries_payload([library.text for library in libraries]) if libraries else b""
         change = put(OWN_KEYSPACE, _ROW, row) if row else delete(OWN_KEYSPACE, _ROW)
         self._node.append(self._node.session, [change])
-        self._become(libraries, row)
+        self._adopt(libraries, row)
 
-    def _become(self, libraries: Iterable[Library], row: bytes) -> None:
+    def _adopt(self, libraries: Iterable[Library], row: bytes) -> None:
         self._by_name = {library.name: library for library in libraries}
         self._functions = {
             function.name.lower(): function
@@ -241,13 +241,13 @@ class _Host(Host):
         return self._scripts.allows(words)
 
 
-def _joined(there: Iterable[Library], new: list[Library]) -> list[Library]:
+def _merged(existing: Iterable[Library], new: list[Library]) -> list[Library]:
     """Merge two lists of libraries; a new one replaces an existing one with the same name.
 
     Raises CommandError if two functions would have the same name.
     """
     names = {library.name for library in new}
-    others = [library for library in there if library.name not in names]
+    others = [library for library in existing if library.name not in names]
     taken = {function.name.lower() for library in others for function in library.functions}
     for library in new:
         for function in library.functions:

@@ -28,14 +28,14 @@ _OVERHEAD: Final = 200  # bytes of memory that a batch needs in addition to its 
 T = TypeVar("T")
 
 
-class _Recent(NamedTuple):
+class _RecentBatch(NamedTuple):
     epoch: int
     sequence: int
     size_bytes: int
     changes: list[Change]
 
 
-class Live:
+class RecentChanges:
     """A buffer of the newest committed batches. end: the position of the last one."""
 
     end: FeedPosition
@@ -43,7 +43,7 @@ class Live:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._tail: LogTail | None = None
-        self._recent: deque[_Recent] = deque()
+        self._recent: deque[_RecentBatch] = deque()
         self._size_bytes = 0
         self._start = self.end = FeedPosition(0, 0)
 
@@ -52,12 +52,12 @@ class Live:
         """Whether it is following the log."""
         return self._tail is not None
 
-    def begin(self, place: FeedPosition) -> None:
+    def begin(self, position: FeedPosition) -> None:
         """Start following the log after a position. Raises LogGone."""
         self.stop()
         with suppress(InvalidArgument):  # the store's history was replaced in the meantime
-            self._tail = self._store.history.tail(place.sequence)
-        self._start = self.end = place
+            self._tail = self._store.history.tail(position.sequence)
+        self._start = self.end = position
 
     def stop(self) -> None:
         """Stop following, and empty the buffer. Idempotent."""
@@ -80,35 +80,35 @@ class Live:
                 for sequence in range(frame.first_sequence, frame.last_sequence + 1):
                     end = batch_end(frame.payload, at, len(frame.payload))
                     changes = decode(frame.payload, at, end)
-                    self._add(_Recent(frame.epoch, sequence, end - at + _OVERHEAD, changes))
+                    self._add(_RecentBatch(frame.epoch, sequence, end - at + _OVERHEAD, changes))
                     found += changes
                     at = end
         return found
 
-    def covers(self, place: FeedPosition) -> bool:
+    def covers(self, position: FeedPosition) -> bool:
         """Whether a position belongs to this history, and all that follows it is in the buffer."""
-        sequence = place.sequence - 1 if place.part else place.sequence
+        sequence = position.sequence - 1 if position.part else position.sequence
         if not self.is_on or not self._start.sequence <= sequence <= self.end.sequence:
             return False
-        at = place.sequence - self._start.sequence
+        at = position.sequence - self._start.sequence
         epoch = self._start.epoch if at == 0 else self._recent[at - 1].epoch
-        return epoch <= place.epoch
+        return epoch <= position.epoch
 
-    def since(self, place: FeedPosition, scope: Scope, limit: int) -> list[Event]:
+    def since(self, position: FeedPosition, scope: Scope, limit: int) -> list[Event]:
         """Return up to `limit` events after a position that it covers. Raises LogGone at SWAPDB."""
         events: list[Event] = []
         ahead_ms = self._store.clock.ahead_ms
-        first = place.sequence - self._start.sequence - (1 if place.part else 0)
+        first = position.sequence - self._start.sequence - (1 if position.part else 0)
         for at in range(first, len(self._recent)):
             epoch, sequence, _, changes = self._recent[at]
-            seen = place.part if sequence == place.sequence else 0
+            seen = position.part if sequence == position.sequence else 0
             for event in events_of(changes, scope, FeedPosition(epoch, sequence, seen), ahead_ms):
                 events.append(event)
                 if len(events) == limit:
                     return events
         return events
 
-    def _add(self, recent: _Recent) -> None:
+    def _add(self, recent: _RecentBatch) -> None:
         self._recent.append(recent)
         self._size_bytes += recent.size_bytes
         self.end = FeedPosition(recent.epoch, recent.sequence)
@@ -125,20 +125,20 @@ class ByPrefix(Generic[T]):
         self._waiting: dict[tuple[int, bytes], dict[T, None]] = {}  # by keyspace and prefix
         self._lengths: dict[int, int] = {}  # the number of prefixes of each length
 
-    def add(self, scope: Scope, who: T) -> None:
+    def add(self, scope: Scope, reader: T) -> None:
         """Add a reader."""
         if scope[:2] not in self._waiting:
             self._waiting[scope[:2]] = {}
             size = len(scope.prefix)
             self._lengths[size] = self._lengths.get(size, 0) + 1
-        self._waiting[scope[:2]][who] = None
+        self._waiting[scope[:2]][reader] = None
 
-    def remove(self, scope: Scope, who: T) -> None:
+    def remove(self, scope: Scope, reader: T) -> None:
         """Remove a reader, if it is there."""
         waiting = self._waiting.get(scope[:2])
-        if waiting is None or who not in waiting:
+        if waiting is None or reader not in waiting:
             return
-        del waiting[who]
+        del waiting[reader]
         if not waiting:
             del self._waiting[scope[:2]]
             size = len(scope.prefix)
@@ -152,11 +152,11 @@ class ByPrefix(Generic[T]):
         for change in changes:
             kind, keyspace, key, *_ = change
             if kind in (DELETE_RANGE, SWAP) or is_move(change):
-                return [who for waiting in self._waiting.values() for who in waiting]
+                return [reader for waiting in self._waiting.values() for reader in waiting]
             for size in self._lengths:
                 if size <= len(key):
                     found.update(self._waiting.get((keyspace, key[:size]), {}))
         return list(found)
 
     def __iter__(self) -> Iterator[T]:
-        return iter([who for waiting in self._waiting.values() for who in waiting])
+        return iter([reader for waiting in self._waiting.values() for reader in waiting])

@@ -71,8 +71,8 @@ class Migration:
             moved, refusal = outcome
             changed: list[bytes] = []
             if not self._move.copies:
-                place = self._keyspace
-                changed = [key for key in moved if store.changed_since(pin, [(place, key)], ())]
+                keyspace = self._keyspace
+                changed = [key for key in moved if store.changed_since(pin, [(keyspace, key)], ())]
                 refusal = self._delete([key for key in moved if key not in changed]) or refusal
         finally:
             store.release(pin)
@@ -122,14 +122,14 @@ class Migration:
             first = [(b"AUTH", *move.login)] if move.login else []
             for reply in self._target.exchange([*first, (b"SELECT", b"%d" % move.database)]):
                 if isinstance(reply, ErrorReply):
-                    return [], _told(reply)
+                    return [], _target_error(reply)
         moved: list[bytes] = []
         refusal = ""
         for piece in self._commands(pin, keys, replaces):
             replies = self._target.exchange([command for _, command in piece])
             for (key, _), reply in zip(piece, replies, strict=True):
                 if isinstance(reply, ErrorReply):
-                    refusal = refusal or _told(reply)
+                    refusal = refusal or _target_error(reply)
                 else:
                     moved.append(key)
         return moved, refusal
@@ -141,8 +141,10 @@ class Migration:
         now_ms, size = self._node.store.now_ms, 0
         piece: list[tuple[bytes, Sequence[bytes]]] = []
         for key in keys:
-            held = pin.get(self._keyspace, key)
-            value, deadline_ms, type_ = flat(entry_of(held)) if held is not None else (b"", 1, 0)
+            stored = pin.get(self._keyspace, key)
+            value, deadline_ms, type_ = (
+                flat(entry_of(stored)) if stored is not None else (b"", 1, 0)
+            )
             left_ms = deadline_ms - now_ms() if deadline_ms else 0
             if deadline_ms and left_ms <= 0:  # expired or missing; to RESTORE, 0 means no expiry
                 command: Sequence[bytes] = (b"DEL", key) if replaces else (b"EXISTS", key)
@@ -160,5 +162,5 @@ class Migration:
             yield piece
 
 
-def _told(reply: ErrorReply) -> str:
+def _target_error(reply: ErrorReply) -> str:
     return f"ERR Target instance replied with error: {reply.text}"

@@ -30,7 +30,7 @@ class Channels:
         self._prefix = prefix
         self._channels: dict[bytes, dict[Session, None]] = {}
         self._patterns: dict[bytes, tuple[Glob, dict[Session, None]]] = {}
-        self.tell_others: Callable[[bytes, bytes, int], None] = _nobody_else
+        self.tell_others: Callable[[bytes, bytes, int], None] = _forward_nothing
         """Called by publish(). In a cluster it forwards the message to the other nodes."""
 
     # -- subscribing -------------------------------------------------------------------------------
@@ -154,5 +154,5 @@ class Channels:
             assert all(pattern in session.patterns for session in sessions), "sessions agree"
 
 
-def _nobody_else(channel: bytes, message: bytes, position: int) -> None:
+def _forward_nothing(channel: bytes, message: bytes, position: int) -> None:
     """Forward nothing: this server is not in a cluster."""

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from marram.server.node.session import Session
 
 _KEYS_MAX: Final = 1_000_000
-_READERS_LEFT: Final = 100  # prune a key's readers beyond this plus twice the tracking sessions
+_READERS_SLACK: Final = 100  # prune a key's readers beyond this plus twice the tracking sessions
 _CHANNEL: Final = b"__redis__:invalidate"
 
 
@@ -39,12 +39,12 @@ class Tracking:
         self._node = node
         self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
 
-    def set(self, session: Session, wish: Cached | None) -> None:
+    def set(self, session: Session, options: Cached | None) -> None:
         """Turn tracking on for a session, or off with None."""
-        if wish is None:
+        if options is None:
             self.by_session.pop(session, None)
         else:
-            self.by_session[session] = wish
+            self.by_session[session] = options
         if not self.by_session:
             self._readers.clear()
         self._node.removals.listen()
@@ -56,24 +56,24 @@ class Tracking:
 
     def note_read(self, session: Session, row: Row, args: list[bytes]) -> None:
         """Remember the keys that a command has read, if the session may cache them."""
-        wish = self.by_session.get(session)
-        if wish is None or wish.is_broadcast:
+        options = self.by_session.get(session)
+        if options is None or options.is_broadcast:
             return
-        said = wish.says
+        caching = options.says
         in_transaction = session.queue is not None or self._node.transactions.execution is not None
         if not in_transaction and not row.name.startswith("client|"):
-            wish.says = None  # CLIENT CACHING applies to one command, or one transaction
-        if row.writes or not row.has_keys or (wish.is_opt_in and said is not True):
+            options.says = None  # CLIENT CACHING applies to one command, or one transaction
+        if row.writes or not row.has_keys or (options.is_opt_in and caching is not True):
             return
-        if wish.is_opt_out and said is False:
+        if options.is_opt_out and caching is False:
             return
         for index in row.command.key_indexes(args):
             readers = self._readers.setdefault(args[index], {})
             readers[session.id] = None
-            if len(readers) > 2 * len(self.by_session) + _READERS_LEFT:
-                self._forget_left(readers)
+            if len(readers) > 2 * len(self.by_session) + _READERS_SLACK:
+                self._prune(readers)
         while len(self._readers) > _KEYS_MAX:
-            self._tell_readers(next(iter(self._readers)), None, 0)
+            self._invalidate_key(next(iter(self._readers)), None, 0)
 
     def note_changes(
         self, changes: Iterable[Change], writer: Session | None, position: int
@@ -88,64 +88,64 @@ class Tracking:
                 keys.update(dict.fromkeys(inside))
             else:
                 keys[key] = None
-        self._tell(keys, writer, position)
+        self._invalidate(keys, writer, position)
 
     def expired(self, keys: Iterable[tuple[int, bytes]]) -> None:
         """Schedule invalidations for expired keys that are about to be deleted."""
         names = dict.fromkeys(key for _, key in keys)
-        self._node.loop.call_soon_threadsafe(partial(self._tell_newest, names))
+        self._node.loop.call_soon_threadsafe(partial(self._invalidate_expired, names))
 
     def forget_all(self, position: int = 0) -> None:
         """Invalidate every client's whole cache, once `position` is committed."""
         self._readers.clear()
-        for session, wish in list(self.by_session.items()):
-            self._send(session, wish, None, position)
+        for session, options in list(self.by_session.items()):
+            self._send(session, options, None, position)
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _forget_left(self, readers: dict[int, None]) -> None:
+    def _prune(self, readers: dict[int, None]) -> None:
         """Remove the readers that have disconnected or turned tracking off."""
-        there = {session.id for session in self.by_session}
-        for session_id in [each for each in readers if each not in there]:
+        active = {session.id for session in self.by_session}
+        for session_id in [each for each in readers if each not in active]:
             del readers[session_id]
 
-    def _tell_newest(self, keys: dict[bytes, None]) -> None:
-        self._tell(keys, None, self._node.store.last)
+    def _invalidate_expired(self, keys: dict[bytes, None]) -> None:
+        self._invalidate(keys, None, self._node.store.last)
 
-    def _tell(self, keys: Iterable[bytes], writer: Session | None, position: int) -> None:
+    def _invalidate(self, keys: Iterable[bytes], writer: Session | None, position: int) -> None:
         names = list(keys)
         for key in names:
-            self._tell_readers(key, writer, position)
-        for session, wish in list(self.by_session.items()):
-            if wish.is_broadcast and not (wish.no_loop and session is writer):
-                for prefix in wish.prefixes:
+            self._invalidate_key(key, writer, position)
+        for session, options in list(self.by_session.items()):
+            if options.is_broadcast and not (options.no_loop and session is writer):
+                for prefix in options.prefixes:
                     found = [key for key in names if key.startswith(prefix)]
                     if found:
-                        self._send(session, wish, found, position)
+                        self._send(session, options, found, position)
 
-    def _tell_readers(self, key: bytes, writer: Session | None, position: int) -> None:
+    def _invalidate_key(self, key: bytes, writer: Session | None, position: int) -> None:
         for session_id in self._readers.pop(key, ()):
             session = self._node.clients.get(session_id)
-            wish = None if session is None else self.by_session.get(session)
-            if session is None or wish is None:
+            options = None if session is None else self.by_session.get(session)
+            if session is None or options is None:
                 continue
-            if not (wish.no_loop and session is writer):
-                self._send(session, wish, [key], position)
+            if not (options.no_loop and session is writer):
+                self._send(session, options, [key], position)
 
     def _send(
-        self, session: Session, wish: Cached, keys: list[bytes] | None, position: int
+        self, session: Session, options: Cached, keys: list[bytes] | None, position: int
     ) -> None:
         """Send one invalidation to a session or its redirect target. keys: None for all keys."""
         target: Any = session
-        if wish.redirect:
-            target = self._node.clients.get(wish.redirect)
+        if options.redirect:
+            target = self._node.clients.get(options.redirect)
             if target is None:
                 if session.protocol == 3:
-                    session.push(Push([b"tracking-redir-broken", wish.redirect]), position)
+                    session.push(Push([b"tracking-redir-broken", options.redirect]), position)
                 return
         if target.protocol == 3:
             message = Push([b"invalidate", keys])
-        elif wish.redirect and _CHANNEL in target.channels:
+        elif options.redirect and _CHANNEL in target.channels:
             message = Push([b"message", _CHANNEL, keys])
         else:
             return

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 DEFAULT: Final = "default"
 _ROW: Final = b"users"
-_OWN: Final = "0" * 64
+_LOCAL_MARK: Final = "0" * 64
 """In the row, this marker precedes the writer's local password. No password has this digest."""
 _GROUPED_MS: Final = 60_000
 """Equal denials that are at most this far apart share one entry of ACL LOG."""
@@ -63,7 +63,7 @@ class Users:
         self._find = node.rows.lookup
         self._by_name: dict[str, User] = {}
         self._seen = b""  # the stored row, as last read or written
-        self._own = ""  # the digest of this server's local password
+        self._local_digest = ""  # the digest of this server's local password
         self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
         self.member: User = User("(member)").set(EVERYTHING, self._find)
         """The user for requests from other shards. No real user can have this name."""
@@ -97,7 +97,7 @@ class Users:
         """Reload from the file or the store. Raises InvalidArgument, and changes nothing."""
         users = self._from_file() if self._path else self._from_store()
         users.setdefault(DEFAULT, self._default)
-        self._become(users)
+        self._adopt(users)
 
     def reload(self) -> None:
         """ACL LOAD. Raises CommandError if the file is missing or invalid, and changes nothing."""
@@ -122,11 +122,11 @@ class Users:
 
     def set_default_password(self, digest: str) -> None:
         """Set the server's local password for "default". digest: "" for no password."""
-        self._own = digest
+        self._local_digest = digest
         rules = ["resetpass", f"#{digest}"] if digest else ["nopass"]
         self._default = self._default.set(rules, self._find)
         if DEFAULT in self._by_name:
-            self._become({**self._by_name, DEFAULT: self.default.set(rules, self._find)})
+            self._adopt({**self._by_name, DEFAULT: self.default.set(rules, self._find)})
 
     def change(self, name: str, rules: Sequence[str]) -> None:
         """Create or change a user; durable before the reply. Raises CommandError: no change."""
@@ -135,9 +135,9 @@ class Users:
             user = user.set(rules, self._find)
         except RuleError as error:
             raise CommandError(f"ERR {error}") from None
-        self._check_kept(user)
+        self._check_round_trip(user)
         self._check_links(user)
-        self._keep({**self._by_name, name: user})
+        self._store({**self._by_name, name: user})
 
     def _check_links(self, user: User) -> None:
         """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
@@ -151,7 +151,7 @@ class Users:
                 "first CONFIG SET requirepass on each server"
             )
 
-    def _check_kept(self, user: User) -> None:
+    def _check_round_trip(self, user: User) -> None:
         """Raise CommandError if the user would not read back the same from the row or the file."""
         lines = str(user).splitlines()
         with suppress(RuleError):
@@ -165,7 +165,7 @@ class Users:
             raise CommandError("ERR The 'default' user cannot be removed")
         gone = {name for name in names if name in self._by_name}
         if gone:
-            self._keep({name: user for name, user in self._by_name.items() if name not in gone})
+            self._store({name: user for name, user in self._by_name.items() if name not in gone})
         return len(gone)
 
     def look(self) -> None:
@@ -191,7 +191,7 @@ class Users:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _become(self, users: dict[str, User]) -> None:
+    def _adopt(self, users: dict[str, User]) -> None:
         """Switch to these users, and apply them to the sessions that are logged in."""
         self._by_name = users
         for session in self._node.clients:
@@ -207,17 +207,17 @@ class Users:
                 if not _may_hear(session):
                     session.close()
 
-    def _keep(self, users: dict[str, User]) -> None:
+    def _store(self, users: dict[str, User]) -> None:
         """Write these users to the store, unless there is a users file, and use them."""
         if not self._path:
             text = _text({**users, DEFAULT: self._marked(users[DEFAULT])})
             self._node.append(self._node.session, [put(OWN_KEYSPACE, _ROW, text)])
             self._seen = text
-        self._become(users)
+        self._adopt(users)
 
     def _row(self) -> bytes:
-        held = self._node.store.engine.spaces[OWN_KEYSPACE].get(_ROW)
-        return b"" if held is None else entry_of(held).value
+        stored = self._node.store.engine.spaces[OWN_KEYSPACE].get(_ROW)
+        return b"" if stored is None else entry_of(stored).value
 
     def _from_store(self) -> dict[str, User]:
         self._seen = self._row()
@@ -227,18 +227,18 @@ class Users:
     def _marked(self, user: User) -> User:
         """Put the marker before this server's local password, for writing the row."""
         kept = user.passwords
-        if self._own not in kept:
+        if self._local_digest not in kept:
             return user
-        at = kept.index(self._own)
-        return replace(user, passwords=(*kept[:at], _OWN, *kept[at:]))
+        at = kept.index(self._local_digest)
+        return replace(user, passwords=(*kept[:at], _LOCAL_MARK, *kept[at:]))
 
     def _unmarked(self, user: User) -> User:
         """Remove the marker, and replace the writer's local password with ours if we have one."""
         kept = user.passwords
-        if _OWN not in kept:
+        if _LOCAL_MARK not in kept:
             return user
-        at = kept.index(_OWN)
-        own = self._own or kept[at + 1]
+        at = kept.index(_LOCAL_MARK)
+        own = self._local_digest or kept[at + 1]
         return replace(user, passwords=(*kept[:at], own, *kept[at + 2 :]))
 
     def _from_file(self) -> dict[str, User]:

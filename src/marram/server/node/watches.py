@@ -26,10 +26,10 @@ from marram.foundation.coding.slots import Slots, slot_of
 from marram.server.node.session import Session
 from marram.storage.engines.contract import Space
 
-Place = tuple[int, bytes]
+KeyId = tuple[int, bytes]
 """(keyspace, key)."""
 
-_MAY_FIND_NOTHING: Final = (SWAP, DELETE_RANGE, DELETE, EXPIRE)
+_MAY_CHANGE_NOTHING: Final = (SWAP, DELETE_RANGE, DELETE, EXPIRE)
 
 
 class Watches:
@@ -38,28 +38,28 @@ class Watches:
     __slots__ = ("by_key",)
 
     def __init__(self) -> None:
-        self.by_key: dict[Place, set[Session]] = {}
+        self.by_key: dict[KeyId, set[Session]] = {}
 
     def add(self, session: Session, keyspace: int, key: bytes, space: Space, now_ms: int) -> None:
         """Watch a key; watching it twice changes nothing, as in Redis."""
-        place = (keyspace, key)
-        if place in session.watched:
+        key_id = (keyspace, key)
+        if key_id in session.watched:
             return
-        held = space.get(key)
-        if held is not None and not is_expired(held, now_ms):
-            until_ms = lasts_until(session.watched_until_ms, held)
-            field_ms = next_due(held, now_ms)
+        stored = space.get(key)
+        if stored is not None and not is_expired(stored, now_ms):
+            until_ms = lasts_until(session.watched_until_ms, stored)
+            field_ms = next_due(stored, now_ms)
             session.watched_until_ms = min(until_ms or field_ms, field_ms or until_ms)
-        session.watched.add(place)
-        self.by_key.setdefault(place, set()).add(session)
+        session.watched.add(key_id)
+        self.by_key.setdefault(key_id, set()).add(session)
 
     def drop(self, session: Session) -> None:
         """Forget all that a session watches, and whether it was touched."""
-        for place in session.watched:
-            watchers = self.by_key[place]
+        for key_id in session.watched:
+            watchers = self.by_key[key_id]
             watchers.discard(session)
             if not watchers:
-                del self.by_key[place]
+                del self.by_key[key_id]
         session.watched.clear()
         session.watched_until_ms = 0
         session.touched = False
@@ -68,10 +68,10 @@ class Watches:
         """Whether a watched key was written, or has expired, since WATCH."""
         return session.touched or 0 < session.watched_until_ms <= now_ms
 
-    def touch_moved(self, left: Slots) -> None:
+    def touch_moved(self, remaining: Slots) -> None:
         """Touch the keys that moved to another shard. left: the slots that this shard still has."""
         for (_, key), sessions in self.by_key.items():
-            if slot_of(key) not in left:
+            if slot_of(key) not in remaining:
                 for session in sessions:
                     session.touched = True
 
@@ -82,26 +82,28 @@ class Watches:
         found: set[Session] = set()
         for change in changes:
             kind, keyspace, _, _, number, _ = change
-            held_in = [spaces[keyspace]] if kind != SWAP else [spaces[keyspace], spaces[number]]
-            for place in places_of(change, self.by_key):
-                if kind not in _MAY_FIND_NOTHING or any(
-                    _lives(space, place[1], now_ms) for space in held_in
+            affected_spaces = (
+                [spaces[keyspace]] if kind != SWAP else [spaces[keyspace], spaces[number]]
+            )
+            for key_id in affected_keys(change, self.by_key):
+                if kind not in _MAY_CHANGE_NOTHING or any(
+                    _exists(space, key_id[1], now_ms) for space in affected_spaces
                 ):
-                    found |= self.by_key[place]
+                    found |= self.by_key[key_id]
         return found
 
 
-def places_of(change: Change, among: Mapping[Place, Any]) -> Sequence[Place]:
+def affected_keys(change: Change, among: Mapping[KeyId, Any]) -> Sequence[KeyId]:
     """Return the keys in `among` that a change affects."""
     kind, keyspace, key, end, number, _ = change
     if kind == SWAP:
-        return [place for place in among if place[0] in (keyspace, number)]
+        return [key_id for key_id in among if key_id[0] in (keyspace, number)]
     if kind == DELETE_RANGE:
         inside = (name for at, name in among if at == keyspace and name >= key)
         return [(keyspace, name) for name in inside if end is None or name < end]
     return ((keyspace, key),) if (keyspace, key) in among else ()
 
 
-def _lives(space: Space, key: bytes, now_ms: int) -> bool:
-    held = space.get(key)
-    return held is not None and not is_expired(held, now_ms)
+def _exists(space: Space, key: bytes, now_ms: int) -> bool:
+    stored = space.get(key)
+    return stored is not None and not is_expired(stored, now_ms)
