@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pytest
 
 from marram.commands.spec import Arg, Command, Support
+from marram.server.commands.introspection import CATEGORIES
 from marram.server.commands.table import TABLE, lookup
 from tests.each import for_each
 
@@ -15,6 +18,11 @@ ARG_TYPES = {
     *("key", "string", "integer", "double", "pattern", "unix-time", "pure-token"),
     *("oneof", "block"),
 }
+CHANGES = {"insert", "update", "delete"}
+TIP = re.compile(
+    "nondeterministic_output(_order)?|request_policy:(all_nodes|all_shards|multi_shard|special)"
+    "|response_policy:(agg_logical_and|agg_min|agg_sum|all_succeeded|one_succeeded|special)"
+)
 
 
 def walk(args: tuple[Arg, ...]) -> Iterator[Arg]:
@@ -115,3 +123,43 @@ def test_subcommands_are_named_after_their_container(row: Command) -> None:
     for sub in row.subcommands:
         assert sub.name.startswith(f"{row.name}|")
         assert not sub.subcommands
+
+
+def lacking(row: Command) -> list[str]:
+    """The facts that a row has to state, because it writes keys, and does not."""
+    if not row.writes or (row.keys[0] == 0 and row.find_keys is None):
+        return []
+    found = [] if row.access else ["access"]
+    # By default a collection's command reports removed elements when it deletes a key. That is
+    # wrong for one that replaces its destination with an empty result.
+    if row.access.startswith("OW") and row.events == "" and row.events_of([]).removed:
+        found.append("events")
+    return found
+
+
+@for_each(ROWS)
+def test_a_row_that_writes_says_what_it_does_to_its_keys(row: Command) -> None:
+    assert lacking(row) == []
+
+
+def test_a_missing_fact_is_noticed() -> None:
+    assert lacking(replace(TABLE[b"lpush"], access="")) == ["access"]
+    assert lacking(replace(TABLE[b"sunionstore"], events="")) == ["events"]
+
+
+@for_each(ROWS)
+def test_access_is_in_the_words_of_key_specifications(row: Command) -> None:
+    for part in (*row.access_parts(), *(spec.access for spec in row.key_specs)):
+        mode, *words = part.split()
+        assert mode in ("RO", "RW", "OW", "RM")
+        assert set(words) <= {"access", *CHANGES, "incomplete", "variable_flags"}
+        assert mode != "RO" or not CHANGES & set(words)
+    # A mistake here would let a user with read rights write. Redis asks no more for XREADGROUP.
+    if row.writes and row.name != "xreadgroup":
+        assert CHANGES & {word for part in row.access_parts() for word in part.split()}
+
+
+@for_each(ROWS)
+def test_categories_and_tips_are_redis_words(row: Command) -> None:
+    assert set(row.categories.split()) <= set(CATEGORIES)
+    assert all(TIP.fullmatch(tip) for tip in row.tips.split())

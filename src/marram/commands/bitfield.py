@@ -231,6 +231,13 @@ _OVERFLOW: Final = Arg(
 )
 _WRITE: Final = block("write", _OVERFLOW, one_of("write-operation", _SET, _INCRBY))
 
+
+def _access(args: Args) -> list[str]:
+    """BITFIELD writes its key only with SET or INCRBY."""
+    writes = {b"SET", b"INCRBY"} & {word.upper() for word in args[2:]}
+    return ["RW access update" if writes else "RO access"]
+
+
 ROWS: Final = (
     Command(
         "bitfield",
@@ -243,6 +250,9 @@ ROWS: Final = (
         since="3.2.0",
         complexity="O(1) for each operation",
         args=(KEY, optional(repeated(one_of("operation", _GET, _WRITE)))),
+        access="RW access update variable_flags",
+        events="setbit",
+        find_access=_access,
     ),
     Command(
         "bitfield_ro",

@@ -220,6 +220,8 @@ ROWS: Final = (
         since="2.2.0",
         complexity="O(N) for a string of N bytes; the log gets one byte",
         args=(KEY, _OFFSET, Arg("value", "integer")),
+        access="RW access update",
+        events="setbit",
     ),
     Command(
         "getbit",
@@ -275,5 +277,6 @@ ROWS: Final = (
             Arg("destkey", "key"),
             KEYS,
         ),
+        access="OW update, RO access",
     ),
 )

@@ -9,21 +9,13 @@ Threading: immutable values after import.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from textwrap import wrap
-from typing import Final
+from typing import Any, Final
 
 from marram.commands.context import Context
-from marram.commands.spec import (
-    Arg,
-    Args,
-    Command,
-    CommandError,
-    KeyRange,
-    Reply,
-    Support,
-    flags,
-)
+from marram.commands.spec import Arg, Args, Command, CommandError, Reply, flags
 from marram.foundation.protocol.replies import Simple
 
 _HELP_COLUMNS: Final = 76
@@ -36,32 +28,14 @@ def subcommand(
     words: str,
     group: str,
     summary: str,
-    *,
-    keys: tuple[int, int, int] = (0, 0, 0),
-    since: str = "1.0.0",
-    complexity: str = "O(1)",
-    args: tuple[Arg, ...] = (),
-    support: Support = Support.FULL,
-    note: str = "",
-    find_ranges: Callable[[Args], list[KeyRange]] | None = None,
+    **facts: Any,
 ) -> Command:
-    """A row below a container. name: "client|list"; arity counts both names; words: its flags."""
-    return Command(
-        name,
-        run,
-        arity,
-        flags(words),
-        group,
-        summary,
-        keys=keys,
-        since=since,
-        complexity=complexity,
-        args=args,
-        control=True,
-        support=support,
-        note=note,
-        find_ranges=find_ranges,
-    )
+    """Build the row of a subcommand with a control handler.
+
+    name: "client|list". arity: counts both names. words: its flags. facts: any further fields of
+    Command.
+    """
+    return Command(name, run, arity, flags(words), group, summary, control=True, **facts)
 
 
 def container(
@@ -73,10 +47,14 @@ def container(
     since: str = "1.0.0",
     bare: Callable[[Context, Args], Reply] | None = None,
     words: str = "",
-    support: Support = Support.FULL,
-    note: str = "",
+    uses_data: bool = False,
+    **facts: Any,
 ) -> Command:
-    """The row that holds subcommands; HELP is added. bare: what the name alone does, if it does."""
+    """Build the row that holds the subcommands `rows`, and add a HELP subcommand.
+
+    bare: the handler for the name alone, if that is a command. words: its flags. uses_data: as in
+    Command, and it holds for all subcommands too. facts: any further fields of Command.
+    """
     lines = help_lines(name, rows, bare_summary=summary if bare is not None else "")
     help_row = subcommand(
         f"{name}|help",
@@ -97,9 +75,11 @@ def container(
         since=since,
         complexity="Depends on subcommand.",
         control=True,
-        support=support,
-        note=note,
-        subcommands=(*rows, help_row),
+        subcommands=tuple(
+            replace(row, uses_data=True) if uses_data else row for row in (*rows, help_row)
+        ),
+        uses_data=uses_data,
+        **facts,
     )
 
 

@@ -104,8 +104,30 @@ _FLAGS: Final = flags("write denyoom fast")
 _ONE: Final = (1, 1, 1)
 
 ROWS: Final = (
-    Command("incr", incr, 2, _FLAGS, "string", "Adds one to a counter.", keys=_ONE, args=(KEY,)),
-    Command("decr", decr, 2, _FLAGS, "string", "Takes one off a counter.", keys=_ONE, args=(KEY,)),
+    Command(
+        "incr",
+        incr,
+        2,
+        _FLAGS,
+        "string",
+        "Adds one to a counter.",
+        keys=_ONE,
+        args=(KEY,),
+        access="RW access update",
+        events="incrby",
+    ),
+    Command(
+        "decr",
+        decr,
+        2,
+        _FLAGS,
+        "string",
+        "Takes one off a counter.",
+        keys=_ONE,
+        args=(KEY,),
+        access="RW access update",
+        events="incrby",
+    ),
     Command(
         "incrby",
         incrby,
@@ -115,6 +137,8 @@ ROWS: Final = (
         "Adds an integer to a counter.",
         keys=_ONE,
         args=(KEY, Arg("increment", "integer")),
+        access="RW access update",
+        events="incrby",
     ),
     Command(
         "decrby",
@@ -125,6 +149,8 @@ ROWS: Final = (
         "Takes an integer off a counter.",
         keys=_ONE,
         args=(KEY, Arg("decrement", "integer")),
+        access="RW access update",
+        events="incrby",
     ),
     Command(
         "incrbyfloat",
@@ -136,5 +162,7 @@ ROWS: Final = (
         keys=_ONE,
         since="2.6.0",
         args=(KEY, Arg("increment", "double")),
+        access="RW access update",
+        events="incrbyfloat",
     ),
 )

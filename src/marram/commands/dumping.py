@@ -16,6 +16,7 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
+    Events,
     Reply,
     integer,
     invalid_time,
@@ -85,8 +86,10 @@ def restore(view: View, args: Args) -> Reply:
 _row: Final = partial(row, "generic", since="2.6.0")
 
 ROWS: Final[tuple[Command, ...]] = (
-    _row("dump", dump, 2, "readonly", "key", "Gives a value as bytes that RESTORE takes."),
+    _row("dump", dump, 2, "readonly", "key", "Gives a value as bytes that RESTORE takes.",
+         tips="nondeterministic_output"),
     _row("restore", restore, -4, "denyoom write",
          "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-         "Stores a value that DUMP gave, also Redis's."),
+         "Stores a value that DUMP gave, also Redis's.", access="OW update",
+         events=Events(key_added="restore"), categories="keyspace dangerous"),
 )  # fmt: skip

@@ -18,7 +18,6 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
-    KeyRange,
     Reply,
     flags,
     integer,
@@ -237,18 +236,19 @@ def row(
     usage: str,
     summary: str,
     *,
-    since: str = "1.0.0",
     complexity: str = "O(N)",
     keys: tuple[int, int, int] = _ONE,
-    control: bool = False,
-    find_keys: Callable[[Args], list[int]] | None = None,
-    find_ranges: Callable[[Args], list[KeyRange]] | None = None,
+    **facts: Any,
 ) -> Command:
-    """A row of one of the families. usage: the arguments, as grammar.syntax() reads them."""
+    """Build a data command's row in short form; by default it has one key, its first argument.
+
+    words: its flags. usage: its arguments, as grammar.syntax() reads them. facts: any further
+    fields of Command. The complexity is O(1) if the flags include fast, unless another is given.
+    """
     return Command(
-        name, run, arity, flags(words), group, summary, keys=keys, since=since,
+        name, run, arity, flags(words), group, summary, keys=keys,
         complexity="O(1)" if "fast" in words.split() and complexity == "O(N)" else complexity,
-        args=syntax(usage), control=control, find_keys=find_keys, find_ranges=find_ranges,
+        args=syntax(usage), **facts,
     )  # fmt: skip
 
 

@@ -161,11 +161,14 @@ def _expiring(
         keys=_ONE,
         since=since,
         args=(KEY, time, _EXPIRE_CONDITION),
+        access="RW update",
         note="The options are those of 7.0; a time that has passed removes the key.",
     )
 
 
-def _asking(name: str, run: Callable[[View, Args], Reply], since: str, summary: str) -> Command:
+def _asking(
+    name: str, run: Callable[[View, Args], Reply], since: str, summary: str, tips: str = ""
+) -> Command:
     """The row of a command that asks something of one key."""
     return Command(
         name,
@@ -177,6 +180,7 @@ def _asking(name: str, run: Callable[[View, Args], Reply], since: str, summary: 
         keys=_ONE,
         since=since,
         args=(KEY,),
+        tips=tips,
     )
 
 
@@ -209,8 +213,20 @@ ROWS: Final = (
         "2.6.0",
         "Lets a key live until a time in milliseconds.",
     ),
-    _asking("ttl", ttl, "1.0.0", "Gives how long a key still lives, seconds."),
-    _asking("pttl", pttl, "2.6.0", "Gives how long a key still lives, milliseconds."),
+    _asking(
+        "ttl",
+        ttl,
+        "1.0.0",
+        "Gives how long a key still lives, seconds.",
+        tips="nondeterministic_output",
+    ),
+    _asking(
+        "pttl",
+        pttl,
+        "2.6.0",
+        "Gives how long a key still lives, milliseconds.",
+        tips="nondeterministic_output",
+    ),
     _asking("expiretime", expiretime, "7.0.0", "Gives the time a key lives until, seconds."),
     _asking("pexpiretime", pexpiretime, "7.0.0", "Gives the time a key lives until, milliseconds."),
     Command(
@@ -223,5 +239,6 @@ ROWS: Final = (
         keys=_ONE,
         since="2.2.0",
         args=(KEY,),
+        access="RW update",
     ),
 )

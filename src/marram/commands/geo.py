@@ -27,7 +27,7 @@ from marram.commands.geohash import (
 from marram.commands.numbers import of_float, to_text, whole
 from marram.commands.scores import score_of
 from marram.commands.sorted_sets import items_of, zadd
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
 from marram.foundation.coding.batch import Batch
 from marram.foundation.coding.collections import ADD, SORTED_SET, SortedSet
 from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText
@@ -332,7 +332,8 @@ def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Comm
     return (
         _row(name, partial(_georadius, options=_STORES, by_member=by_member), arity,
              "denyoom movablekeys write", f"key {where} {_RADIUS} {_STORED}", what,
-             find_keys=partial(_keys_from, -arity)),
+             find_keys=partial(_keys_from, -arity), access="RO access, OW update",
+             events=Events(added="georadiusstore")),
         _row(f"{name}_ro", partial(_georadius, options=_OPTIONS, by_member=by_member), arity,
              "readonly", f"key {where} {_RADIUS}", f"{what[:-1]}; stores nothing.", since=since),
     )  # fmt: skip
@@ -341,7 +342,8 @@ def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Comm
 ROWS: Final[tuple[Command, ...]] = (
     _row("geoadd", geoadd, -5, "denyoom write",
          "key [NX|XX] [CH] (longitude latitude member)...",
-         "Adds members with their places, as scores of a sorted set."),
+         "Adds members with their places, as scores of a sorted set.", access="RW update",
+         events="zadd"),
     _row("geodist", geodist, -4, "readonly", f"key member1 member2 [{_UNIT[1:-1]}]",
          "Gives the distance of two members."),
     _row("geohash", geohash, -2, "readonly", "key [member...]",
@@ -352,7 +354,8 @@ ROWS: Final[tuple[Command, ...]] = (
          f"key {_SHAPE} {_SHOWN}", "Finds the members within a circle or a box.", since="6.2.0"),
     _row("geosearchstore", partial(_geosearch, stores=True), -8, "denyoom write",
          f"destination source {_SHAPE} [STOREDIST]", "Stores what GEOSEARCH finds.",
-         keys=(1, 2, 1), since="6.2.0"),
+         keys=(1, 2, 1), since="6.2.0", access="OW update, RO access",
+         events=Events(added="geosearchstore")),
     *_georadius_rows("georadius", "longitude latitude", -6, "3.2.10"),
     *_georadius_rows("georadiusbymember", "member", -5, "3.2.10"),
 )  # fmt: skip

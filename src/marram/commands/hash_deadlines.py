@@ -21,6 +21,7 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
+    Events,
     Reply,
     Unit,
     integer,
@@ -247,7 +248,7 @@ def _setting(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
 
 # -- rows ------------------------------------------------------------------------------------------
 
-_row: Final = partial(row, "hash", since="7.4.0")
+_row: Final = partial(row, "hash", since="7.4.0", events=Events(added="hset", removed="hdel"))
 _FIELDS: Final = "FIELDS numfields field..."
 _IF: Final = f"[NX|XX|GT|LT] {_FIELDS}"
 _TIMES: Final = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds"
@@ -255,14 +256,19 @@ _IN_S, _IN_MS, _AT_S, _AT_MS = (UNITS[name] for name in (b"EX", b"PX", b"EXAT", 
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("hexpire", partial(_expire, unit=_IN_S), -6, "denyoom fast write",
-         f"key seconds {_IF}", "Lets fields live for some seconds from now."),
+         f"key seconds {_IF}", "Lets fields live for some seconds from now.",
+         access="RW access update"),
     _row("hpexpire", partial(_expire, unit=_IN_MS), -6, "denyoom fast write",
-         f"key milliseconds {_IF}", "Lets fields live for some milliseconds from now."),
+         f"key milliseconds {_IF}", "Lets fields live for some milliseconds from now.",
+         access="RW access update"),
     _row("hexpireat", partial(_expire, unit=_AT_S), -6, "denyoom fast write",
-         f"key unix-time-seconds {_IF}", "Lets fields live until a time in seconds."),
+         f"key unix-time-seconds {_IF}", "Lets fields live until a time in seconds.",
+         access="RW access update"),
     _row("hpexpireat", partial(_expire, unit=_AT_MS), -6, "denyoom fast write",
-         f"key unix-time-milliseconds {_IF}", "Lets fields live until a time in milliseconds."),
-    _row("hpersist", hpersist, -5, "fast write", f"key {_FIELDS}", "Drops fields' deadlines."),
+         f"key unix-time-milliseconds {_IF}", "Lets fields live until a time in milliseconds.",
+         access="RW access update"),
+    _row("hpersist", hpersist, -5, "fast write", f"key {_FIELDS}", "Drops fields' deadlines.",
+         access="RW access update"),
     _row("httl", partial(_ask, unit=_IN_S), -5, "fast readonly", f"key {_FIELDS}",
          "Gives how long fields still live, seconds."),
     _row("hpttl", partial(_ask, unit=_IN_MS), -5, "fast readonly", f"key {_FIELDS}",
@@ -272,10 +278,12 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("hpexpiretime", partial(_ask, unit=_AT_MS), -5, "fast readonly", f"key {_FIELDS}",
          "Gives the time fields live until, milliseconds."),
     _row("hgetdel", hgetdel, -5, "fast write", f"key {_FIELDS}",
-         "Gives the values of some fields, and removes these.", since="8.0.0"),
+         "Gives the values of some fields, and removes these.", since="8.0.0",
+         access="RW access update"),
     _row("hgetex", hgetex, -5, "fast write", f"key [{_TIMES}|PERSIST] {_FIELDS}",
-         "Gives the values of some fields, and may change their deadlines.", since="8.0.0"),
+         "Gives the values of some fields, and may change their deadlines.", since="8.0.0",
+         access="RW access update"),
     _row("hsetex", hsetex, -6, "denyoom fast write",
          f"key [FNX|FXX] [{_TIMES}|KEEPTTL] FIELDS numfields (field value)...",
-         "Sets fields of a hash, and their deadline.", since="8.0.0"),
+         "Sets fields of a hash, and their deadline.", since="8.0.0", access="RW access update"),
 )  # fmt: skip

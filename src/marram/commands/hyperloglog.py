@@ -25,7 +25,7 @@ from marram.commands.registers import (
     place_of,
     registers_of,
 )
-from marram.commands.spec import Args, Command, CommandError, Reply
+from marram.commands.spec import Args, Command, CommandError, Events, Reply
 from marram.commands.values import string_entry, write
 from marram.foundation.coding.batch import Batch, Change, patch
 from marram.foundation.coding.entry import Entry
@@ -137,9 +137,12 @@ _row: Final = partial(row, "hyperloglog", since="2.8.9")
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("pfadd", pfadd, -2, "denyoom fast write", "key [element...]",
-         "Counts elements; those that came before make no difference."),
+         "Counts elements; those that came before make no difference.", access="RW insert",
+         events="pfadd"),
     _row("pfcount", pfcount, -2, "readonly", "key...",
-         "Estimates how many different elements there were, to about 0.8 %.", keys=(1, -1, 1)),
+         "Estimates how many different elements there were, to about 0.8 %.", keys=(1, -1, 1),
+         access="RW access", events=Events(), may_replicate=True),
     _row("pfmerge", pfmerge, -2, "denyoom write", "destkey [sourcekey...]",
-         "Counts what any of them counted.", keys=(1, -1, 1)),
+         "Counts what any of them counted.", keys=(1, -1, 1), access="RW access insert, RO access",
+         events="pfadd", keymiss=True),
 )  # fmt: skip

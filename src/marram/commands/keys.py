@@ -24,6 +24,7 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
+    Events,
     Reply,
     Support,
     flags,
@@ -312,6 +313,7 @@ _PER_KEY: Final = "O(N) for N keys"
 _FLUSH: Final = (optional(one_of("flush-type", word("ASYNC"), word("SYNC"))),)
 _DB: Final = Arg("db", "integer")
 _NEW_KEY: Final = Arg("newkey", "key")
+_RENAMED: Final = Events(key_added="rename_to", key_removed="rename_from")
 
 
 def _of_object(
@@ -334,6 +336,9 @@ def _of_object(
         args=(KEY,),
         support=support,
         note=note,
+        access="RO",
+        keymiss=False,
+        tips="nondeterministic_output",
     )
 
 
@@ -372,6 +377,8 @@ ROWS: Final = (
         keys=_ALL,
         complexity=_PER_KEY,
         args=(KEYS,),
+        access="RM delete",
+        tips="request_policy:multi_shard response_policy:agg_sum",
     ),
     Command(
         "unlink",
@@ -384,6 +391,8 @@ ROWS: Final = (
         since="4.0.0",
         complexity=_PER_KEY,
         args=(KEYS,),
+        access="RM delete",
+        tips="request_policy:multi_shard response_policy:agg_sum",
     ),
     Command(
         "exists",
@@ -395,6 +404,8 @@ ROWS: Final = (
         keys=_ALL,
         complexity=_PER_KEY,
         args=(KEYS,),
+        access="RO",
+        tips="request_policy:multi_shard response_policy:agg_sum",
     ),
     Command(
         "touch",
@@ -407,6 +418,8 @@ ROWS: Final = (
         since="3.2.1",
         complexity=_PER_KEY,
         args=(KEYS,),
+        access="RO",
+        tips="request_policy:multi_shard response_policy:agg_sum",
     ),
     Command(
         "type",
@@ -417,6 +430,7 @@ ROWS: Final = (
         "Names the type of the value at a key.",
         keys=_ONE,
         args=(KEY,),
+        access="RO",
     ),
     Command(
         "keys",
@@ -427,6 +441,8 @@ ROWS: Final = (
         "Lists the keys that match a pattern, in key order.",
         complexity="O(N) for N keys that start as the pattern does",
         args=(Arg("pattern", "pattern"),),
+        categories="keyspace dangerous",
+        tips="nondeterministic_output_order request_policy:all_shards",
     ),
     Command(
         "rename",
@@ -437,6 +453,8 @@ ROWS: Final = (
         "Gives a key another name, replacing what had it.",
         keys=_TWO,
         args=(KEY, _NEW_KEY),
+        access="RW access delete, OW update",
+        events=_RENAMED,
     ),
     Command(
         "renamenx",
@@ -447,6 +465,8 @@ ROWS: Final = (
         "Gives a key another name, if nothing has it.",
         keys=_TWO,
         args=(KEY, _NEW_KEY),
+        access="RW access delete, OW insert",
+        events=_RENAMED,
     ),
     Command(
         "copy",
@@ -463,6 +483,8 @@ ROWS: Final = (
             optional(Arg("destination-db", "integer", "DB")),
             optional(word("REPLACE")),
         ),
+        access="RO access, OW update",
+        events=Events(key_added="copy_to"),
     ),
     Command(
         "move",
@@ -473,6 +495,8 @@ ROWS: Final = (
         "Moves a key to another keyspace, if it does not exist there.",
         keys=_ONE,
         args=(KEY, _DB),
+        access="RW access update",
+        events=Events(key_added="move_to", key_removed="move_from"),
     ),
     container(
         "object",
@@ -481,7 +505,16 @@ ROWS: Final = (
         _OBJECT,
         since="2.2.3",
     ),
-    Command("dbsize", dbsize, 1, _READ, "server", "Counts the keys of a keyspace."),
+    Command(
+        "dbsize",
+        dbsize,
+        1,
+        _READ,
+        "server",
+        "Counts the keys of a keyspace.",
+        categories="keyspace",
+        tips="request_policy:all_shards response_policy:agg_sum",
+    ),
     Command(
         "flushdb",
         flushdb,
@@ -490,6 +523,8 @@ ROWS: Final = (
         "server",
         "Removes all keys of a keyspace.",
         args=_FLUSH,
+        categories="keyspace dangerous",
+        tips="request_policy:all_shards response_policy:all_succeeded",
     ),
     Command(
         "flushall",
@@ -499,6 +534,8 @@ ROWS: Final = (
         "server",
         "Removes all keys of all keyspaces.",
         args=_FLUSH,
+        categories="keyspace dangerous",
+        tips="request_policy:all_shards response_policy:all_succeeded",
     ),
     Command(
         "swapdb",
@@ -509,5 +546,6 @@ ROWS: Final = (
         "Exchanges the contents of two keyspaces.",
         since="4.0.0",
         args=(Arg("index1", "integer"), Arg("index2", "integer")),
+        categories="keyspace dangerous",
     ),
 )

@@ -29,6 +29,7 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
+    Events,
     Reply,
     integer,
 )
@@ -378,51 +379,77 @@ _row: Final = partial(row, "list")
 _TWO: Final = (1, 2, 1)
 _NONE: Final = (0, 0, 0)
 
+
+def _end_letter(side: bytes) -> str:
+    """The first letter of an event's name: "l" for LEFT, "r" for RIGHT."""
+    return side.decode()[0].lower()
+
+
+def _move_events(args: Args) -> Events:
+    """The events of LMOVE and BLMOVE."""
+    return Events(added=f"{_end_letter(args[4])}push", removed=f"{_end_letter(args[3])}pop")
+
+
+def _mpop_events(args: Args, at: int = 1) -> Events:
+    """The event of LMPOP and BLMPOP. at: the index of numkeys."""
+    return Events(removed=f"{_end_letter(args[counted_keys(args, at)[-1] + 1])}pop")
+
+
 ROWS: Final[tuple[Command, ...]] = (
     _row("lpush", lpush, -3, "denyoom fast write", "key element...",
-         "Adds elements before the first; tells how many there are."),
+         "Adds elements before the first; tells how many there are.", access="RW insert"),
     _row("rpush", rpush, -3, "denyoom fast write", "key element...",
-         "Adds elements behind the last."),
+         "Adds elements behind the last.", access="RW insert"),
     _row("lpushx", lpushx, -3, "denyoom fast write",
-         "key element...", "The same as LPUSH, if there is a list.", since="2.2.0"),
+         "key element...", "The same as LPUSH, if there is a list.", since="2.2.0",
+         access="RW insert", events="lpush"),
     _row("rpushx", rpushx, -3, "denyoom fast write",
-         "key element...", "The same as RPUSH, if there is a list.", since="2.2.0"),
+         "key element...", "The same as RPUSH, if there is a list.", since="2.2.0",
+         access="RW insert", events="rpush"),
     _row("lpop", lpop, -2, "fast write", "key [count]",
-         "Takes the first elements."),
+         "Takes the first elements.", access="RW access delete"),
     _row("rpop", rpop, -2, "fast write", "key [count]",
-         "Takes the last elements."),
-    _row("llen", llen, 2, "fast readonly", "key", "Counts the elements."),
+         "Takes the last elements.", access="RW access delete"),
+    _row("llen", llen, 2, "fast readonly", "key", "Counts the elements.", access="RO"),
     _row("lindex", lindex, 3, "readonly", "key index", "Gives the element at an index."),
-    _row("lset", lset, 4, "denyoom write", "key index element", "Replaces an element."),
+    _row("lset", lset, 4, "denyoom write", "key index element", "Replaces an element.",
+         access="RW update"),
     _row("lrange", lrange, 4, "readonly", "key start stop", "Gives a range of elements."),
-    _row("ltrim", ltrim, 4, "write", "key start stop", "Removes what is outside of a range."),
-    _row("lrem", lrem, 4, "write", "key count element", "Removes elements that are equal."),
+    _row("ltrim", ltrim, 4, "write", "key start stop", "Removes what is outside of a range.",
+         access="RW delete"),
+    _row("lrem", lrem, 4, "write", "key count element", "Removes elements that are equal.",
+         access="RW delete"),
     _row("linsert", linsert, 5, "denyoom write", "key (BEFORE|AFTER) pivot element",
-         "Adds an element beside another.", since="2.2.0"),
+         "Adds an element beside another.", since="2.2.0", access="RW insert"),
     _row("lpos", lpos, -3, "readonly",
          "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
          "Says where an element is.", since="6.0.6"),
     _row("lmove", lmove, 5, "denyoom write",
          "source destination (LEFT|RIGHT) (LEFT|RIGHT)",
-         "Moves an element from one list to another.", since="6.2.0", keys=_TWO),
+         "Moves an element from one list to another.", since="6.2.0", keys=_TWO,
+         access="RW access delete, RW insert", events=_move_events),
     _row("rpoplpush", rpoplpush, 3, "denyoom write", "source destination",
-         "Moves the last element before the first of another list.", since="1.2.0", keys=_TWO),
+         "Moves the last element before the first of another list.", since="1.2.0", keys=_TWO,
+         access="RW access delete, RW insert", events=Events(added="lpush", removed="rpop")),
     _row("lmpop", lmpop, -4, "movablekeys write", "numkeys key... (LEFT|RIGHT) [COUNT count]",
          "Takes elements of the first list that there is.", since="7.0.0", keys=_NONE,
-         find_keys=counted_keys),
+         find_keys=counted_keys, access="RW access delete", events=_mpop_events),
     _row("blpop", partial(_blpop, side=b"LEFT"), -3, "blocking noscript write", "key... timeout",
          "LPOP of the first list that there is; waits for one.", since="2.0.0", keys=(1, -2, 1),
-         control=True),
+         control=True, access="RW access delete", events="lpop"),
     _row("brpop", partial(_blpop, side=b"RIGHT"), -3, "blocking noscript write", "key... timeout",
          "RPOP of the first list that there is; waits for one.", since="2.0.0", keys=(1, -2, 1),
-         control=True),
+         control=True, access="RW access delete", events="rpop"),
     _row("blmove", _blmove, 6, "blocking denyoom noscript write",
          "source destination (LEFT|RIGHT) (LEFT|RIGHT) timeout", "LMOVE; waits for an element.",
-         since="6.2.0", keys=_TWO, control=True),
+         since="6.2.0", keys=_TWO, control=True, access="RW access delete, RW insert",
+         events=_move_events),
     _row("brpoplpush", _brpoplpush, 4, "blocking denyoom noscript write",
          "source destination timeout", "RPOPLPUSH; waits for an element.", since="2.2.0",
-         keys=_TWO, control=True),
+         keys=_TWO, control=True, access="RW access delete, RW insert",
+         events=Events(added="lpush", removed="rpop")),
     _row("blmpop", _blmpop, -5, "blocking movablekeys write",
          "timeout numkeys key... (LEFT|RIGHT) [COUNT count]", "LMPOP; waits for a list.",
-         since="7.0.0", keys=_NONE, control=True, find_keys=partial(counted_keys, at=2)),
+         since="7.0.0", keys=_NONE, control=True, find_keys=partial(counted_keys, at=2),
+         access="RW access delete", events=partial(_mpop_events, at=2)),
 )  # fmt: skip

@@ -234,6 +234,11 @@ def _commitif_keys(args: Args) -> list[int]:
     return [check[0] for check in batch.checks] + [write[0] for write in batch.writes]
 
 
+def _commitif_access(args: Args) -> list[str]:
+    """COMMITIF reads the keys of its checks, which come first, and overwrites the others."""
+    return ["RO access"] * int(args[1]) + ["OW update"]
+
+
 # -- rows ------------------------------------------------------------------------------------------
 
 _SINCE: Final = "0.1.0"
@@ -291,6 +296,7 @@ ROWS: Final = (
             optional(one_of("expiration", *EXPIRY, word("KEEPTTL"))),
         ),
         support=Support.OWN,
+        access="RW access update",
     ),
     Command(
         "commitif",
@@ -309,5 +315,7 @@ ROWS: Final = (
         ),
         support=Support.OWN,
         find_keys=_commitif_keys,
+        access="RW access update",
+        find_access=_commitif_access,
     ),
 )

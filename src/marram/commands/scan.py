@@ -194,5 +194,6 @@ ROWS: Final = (
         ),
         control=True,
         note=f"One call examines at most {_MAX_COUNT} keys, whatever COUNT says.",
+        tips="nondeterministic_output request_policy:special",
     ),
 )

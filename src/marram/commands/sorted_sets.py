@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import takewhile
 from math import isnan
 from typing import Any, Final
 
@@ -38,7 +39,7 @@ from marram.commands.scores import (
     score_of,
 )
 from marram.commands.sets import limit_of
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
+from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
 from marram.foundation.coding.batch import Batch, changes_of
 from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, Set, SortedSet
 from marram.foundation.coding.entry import WrongType
@@ -50,7 +51,7 @@ from marram.storage.store.view import View
 _LISTED_MAX: Final = FEW  # members that ZSCAN gives at once
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"
 _SIDES: Final = (b"MIN", b"MAX")
-ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
+_ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 
 
 _EMPTY: Final = SortedSet(0)
@@ -80,7 +81,7 @@ def zadd(view: View, args: Args) -> Reply:
         items = [score_bytes(given_score), member]
         return adding(int(score is None), view, args[1], SORTED_SET, ADD, items)
     at, options = 2, set[bytes]()
-    while at < len(args) and args[at].upper() in ADD_OPTIONS:
+    while at < len(args) and args[at].upper() in _ADD_OPTIONS:
         options.add(args[at].upper())
         at += 1
     rest = args[at:]
@@ -531,13 +532,27 @@ def _range_of(
     return partial(_range, by, reverse, allowed)
 
 
+def _zadd_events(args: Args) -> Events:
+    """The event of ZADD; with the option INCR it is ZINCRBY's."""
+    options = takewhile(_ADD_OPTIONS.__contains__, map(bytes.upper, args[2:]))
+    return Events(added="zincr") if b"INCR" in options else Events(added="zadd", removed="zadd")
+
+
+def _mpop_events(args: Args, at: int = 1) -> Events:
+    """The event of ZMPOP and BZMPOP: zpopmin or zpopmax. at: the index of numkeys."""
+    side = args[counted_keys(args, at)[-1] + 1]
+    return Events(removed=f"zpop{side.decode().lower()}")
+
+
 ROWS: Final[tuple[Command, ...]] = (
     _row("zadd", zadd, -4, "denyoom fast write",
          "key [NX|XX] [GT|LT] [CH] [INCR] (score member)...",
-         "Adds members with scores; tells how many are new.", since="1.2.0"),
+         "Adds members with scores; tells how many are new.", since="1.2.0", access="RW update",
+         events=_zadd_events),
     _row("zincrby", zincrby, 4, "denyoom fast write", "key increment member",
-         "Adds to a member's score.", since="1.2.0"),
-    _row("zcard", zcard, 2, "fast readonly", "key", "Counts the members.", since="1.2.0"),
+         "Adds to a member's score.", since="1.2.0", access="RW access update", events="zincr"),
+    _row("zcard", zcard, 2, "fast readonly", "key", "Counts the members.", since="1.2.0",
+         access="RO"),
     _row("zscore", zscore, 3, "fast readonly", "key member", "Gives a member's score.",
          since="1.2.0"),
     _row("zmscore", zmscore, -3, "fast readonly", "key member...", "Gives the scores of some.",
@@ -569,30 +584,33 @@ ROWS: Final[tuple[Command, ...]] = (
          since="2.8.9"),
     _row("zrangestore", zrangestore, -5, "denyoom write",
          "destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
-         "Stores a range.", since="6.2.0", keys=(1, 2, 1)),
-    _row("zrem", zrem, -3, "fast write", "key member...", "Removes members.", since="1.2.0"),
+         "Stores a range.", since="6.2.0", keys=(1, 2, 1), access="OW update, RO access",
+         events=Events(added="zrangestore")),
+    _row("zrem", zrem, -3, "fast write", "key member...", "Removes members.", since="1.2.0",
+         access="RW delete"),
     _row("zremrangebyrank", partial(_remove_range, by=b""), 4, "write", "key start stop",
-         "Removes a range.", since="2.0.0"),
+         "Removes a range.", since="2.0.0", access="RW delete"),
     _row("zremrangebyscore", partial(_remove_range, by=b"BYSCORE"), 4, "write", "key min max",
-         "Removes a range of scores.", since="1.2.0"),
+         "Removes a range of scores.", since="1.2.0", access="RW delete"),
     _row("zremrangebylex", partial(_remove_range, by=b"BYLEX"), 4, "write", "key min max",
-         "Removes a range of names.", since="2.8.9"),
+         "Removes a range of names.", since="2.8.9", access="RW delete"),
     _row("zpopmin", zpopmin, -2, "fast write", "key [count]",
-         "Takes the members with the least scores.", since="5.0.0"),
+         "Takes the members with the least scores.", since="5.0.0", access="RW access delete"),
     _row("zpopmax", zpopmax, -2, "fast write", "key [count]",
-         "Takes the members with the greatest scores.", since="5.0.0"),
+         "Takes the members with the greatest scores.", since="5.0.0", access="RW access delete"),
     _row("zmpop", zmpop, -4, "movablekeys write", "numkeys key... (MIN|MAX) [COUNT count]",
          "Takes members of the first sorted set that there is.", since="7.0.0", keys=_NONE,
-         find_keys=counted_keys),
+         find_keys=counted_keys, access="RW access delete", events=_mpop_events),
     _row("bzpopmin", partial(_bzpop, side=b"MIN"), -3, "blocking fast noscript write",
          "key... timeout", "ZPOPMIN of the first that there is; waits for one.", since="5.0.0",
-         keys=(1, -2, 1), control=True),
+         keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmin"),
     _row("bzpopmax", partial(_bzpop, side=b"MAX"), -3, "blocking fast noscript write",
          "key... timeout", "ZPOPMAX of the first that there is; waits for one.", since="5.0.0",
-         keys=(1, -2, 1), control=True),
+         keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmax"),
     _row("bzmpop", _bzmpop, -5, "blocking movablekeys write",
          "timeout numkeys key... (MIN|MAX) [COUNT count]", "ZMPOP; waits for a sorted set.",
-         since="7.0.0", keys=_NONE, control=True, find_keys=partial(counted_keys, at=2)),
+         since="7.0.0", keys=_NONE, control=True, find_keys=partial(counted_keys, at=2),
+         access="RW access delete", events=partial(_mpop_events, at=2)),
     _row("zunion", _join_shown, -3, "movablekeys readonly", f"{_JOIN} [WITHSCORES]",
          "Gives what is in any of them.", since="6.2.0", keys=_NONE, find_keys=counted_keys),
     _row("zinter", _join_shown, -3, "movablekeys readonly", f"{_JOIN} [WITHSCORES]",
@@ -600,15 +618,18 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("zdiff", _join_shown, -3, "movablekeys readonly", "numkeys key... [WITHSCORES]",
          "Gives what is in the first alone.", since="6.2.0", keys=_NONE, find_keys=counted_keys),
     _row("zunionstore", _join_stored, -4, "denyoom movablekeys write", f"destination {_JOIN}",
-         "Stores what is in any of them.", since="2.0.0", find_keys=_destination_and_keys),
+         "Stores what is in any of them.", since="2.0.0", find_keys=_destination_and_keys,
+         access="OW update, RO access", events=Events(added="zunionstore")),
     _row("zinterstore", _join_stored, -4, "denyoom movablekeys write", f"destination {_JOIN}",
-         "Stores what is in all of them.", since="2.0.0", find_keys=_destination_and_keys),
+         "Stores what is in all of them.", since="2.0.0", find_keys=_destination_and_keys,
+         access="OW update, RO access", events=Events(added="zinterstore")),
     _row("zdiffstore", _join_stored, -4, "denyoom movablekeys write", "destination numkeys key...",
-         "Stores what is in the first alone.", since="6.2.0", find_keys=_destination_and_keys),
+         "Stores what is in the first alone.", since="6.2.0", find_keys=_destination_and_keys,
+         access="OW update, RO access", events=Events(added="zdiffstore")),
     _row("zintercard", zintercard, -3, "movablekeys readonly", "numkeys key... [LIMIT limit]",
          "Counts what is in all of them.", since="7.0.0", keys=_NONE, find_keys=counted_keys),
     _row("zrandmember", zrandmember, -2, "readonly", "key [count [WITHSCORES]]",
-         "Gives members at random.", since="6.2.0"),
+         "Gives members at random.", since="6.2.0", tips="nondeterministic_output"),
     _row("zscan", zscan, -3, "readonly", "key cursor [MATCH pattern] [COUNT count]",
-         "Lists the members, some at a time.", since="2.8.0"),
+         "Lists the members, some at a time.", since="2.8.0", tips="nondeterministic_output"),
 )  # fmt: skip

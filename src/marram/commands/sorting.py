@@ -17,7 +17,9 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
+    Events,
     KeyRange,
+    KeySpec,
     Reply,
     integer,
 )
@@ -175,14 +177,31 @@ def _ranges(args: Args) -> list[KeyRange]:
     return [(b"", None)] if any(b"*" in pattern for pattern in patterns) else []
 
 
+def _patterns(args: Args) -> list[tuple[str, bytes]]:
+    """(option, pattern) of each BY and GET."""
+    found = []
+    words = iter(args[2:])
+    for word in words:
+        option = word.upper()
+        if option in (b"BY", b"GET"):
+            found.append((option.decode(), next(words, b"")))
+        elif option == b"STORE":
+            next(words, b"")  # the destination may be called "by" or "get"
+    return found
+
+
 _row: Final = partial(row, "generic")
 _USAGE: Final = "key [BY pattern] [LIMIT offset count] [GET pattern]... [ASC|DESC] [ALPHA]"
 _TIME: Final = "O(N+M*log(M)) for N elements, of which M are given"
+_READ_SPECS: Final = (KeySpec("RO access", 1), KeySpec("RO access"))  # the key; BY's and GET's
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("sort", sort, -2, "denyoom movablekeys write", f"{_USAGE} [STORE destination]",
          "Gives or stores elements in another order.", complexity=_TIME, find_keys=_keys,
-         find_ranges=_ranges),
+         find_ranges=_ranges, access="RO access, OW update", events=Events(added="sortstore"),
+         key_specs=(*_READ_SPECS, KeySpec("OW update")), find_patterns=_patterns,
+         categories="set sortedset list dangerous"),
     _row("sort_ro", sort, -2, "movablekeys readonly", _USAGE, "Gives elements in another order.",
-         since="7.0.0", complexity=_TIME, find_ranges=_ranges),
+         since="7.0.0", complexity=_TIME, find_ranges=_ranges, key_specs=_READ_SPECS,
+         find_patterns=_patterns, categories="set sortedset list dangerous"),
 )  # fmt: skip

@@ -45,6 +45,8 @@ Reply = Any
 KeyRange = tuple[bytes, bytes | None]
 """The keys of [start, stop); stop None: to the last one."""
 
+_COLLECTION_GROUPS: Final = ("geo", "hash", "list", "set", "sorted-set", "stream")
+
 
 class CommandError(Error):
     """A command is refused; the text is the error reply, its first word the code."""
@@ -75,32 +77,124 @@ class Arg:
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
-    """One row.
+class Events:
+    """The names of the keyspace events that a command's changes cause; "" for no event.
 
-    arity: as in Redis: exact count including the name, or minus the minimum.
-    flags: Redis's words (write, readonly, denyoom, admin, pubsub, noscript, loading, stale, fast,
-    no_auth, no_multi, ...). keys: (first, last, step), last -1 = to the end; (0, 0, 0) = none.
-    group: Redis's group: string, generic, bitmap, transactions, pubsub, connection, server, marram.
-    since: the Redis version it comes from, or marram's. note: what is partial, one sentence.
+    added: a string is written, or a collection gains or changes elements.
+    removed: a collection loses elements.
+    key_added: a whole key of any type arrives, as by RENAME. It replaces `added`.
+    key_removed: a key is deleted.
+    expire: an "expire" event follows `added` if the value is written with a deadline.
     """
 
-    name: str
-    run: Callable[..., Reply]
-    arity: int
-    flags: frozenset[str]
-    group: str
+    added: str = ""
+    removed: str = ""
+    key_added: str = ""
+    key_removed: str = "del"
+    expire: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class KeySpec:
+    """One of Redis's key specifications: how a client finds some of a command's keys.
+
+    access: what the command does to these keys, in the words of Command.access.
+    index: the argument at which the search begins; 0 if clients cannot find the keys.
+    keyword: if set, the keys follow this word, which is searched for from `index` on.
+    is_counted: the argument at `index` is the number of keys, and they follow it.
+    last, step, limit: Redis's lastkey (relative to the first key), keystep and limit.
+    """
+
+    access: str
+    index: int = 0
+    keyword: str = ""
+    is_counted: bool = False
+    last: int = 0
+    step: int = 1
+    limit: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelArgs:
+    """The Pub/Sub channels that a command names, from its first argument on.
+
+    last: 1 for one channel, -1 if all arguments are channels.
+    are_patterns: they are glob patterns.
+    is_sharded: each belongs to a slot, so clients route by it as by a key.
+    is_checked: the user's ACL must allow them and, if sharded, this shard must own their slot.
+    """
+
+    last: int = -1
+    are_patterns: bool = False
+    is_sharded: bool = False
+    is_checked: bool = True
+
+    def named_in(self, args: Args) -> Args:
+        """The channels in a call's arguments."""
+        return args[1:] if self.last < 0 else args[1 : self.last + 1]
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A row of the command table: all that the server knows about one command.
+
+    Dispatch, COMMAND, the ACL check, keyspace notifications and cluster routing read the row, and
+    keep no lists of command names. Most fields have a default that suits most commands.
+    """
+
+    name: str  # in lower case; a subcommand's is "client|list"
+    run: Callable[..., Reply]  # the handler
+    arity: int  # as in Redis: the number of arguments with the name, or minus their minimum
+    flags: frozenset[str]  # Redis's: write, readonly, denyoom, fast, admin, noscript, ...
+    group: str  # Redis's (string, hash, generic, server, ...), or marram
+
+    # Documentation, for COMMAND DOCS, HELP, the shell and docs/protocols/resp.md.
     summary: str
-    keys: tuple[int, int, int] = (0, 0, 0)
-    since: str = "1.0.0"
+    since: str = "1.0.0"  # the version of Redis, or of marram, that introduced it
     complexity: str = "O(1)"
     args: tuple[Arg, ...] = ()
-    control: bool = False
     support: Support = Support.FULL
-    note: str = ""
-    subcommands: tuple[Command, ...] = ()
+    note: str = ""  # how it differs from Redis's, in a sentence
+
+    # Where its keys and channels are.
+    keys: tuple[int, int, int] = (0, 0, 0)  # first, last (-1: the last argument), step; 0s: none
+    # The indexes of the keys, where they depend on the arguments.
     find_keys: Callable[[Args], list[int]] | None = field(default=None)
+    # The key ranges that it reads or writes in addition, for the ACL check.
     find_ranges: Callable[[Args], list[KeyRange]] | None = field(default=None)
+    # (option, pattern) for each pattern from which it builds more key names, as SORT's BY does.
+    find_patterns: Callable[[Args], list[tuple[str, bytes]]] | None = field(default=None)
+    key_specs: tuple[KeySpec, ...] = ()  # only where they don't follow from `keys` and `args`
+    channels: ChannelArgs | None = None
+
+    # What it does to its keys, in the flags of Redis's key specifications: one of RO, RW, OW
+    # (overwrites) and RM (removes), then any of access (reveals the value), insert, update and
+    # delete. Commas separate the keys, and the last part holds for all further keys:
+    # "OW update, RO access". A row that writes keys must state it. Default: "RO access".
+    access: str = ""
+    # The same as a list of parts, where the options decide. Only the ACL check uses it.
+    find_access: Callable[[Args], list[str]] | None = field(default=None)
+
+    # Its keyspace events: one name, Events, or a function of the arguments. The default name is
+    # the command's own for a collection's command, and "set" for any other.
+    events: str | Events | Callable[[Args], Events] = ""
+    # Whether its missing keys cause "keymiss" events. Default: those that it only reads do.
+    keymiss: bool | None = None
+
+    # What COMMAND INFO reports in addition; both are words separated by spaces.
+    categories: str = ""  # ACL categories that replace the group's; those of the flags are added
+    tips: str = ""  # Redis's command tips: how cluster clients send it and merge the replies
+
+    # How the node runs it.
+    control: bool = False  # the handler takes a Context, not a View
+    subcommands: tuple[Command, ...] = ()
+    may_replicate: bool = False  # CLIENT PAUSE WRITE holds it, although it lacks the flag write
+    runs_script: bool = False  # as EVAL and FCALL do
+    skips_queue: bool = False  # after MULTI it runs at once and is not queued
+    while_subscribed: bool = False  # a RESP2 client may send it while it has subscriptions
+    counts_hits: bool = False  # its replies count as keyspace hits, or as misses if null
+    uses_data: bool = False  # it needs the data, although neither keys nor flags show that
+    routed_by_keys: bool = True  # False: the leader runs it, whichever shard owns the keys
 
     @property
     def writes(self) -> bool:
@@ -124,6 +218,28 @@ class Command:
             return []
         stop = len(args) + last if last < 0 else last
         return list(range(first, min(stop, len(args) - 1) + 1, step))
+
+    def access_parts(self) -> list[str]:
+        """`access`, or its default, split into its parts."""
+        # A row that writes and states nothing gets the flags that need the most rights.
+        return (self.access or ("RW access update" if self.writes else "RO access")).split(", ")
+
+    def events_of(self, args: Args) -> Events:
+        """The keyspace events of a call that has run without an error."""
+        events = self.events
+        if isinstance(events, Events):
+            return events
+        if not isinstance(events, str):
+            return events(args)
+        if self.group not in _COLLECTION_GROUPS:
+            return Events(added=events or "set")
+        name = events or self.name.replace("|", "-")
+        return Events(added=name, removed=name)
+
+
+def with_access(indexes: list[int], parts: list[str]) -> list[tuple[int, str]]:
+    """Pair each key's index with its part of an access. The last part holds for further keys."""
+    return [(index, parts[min(at, len(parts) - 1)]) for at, index in enumerate(indexes)]
 
 
 def flags(words: str) -> frozenset[str]:

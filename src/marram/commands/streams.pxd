@@ -22,9 +22,9 @@ cdef class _Read:
     @cython.locals(held=Stream, entries=Bulks, key=bytes, at=Py_ssize_t)
     cpdef read(self, View view, keys)
 
-cdef Stream _held(View view, bytes key)
+cpdef Stream stream_at(View view, bytes key)
 cdef _read_or_wait(View view, _Read wanted, attempt, str gone=*)
-cdef long long _now_ms(View view) except? -1
+cpdef long long wall_ms(View view) except? -1
 
 @cython.locals(at=Py_ssize_t, held=Stream, wanted=bytes, last=bytes, made=bytes)
 cpdef xadd(View view, list args)

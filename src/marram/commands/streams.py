@@ -14,16 +14,15 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from marram.commands import stream_info
-from marram.commands.containers import container, subcommand
-from marram.commands.context import Awaited, Context, MustWait
+from marram.commands.context import Awaited, MustWait
 from marram.commands.elements import adding, row
-from marram.commands.grammar import syntax
 from marram.commands.spec import (
     SYNTAX,
     Args,
     Command,
     CommandError,
+    Events,
+    KeySpec,
     Reply,
     integer,
     wrong_arity,
@@ -37,15 +36,13 @@ from marram.commands.stream_ids import (
     read_after,
     trim_options,
 )
-from marram.foundation.coding.batch import Batch, Change, changes_of, edit
+from marram.foundation.coding.batch import Batch, Change, edit
 from marram.foundation.coding.collections import ADD, REMOVE, number
 from marram.foundation.coding.streams import (
     ACK,
     CONSUMER,
     GROUP,
     LAST_ID,
-    NO_CONSUMER,
-    NO_GROUP,
     NO_ID,
     PENDING,
     SET_LAST,
@@ -60,11 +57,6 @@ from marram.foundation.native.digits import id_text, next_id
 from marram.foundation.native.elements import step
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey
 from marram.storage.store.view import View
-
-_NO_KEY: Final = (
-    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
-    "the MKSTREAM option to create an empty stream automatically."
-)
 
 _LONGEST_MS: Final = 2**53
 _COUNT_MAX: Final = 2**63 - 1  # of deliveries
@@ -82,15 +74,20 @@ _STREAM_GONE: Final = "UNBLOCKED the stream key no longer exists"
 _GROUP_GONE: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
 
 
-def _held(view: View, key: bytes) -> Stream | None:
+def stream_at(view: View, key: bytes) -> Stream | None:
+    """The stream at a key, or None. Raises WrongType."""
     return view.collection(key, STREAM)  # type: ignore[no-any-return]
 
 
-def _change(view: View, key: bytes, steps: Sequence[bytes], *, takes_away: bool = False) -> Change:
+def stream_edit(
+    view: View, key: bytes, steps: Sequence[bytes], *, takes_away: bool = False
+) -> Change:
+    """The change that applies `steps` to a stream. takes_away: as in batch.edit()."""
     return edit(view.keyspace, key, STREAM, b"".join(steps), takes_away=takes_away)
 
 
-def _now_ms(view: View) -> int:
+def wall_ms(view: View) -> int:
+    """The time by the wall clock, which ids and delivery times use, rather than the store's."""
     return view.now_ms - view.ahead_ms
 
 
@@ -115,11 +112,11 @@ def xadd(view: View, args: Args) -> Reply:
     wanted, fields = args[at], args[at + 1 :]
     if wanted != b"*" and id_of(wanted, may_end_in_star=True) == NO_ID and wanted[-1:] != b"*":
         raise CommandError(NOT_ZERO)
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     if held is None and not makes:
         return None
     last = NO_ID if held is None else held.last
-    made = new_id(wanted, last, _now_ms(view))
+    made = new_id(wanted, last, wall_ms(view))
     entry = [made, *fields]
     gone = 0
     if trim is not None:
@@ -127,15 +124,15 @@ def xadd(view: View, args: Args) -> Reply:
     if not gone:
         return adding(id_text(made), view, args[1], STREAM, ADD, entry)
     changes = [
-        _change(view, args[1], [step(ADD, entry)]),
-        _change(view, args[1], [step(TRIM, [number(gone)])], takes_away=True),
+        stream_edit(view, args[1], [step(ADD, entry)]),
+        stream_edit(view, args[1], [step(TRIM, [number(gone)])], takes_away=True),
     ]
     return Batch(id_text(made), changes)
 
 
 def xlen(view: View, args: Args) -> Reply:
     """XLEN key."""
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     return 0 if held is None else held.count()
 
 
@@ -153,7 +150,7 @@ def _range(view: View, args: Args, *, reverse: bool) -> Reply:
         if len(args) != 6 or args[4].upper() != b"COUNT":
             raise CommandError(SYNTAX)
         count = max(0, integer(args[5]))
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     if held is None:
         return []
     if not count:
@@ -163,13 +160,13 @@ def _range(view: View, args: Args, *, reverse: bool) -> Reply:
 
 def xdel(view: View, args: Args) -> Reply:
     """XDEL key id [id ...]."""
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     if held is None:
         return 0
     found = [id_ for id_ in dict.fromkeys(map(id_of, args[2:])) if held.get(id_) is not None]
     if not found:
         return 0
-    return Batch(len(found), [_change(view, args[1], [step(REMOVE, found)], takes_away=True)])
+    return Batch(len(found), [stream_edit(view, args[1], [step(REMOVE, found)], takes_away=True)])
 
 
 def xtrim(view: View, args: Args) -> Reply:
@@ -179,11 +176,11 @@ def xtrim(view: View, args: Args) -> Reply:
     trim, at = trim_options(args, 2)
     if at != len(args):
         raise CommandError(TWO_TRIMS if args[at].upper() in (b"MAXLEN", b"MINID") else SYNTAX)
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     gone = trim.count(held)
     if not gone:
         return 0
-    return Batch(gone, [_change(view, args[1], [step(TRIM, [number(gone)])], takes_away=True)])
+    return Batch(gone, [stream_edit(view, args[1], [step(TRIM, [number(gone)])], takes_away=True)])
 
 
 def xsetid(view: View, args: Args) -> Reply:
@@ -205,7 +202,7 @@ def xsetid(view: View, args: Args) -> Reply:
                     "ERR The ID specified in XSETID is smaller than the provided "
                     "max_deleted_entry_id"
                 )
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     if held is None:
         raise CommandError("ERR no such key")
     if last < (held.end(reverse=True) or NO_ID):
@@ -221,7 +218,7 @@ def xsetid(view: View, args: Args) -> Reply:
         number(held.added if added is None else added),
         held.most_deleted if deleted is None else deleted,
     ]
-    return Batch(OK, [_change(view, args[1], [step(SET_LAST, items)])])
+    return Batch(OK, [stream_edit(view, args[1], [step(SET_LAST, items)])])
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -246,7 +243,7 @@ class _Read:  # HOT: no named tuple, which takes longer to make than to be read
         found: list[tuple[bytes, Any]] = []
         for at in range(len(self.keys)):
             key = self.keys[at]
-            held = _held(view, key) if key in keys else None
+            held = stream_at(view, key) if key in keys else None
             if held is not None:
                 entries = held.bulks(self.ids[at], LAST_ID, self.limit)
                 if entries.count:
@@ -319,7 +316,7 @@ def xread(view: View, args: Args) -> Reply:
     wanted = _read_options(args, False)
     keys, ids = [], []
     for key, text in zip(wanted.keys, wanted.ids, strict=True):
-        held = _held(view, key)
+        held = stream_at(view, key)
         if text == b">":
             raise CommandError(_NOT_IN_XREAD)
         if text != b"$":
@@ -352,7 +349,7 @@ def xreadgroup(view: View, args: Args) -> Reply:
         for key, text in zip(wanted.keys, wanted.ids, strict=True):
             if key not in keys:
                 continue
-            held = _held(view, key)
+            held = stream_at(view, key)
             group = None if held is None else held.groups.get(wanted.group)
             if held is None or group is None:  # it was there when the command came
                 raise CommandError(_GROUP_GONE)
@@ -361,7 +358,7 @@ def xreadgroup(view: View, args: Args) -> Reply:
                 ids = _own(group, wanted.consumer, id_of(text), wanted.limit)
                 shown = _shown(held, ids)
                 there = [id_ for id_, (_, entry) in zip(ids, shown, strict=True) if entry]
-                again = _Claim(_now_ms(view))
+                again = _Claim(wall_ms(view))
                 steps = _claimed(held, group, wanted.group, wanted.consumer, there, again)[1]
             else:
                 last, read = reached.get(key, (group.last, group.read))
@@ -372,7 +369,7 @@ def xreadgroup(view: View, args: Args) -> Reply:
                 for id_ in ids:
                     read = read_after(held, read, id_)
                 reached[key] = ids[-1], read
-                steps = _delivered(wanted, ids, read, _now_ms(view))
+                steps = _delivered(wanted, ids, read, wall_ms(view))
             found.append((key, shown))
             names = [wanted.group, wanted.consumer]
             changes += _given(view, key, group, names, steps, is_any=True)
@@ -398,13 +395,13 @@ def _given(
     """
     changes: list[Change] = []
     if is_any:
-        seen = step(CONSUMER, [*names, number(_now_ms(view))])
+        seen = step(CONSUMER, [*names, number(wall_ms(view))])
         if names[1] in group.consumers:
             steps = [seen, *steps]
         else:
-            changes.append(_change(view, key, [seen]))
+            changes.append(stream_edit(view, key, [seen]))
     if steps:
-        changes.append(_change(view, key, steps, takes_away=True))
+        changes.append(stream_edit(view, key, steps, takes_away=True))
     return changes
 
 
@@ -419,7 +416,7 @@ def _delivered(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[
 
 def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
     """A stream and one of its groups. Raises CommandError."""
-    held = _held(view, key)
+    held = stream_at(view, key)
     group = None if held is None else held.groups.get(name)
     if held is None or group is None:
         shown = [word.decode("utf-8", "surrogateescape") for word in (key, name)]
@@ -432,99 +429,18 @@ def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream
 # -- groups ----------------------------------------------------------------------------------------
 
 
-def _xgroup_create(view: View, args: Args) -> Reply:
-    """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]."""
-    makes, read = False, -1
-    words = iter(args[5:])
-    for given in words:
-        if given.upper() == b"MKSTREAM":
-            makes = True
-        elif given.upper() == b"ENTRIESREAD":
-            read = _entries_read(next(words, b""))
-        else:
-            raise CommandError(SYNTAX)
-    key, name = args[2], args[3]
-    held = _held(view, key)
-    if held is None and not makes:
-        raise CommandError(_NO_KEY)
-    last = held.last if held is not None and args[4] == b"$" else NO_ID
-    if args[4] != b"$":
-        last = id_of(args[4])
-    if held is not None and name in held.groups:
-        raise CommandError("BUSYGROUP Consumer Group name already exists")
-    return Batch(OK, [_change(view, key, [step(GROUP, [name, last, number(read + 1)])])])
-
-
-def _entries_read(text: bytes) -> int:
-    read = integer(text)
-    if read < -1:
-        raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
-    return read
-
-
-def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
-    """Of XGROUP's key and group. Raises CommandError."""
-    held = _held(view, args[2])
-    if held is None:
-        raise CommandError(_NO_KEY)
-    group = held.groups.get(args[3])
-    if group is None:
-        shown = [word.decode("utf-8", "surrogateescape") for word in args[2:4]]
-        raise CommandError(f"NOGROUP No such consumer group '{shown[1]}' for key name '{shown[0]}'")
-    return held, group
-
-
-def _xgroup_setid(view: View, args: Args) -> Reply:
-    """XGROUP SETID key group id|$ [ENTRIESREAD entries-read]."""
-    read = -1
-    if len(args) > 5:
-        if len(args) != 7 or args[5].upper() != b"ENTRIESREAD":
-            raise CommandError(SYNTAX)
-        read = _entries_read(args[6])
-    held, _ = _known_group(view, args)
-    last = held.last if args[4] == b"$" else id_of(args[4])
-    return Batch(OK, [_change(view, args[2], [step(GROUP, [args[3], last, number(read + 1)])])])
-
-
-def _xgroup_destroy(view: View, args: Args) -> Reply:
-    """XGROUP DESTROY key group."""
-    held = _held(view, args[2])
-    if held is None:
-        raise CommandError(_NO_KEY)
-    if args[3] not in held.groups:
-        return 0
-    return Batch(1, [_change(view, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
-
-
-def _xgroup_createconsumer(view: View, args: Args) -> Reply:
-    """XGROUP CREATECONSUMER key group consumer."""
-    _, group = _known_group(view, args)
-    if args[4] in group.consumers:
-        return 0
-    items = [args[3], args[4], number(_now_ms(view))]
-    return Batch(1, [_change(view, args[2], [step(CONSUMER, items)])])
-
-
-def _xgroup_delconsumer(view: View, args: Args) -> Reply:
-    """XGROUP DELCONSUMER key group consumer: how many entries it had."""
-    _, group = _known_group(view, args)
-    if args[4] not in group.consumers:
-        return 0
-    count = group.consumers[args[4]].count
-    change = _change(view, args[2], [step(NO_CONSUMER, args[3:5])], takes_away=True)
-    return Batch(count, [change])
-
-
 def xack(view: View, args: Args) -> Reply:
     """XACK key group id [id ...]: how many were pending."""
-    held = _held(view, args[1])
+    held = stream_at(view, args[1])
     group = None if held is None else held.groups.get(args[2])
     if group is None:
         return 0
     ids = [id_ for id_ in dict.fromkeys(map(id_of, args[3:])) if id_ in group.pending]
     if not ids:
         return 0
-    return Batch(len(ids), [_change(view, args[1], [step(ACK, [args[2], *ids])], takes_away=True)])
+    return Batch(
+        len(ids), [stream_edit(view, args[1], [step(ACK, [args[2], *ids])], takes_away=True)]
+    )
 
 
 def xpending(view: View, args: Args) -> Reply:
@@ -541,7 +457,7 @@ def xpending(view: View, args: Args) -> Reply:
     count = max(0, integer(rest[2]))
     start, stop = bound(rest[0], is_end=False), bound(rest[1], is_end=True)
     _, group = _group(view, args[1], args[2])
-    now_ms = _now_ms(view)
+    now_ms = wall_ms(view)
     found: list[Any] = []
     ids = group.consumers.get(rest[3], Ids()) if len(rest) > 3 else group.ids
     for id_ in ids.after(start):
@@ -602,7 +518,7 @@ def xclaim(view: View, args: Args) -> Reply:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]."""
     held, group = _group(view, args[1], args[2])
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
-    now_ms, at, ids = _now_ms(view), 5, []
+    now_ms, at, ids = wall_ms(view), 5, []
     with suppress(CommandError):  # from the first that is none on, they are options
         while at < len(args):
             ids.append(id_of(args[at]))
@@ -655,7 +571,7 @@ def xautoclaim(view: View, args: Args) -> Reply:
         else:
             raise CommandError(SYNTAX)
     held, group = _group(view, args[1], args[2])
-    now_ms = _now_ms(view)
+    now_ms = wall_ms(view)
     onward = NO_ID
     wanted: list[bytes] = []
     for seen, id_ in enumerate(group.ids.after(start)):
@@ -673,121 +589,56 @@ def xautoclaim(view: View, args: Args) -> Reply:
     return Batch(reply, _given(view, args[1], group, args[2:4], steps, is_any=bool(found)))
 
 
-# -- looking at them -------------------------------------------------------------------------------
-
-
-def _known(view: View, key: bytes) -> Stream:
-    held = _held(view, key)
-    if held is None:
-        raise CommandError("ERR no such key")
-    return held
-
-
-def _xinfo_stream(view: View, args: Args) -> Reply:
-    """XINFO STREAM key [FULL [COUNT count]]."""
-    held = _known(view, args[2])
-    if len(args) == 3:
-        return stream_info.in_short(held)
-    if args[3].upper() != b"FULL" or len(args) not in (4, 6):
-        raise CommandError(SYNTAX)
-    count = integer(args[5]) if len(args) == 6 else -1
-    return stream_info.in_full(held, 10 if count < 0 else count)
-
-
-def _xinfo_groups(view: View, args: Args) -> Reply:
-    """XINFO GROUPS key."""
-    return stream_info.of_groups(_known(view, args[2]))
-
-
-def _xinfo_consumers(view: View, args: Args) -> Reply:
-    """XINFO CONSUMERS key group."""
-    _known(view, args[2])
-    return stream_info.of_consumers(_known_group(view, args)[1], _now_ms(view))
-
-
 # -- rows ------------------------------------------------------------------------------------------
 
 _row: Final = partial(row, "stream", since="5.0.0")
 _NONE: Final = (0, 0, 0)
 _TRIM: Final = "(MAXLEN|MINID) [=|~] threshold [LIMIT count]"
+_NEW_CONSUMER: Final = Events(added="xgroup-createconsumer")  # reading and claiming have no event
 
 
-def _sub(name: str, run: Any, arity: int, words: str, usage: str, summary: str) -> Command:
-    return subcommand(
-        name, _on_view(run), arity, words, "stream", summary, keys=(2, 2, 1),
-        since="6.2.0" if name.endswith("createconsumer") else "5.0.0", args=syntax(usage),
-    )  # fmt: skip
-
-
-def _on_view(run: Any) -> Any:
-    """A subcommand's handler, which is a control handler, of one that is pure."""
-
-    def handler(context: Context, args: Args) -> Reply:
-        reply = run(context.view, args)
-        if not isinstance(reply, Batch):
-            return reply
-        context.append(changes_of(reply))
-        return reply.reply
-
-    return handler
+def _streams_specs(index: int) -> tuple[KeySpec, ...]:
+    """The keys are the first half of what follows STREAMS, which is at `index` or later."""
+    return (KeySpec("RO access", index, "STREAMS", last=-1, limit=2),)
 
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("xadd", xadd, -5, "denyoom fast write",
-         f"key [NOMKSTREAM] [{_TRIM}] id (field value)...", "Adds an entry; gives its id."),
-    _row("xlen", xlen, 2, "fast readonly", "key", "Counts the entries."),
+         f"key [NOMKSTREAM] [{_TRIM}] id (field value)...", "Adds an entry; gives its id.",
+         access="RW update", events=Events(added="xadd", removed="xtrim"),
+         tips="nondeterministic_output"),
+    _row("xlen", xlen, 2, "fast readonly", "key", "Counts the entries.", access="RO"),
     _row("xrange", partial(_range, reverse=False), -4, "readonly", "key start end [COUNT count]",
          "Gives a range of entries."),
     _row("xrevrange", partial(_range, reverse=True), -4, "readonly", "key end start [COUNT count]",
          "Gives a range of entries, the last first."),
-    _row("xdel", xdel, -3, "fast write", "key id...", "Removes entries."),
-    _row("xtrim", xtrim, -4, "write", f"key {_TRIM}", "Removes the oldest entries."),
+    _row("xdel", xdel, -3, "fast write", "key id...", "Removes entries.", access="RW delete"),
+    _row("xtrim", xtrim, -4, "write", f"key {_TRIM}", "Removes the oldest entries.",
+         access="RW delete", tips="nondeterministic_output"),
     _row("xsetid", xsetid, -3, "denyoom fast write",
          "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
-         "Sets the last id."),
+         "Sets the last id.", access="RW update"),
     _row("xread", xread, -4, "blocking movablekeys readonly",
          "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
          "Gives the entries after an id of each stream; may wait for one.", keys=_NONE,
-         find_keys=_streams_keys),
+         find_keys=_streams_keys, key_specs=_streams_specs(1)),
     _row("xreadgroup", xreadgroup, -7, "blocking movablekeys write",
          "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
          "Gives a consumer entries that no other of its group has.", keys=_NONE,
-         find_keys=_streams_keys),
-    _row("xack", xack, -4, "fast write", "key group id...", "Says that entries are done with."),
+         find_keys=_streams_keys, access="RO access", events=_NEW_CONSUMER,
+         key_specs=_streams_specs(4)),
+    _row("xack", xack, -4, "fast write", "key group id...", "Says that entries are done with.",
+         access="RW update", events=_NEW_CONSUMER, keymiss=True),
     _row("xpending", xpending, -3, "readonly",
          "key group [[IDLE min-idle-time] start end count [consumer]]",
-         "Says which entries are not acknowledged."),
+         "Says which entries are not acknowledged.", tips="nondeterministic_output"),
     _row("xclaim", xclaim, -6, "fast write",
          "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] "
          "[RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
-         "Gives a consumer what others have."),
+         "Gives a consumer what others have.", access="RW update", events=_NEW_CONSUMER,
+         keymiss=True, tips="nondeterministic_output"),
     _row("xautoclaim", xautoclaim, -6, "fast write",
          "key group consumer min-idle-time start [COUNT count] [JUSTID]",
-         "Gives a consumer what others have had for long.", since="6.2.0"),
-    container(
-        "xgroup", "stream", "Groups of consumers.",
-        (
-            _sub("xgroup|create", _xgroup_create, -5, "denyoom write",
-                 "key group id [MKSTREAM] [ENTRIESREAD entries-read]", "Makes a group."),
-            _sub("xgroup|setid", _xgroup_setid, -5, "write",
-                 "key group id [ENTRIESREAD entries-read]", "Sets what a group read last."),
-            _sub("xgroup|destroy", _xgroup_destroy, 4, "write", "key group", "Removes a group."),
-            _sub("xgroup|createconsumer", _xgroup_createconsumer, 5, "denyoom write",
-                 "key group consumer", "Adds a consumer."),
-            _sub("xgroup|delconsumer", _xgroup_delconsumer, 5, "write", "key group consumer",
-                 "Removes a consumer, and what it has."),
-        ),
-        since="5.0.0",
-    ),
-    container(
-        "xinfo", "stream", "What streams and groups are like.",
-        (
-            _sub("xinfo|stream", _xinfo_stream, -3, "readonly", "key [FULL [COUNT count]]",
-                 "Describes a stream."),
-            _sub("xinfo|groups", _xinfo_groups, 3, "readonly", "key", "Describes its groups."),
-            _sub("xinfo|consumers", _xinfo_consumers, 4, "readonly", "key group",
-                 "Describes a group's consumers."),
-        ),
-        since="5.0.0",
-    ),
+         "Gives a consumer what others have had for long.", since="6.2.0", access="RW delete",
+         events=_NEW_CONSUMER, keymiss=True, tips="nondeterministic_output"),
 )  # fmt: skip

@@ -34,6 +34,7 @@ from marram.commands.spec import (
     Args,
     Command,
     CommandError,
+    Events,
     Reply,
     Support,
     Unit,
@@ -49,6 +50,7 @@ from marram.foundation.coding.entry import WrongType
 from marram.foundation.protocol.replies import OK
 from marram.storage.store.view import View
 
+# Compiled and interpreted code differ in a few places: foundation/interpreted.py explains how.
 if False:  # seen by the compiler only
     import cython
 else:
@@ -324,6 +326,17 @@ _SET_ARGS: Final = (
 )
 _PAIRS: Final = (repeated(block("data", KEY, VALUE)),)
 
+
+def _set_access(args: Args) -> list[str]:
+    """SET reads its key only with the option GET."""
+    return ["RW access update" if b"GET" in [word.upper() for word in args[3:]] else "OW update"]
+
+
+def _set_events(args: Args) -> Events:
+    """The events of SET, SETEX and PSETEX. A deadline that is only kept causes none."""
+    return Events(added="set", expire=b"KEEPTTL" not in [word.upper() for word in args[3:]])
+
+
 ROWS: Final = (
     Command(
         "set",
@@ -335,6 +348,9 @@ ROWS: Final = (
         keys=_ONE,
         args=_SET_ARGS,
         note="Adds IFEQ and IFNE, as later versions of Redis and Valkey have them.",
+        access="RW access update variable_flags",
+        events=_set_events,
+        find_access=_set_access,
     ),
     Command(
         "get",
@@ -345,6 +361,7 @@ ROWS: Final = (
         "Gives the string at a key.",
         keys=_ONE,
         args=(KEY,),
+        counts_hits=True,
     ),
     Command(
         "getdel",
@@ -356,6 +373,9 @@ ROWS: Final = (
         keys=_ONE,
         since="6.2.0",
         args=(KEY,),
+        access="RW access delete",
+        keymiss=True,
+        counts_hits=True,
     ),
     Command(
         "getex",
@@ -367,6 +387,9 @@ ROWS: Final = (
         keys=_ONE,
         since="6.2.0",
         args=(KEY, optional(one_of("expiration", *EXPIRY, word("PERSIST")))),
+        access="RW access update",
+        keymiss=True,
+        counts_hits=True,
     ),
     Command(
         "getset",
@@ -377,6 +400,8 @@ ROWS: Final = (
         "Stores a string and gives the one before; SET with GET says the same.",
         keys=_ONE,
         args=(KEY, VALUE),
+        access="RW access update",
+        keymiss=True,
     ),
     Command(
         "setnx",
@@ -387,6 +412,7 @@ ROWS: Final = (
         "Stores a string where the key does not exist.",
         keys=_ONE,
         args=(KEY, VALUE),
+        access="OW insert",
     ),
     Command(
         "setex",
@@ -398,6 +424,8 @@ ROWS: Final = (
         keys=_ONE,
         since="2.0.0",
         args=(KEY, Arg("seconds", "integer"), VALUE),
+        access="OW update",
+        events=_set_events,
     ),
     Command(
         "psetex",
@@ -409,6 +437,8 @@ ROWS: Final = (
         keys=_ONE,
         since="2.6.0",
         args=(KEY, Arg("milliseconds", "integer"), VALUE),
+        access="OW update",
+        events=_set_events,
     ),
     Command(
         "mget",
@@ -420,6 +450,8 @@ ROWS: Final = (
         keys=(1, -1, 1),
         complexity="O(N) for N keys",
         args=(KEYS,),
+        counts_hits=True,
+        tips="request_policy:multi_shard",
     ),
     Command(
         "mset",
@@ -432,6 +464,8 @@ ROWS: Final = (
         since="1.0.1",
         complexity="O(N) for N keys",
         args=_PAIRS,
+        access="OW update",
+        tips="request_policy:multi_shard response_policy:all_succeeded",
     ),
     Command(
         "msetnx",
@@ -444,6 +478,8 @@ ROWS: Final = (
         since="1.0.1",
         complexity="O(N) for N keys",
         args=_PAIRS,
+        access="OW insert",
+        tips="request_policy:multi_shard response_policy:agg_min",
     ),
     Command(
         "append",
@@ -456,6 +492,8 @@ ROWS: Final = (
         since="2.0.0",
         complexity="O(N) for a string of N bytes; the log gets the new bytes alone",
         args=(KEY, VALUE),
+        access="RW insert",
+        events="append",
     ),
     Command(
         "strlen",
@@ -467,6 +505,7 @@ ROWS: Final = (
         keys=_ONE,
         since="2.2.0",
         args=(KEY,),
+        access="RO",
     ),
     Command(
         "getrange",
@@ -502,6 +541,8 @@ ROWS: Final = (
         since="2.2.0",
         complexity="O(N) for a string of N bytes; the log gets the new bytes alone",
         args=(KEY, Arg("offset", "integer"), VALUE),
+        access="RW update",
+        events="setrange",
     ),
     Command(
         "delex",
@@ -515,5 +556,6 @@ ROWS: Final = (
         support=Support.PARTIAL,
         note="IFEQ and IFNE; not the digest forms IFDEQ and IFDNE.",
         args=(KEY, optional(one_of("condition", _IF_EQUAL, _IF_NOT_EQUAL))),
+        access="RW access update",
     ),
 )

@@ -10,6 +10,7 @@ Threading: pure functions.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from marram.foundation.coding.slots import slot_of
@@ -34,8 +35,9 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     """Why this member does not run a command; "" where it does, or where the command has to
     wait.
     """
-    if row.name in ("ssubscribe", "spublish"):
-        return _refused_channel(membership, row, args)
+    channels = row.command.channels
+    if channels is not None and channels.is_sharded and channels.is_checked:
+        return _refused_channel(membership, channels.named_in(args))
     slots, writes = _asked(session, row, args)
     if slots is None:
         return ""
@@ -101,8 +103,8 @@ def _asked(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | No
         keys = [key for queued, words in session.queue for key in _keys(queued, words)]
         writes = any(queued.writes for queued, _ in session.queue)
         return ({slot_of(key) for key in keys} or None), writes
-    if row.name == "snapshot|get":
-        return set(), False  # as SNAPSHOT SCAN: it shows what was here when the snapshot was opened
+    if not row.command.routed_by_keys:
+        return set(), row.writes
     if row.reveals or row.writes:
         return {slot_of(key) for key in _keys(row, args)}, row.writes
     return None, False
@@ -110,23 +112,19 @@ def _asked(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | No
 
 def _option_of_others(row: Row, args: list[bytes]) -> str:
     """SORT's BY or GET, if its pattern may name keys of another group; "" if none does."""
-    if row.name not in ("sort", "sort_ro"):
+    find_patterns = row.command.find_patterns
+    if find_patterns is None:
         return ""
-    words = iter(args[2:])
-    for word in words:
-        option = word.upper()
-        if option in (b"BY", b"GET", b"STORE"):
-            pattern = next(words, b"")
-            start, star, _ = pattern.partition(b"*")
-            is_here = _TAGGED.match(start) and slot_of(start) == slot_of(args[1])
-            if star and option != b"STORE" and not is_here:
-                return option.decode()
+    for option, pattern in find_patterns(args):
+        start, star, _ = pattern.partition(b"*")
+        is_here = _TAGGED.match(start) and slot_of(start) == slot_of(args[1])
+        if star and not is_here:
+            return option
     return ""
 
 
-def _refused_channel(membership: Membership, row: Row, args: list[bytes]) -> str:
+def _refused_channel(membership: Membership, names: Sequence[bytes]) -> str:
     """Where a sharded channel is, if that is another group; any member of its own will do."""
-    names = args[1:] if row.name == "ssubscribe" else args[1:2]
     slots = {slot_of(name) for name in names}
     if len(slots) > 1:
         return CROSSSLOT

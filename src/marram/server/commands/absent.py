@@ -26,7 +26,8 @@ ROWS: Final[tuple[Command, ...]] = (
         "module", "server", "Modules: there are none.",
         (
             _row("module|list", _module_list, 2, "admin noscript", "server",
-                 "Gives an empty list: there are no modules.", since="4.0.0"),
+                 "Gives an empty list: there are no modules.", since="4.0.0",
+                 tips="nondeterministic_output_order"),
         ),
         since="4.0.0", support=Support.PARTIAL, note="There are no modules.",
     ),

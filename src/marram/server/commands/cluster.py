@@ -411,23 +411,29 @@ ROWS: Final[tuple[Command, ...]] = (
     container(
         "cluster", "cluster", "The elected group that this server is a member of.",
         (
-            _told("info", _info, 2, "Says whether somebody leads, and in which epoch."),
+            _told("info", _info, 2, "Says whether somebody leads, and in which epoch.",
+                  tips="nondeterministic_output"),
             _told("myid", _myid, 2, "Gives this member's id."),
-            _told("slots", _slots, 2, "Says which member serves which slots."),
-            _told("shards", _shards, 2, "The same, with more about each member."),
-            _told("nodes", _nodes, 2, "Describes the members, a line each."),
+            _told("slots", _slots, 2, "Says which member serves which slots.",
+                  tips="nondeterministic_output"),
+            _told("shards", _shards, 2, "The same, with more about each member.",
+                  tips="nondeterministic_output"),
+            _told("nodes", _nodes, 2, "Describes the members, a line each.",
+                  tips="nondeterministic_output"),
             _told("replicas", _replicas, 3, "Describes the followers of a leader.", args=(_NODE,),
-                  words="admin stale"),
+                  words="admin stale", tips="nondeterministic_output"),
             _told("slaves", _replicas, 3, "The older name of REPLICAS.", args=(_NODE,),
-                  words="admin stale"),
+                  words="admin stale", tips="nondeterministic_output"),
             _told("keyslot", _keyslot, 3, "Gives the slot of a key.", args=(Arg("key", "string"),)),
             _told("countkeysinslot", _countkeysinslot, 3, "Counts the keys of a slot.",
                   complexity="O(N) for N keys", args=(_SLOT,)),
             _told("getkeysinslot", _getkeysinslot, 4, "Gives keys of a slot.",
-                  complexity="O(N) for N keys", args=(_SLOT, Arg("count", "integer"))),
-            _told("links", _links, 2, "Lists the members that this one is connected to."),
+                  complexity="O(N) for N keys", args=(_SLOT, Arg("count", "integer")),
+                  tips="nondeterministic_output"),
+            _told("links", _links, 2, "Lists the members that this one is connected to.",
+                  tips="nondeterministic_output"),
             _told("count-failure-reports", _failures, 3, "Gives 0: members vote instead.",
-                  args=(_NODE,), words="admin stale"),
+                  args=(_NODE,), words="admin stale", tips="nondeterministic_output"),
             _told("status", _status, 2, "Describes the group, and what is wrong with it, as JSON.",
                   support=_OWN),
             _told("remove", _remove, 3, "Has a member leave the group; by the start of its id.",
@@ -437,7 +443,7 @@ ROWS: Final[tuple[Command, ...]] = (
             _told("share", _share, 2, "Gives the group's slots, if this member leads.",
                   support=_OWN),
             _told("feed", _feed, 2, "Says how far the group's changes are, and more.",
-                  support=_OWN),
+                  support=_OWN, categories="read"),
             _told("take", _take, 3, "Has the group take slots from others; NOTHING: no more.",
                   support=_OWN, args=(Arg("slots", "string"),)),
             _told("give", _give, 4, "Gives slots to a group that has their keys: groups ask so.",
@@ -446,7 +452,8 @@ ROWS: Final[tuple[Command, ...]] = (
                   support=_OWN, args=(Arg("group-id", "string"), Arg("atlas", "string"))),
             *(
                 _row(f"cluster|{name}", _refused, arity, words, "cluster", _NO_MOVES,
-                     since="3.0.0", args=_arguments(arity), support=Support.PARTIAL, note=_NO_MOVES)
+                     since="3.0.0", args=_arguments(arity), support=Support.PARTIAL, note=_NO_MOVES,
+                     tips="nondeterministic_output" if name == "bumpepoch" else "")
                 for words, names in _REFUSED.items()
                 for name, arity in names.items()
             ),
@@ -454,7 +461,8 @@ ROWS: Final[tuple[Command, ...]] = (
         since="3.0.0",
     ),
     *(
-        Command(name, run, 1, flags(words), "cluster", summary, since="3.0.0", control=True)
+        Command(name, run, 1, flags(words), "cluster", summary, since="3.0.0", control=True,
+                categories="connection")
         for name, run, words, summary in (
             ("readonly", partial(_readonly, True), "loading stale fast",
              "Lets this connection read what a follower has, which may be old."),

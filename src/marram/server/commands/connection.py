@@ -159,7 +159,8 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "ping", ping, -1, flags("fast"), "connection",
         "Answers PONG, or the message.",
-        control=True, args=(Arg("message", optional=True),),
+        control=True, args=(Arg("message", optional=True),), while_subscribed=True,
+        tips="request_policy:all_shards response_policy:all_succeeded",
     ),
     Command(
         "echo", echo, 2, flags("loading stale fast"), "connection",
@@ -168,12 +169,12 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "quit", quit_, -1, _ANYTIME, "connection",
-        "Answers OK and disconnects.", control=True,
+        "Answers OK and disconnects.", control=True, skips_queue=True, while_subscribed=True,
     ),
     Command(
         "reset", reset, 1, _ANYTIME, "connection",
         "Ends transaction, subscriptions and login, and goes back to RESP2 and database 0.",
-        since="6.2.0", control=True,
+        since="6.2.0", control=True, skips_queue=True, while_subscribed=True,
     ),
     Command(
         "select", select, 2, flags("loading stale fast"), "connection",

@@ -14,7 +14,17 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from marram.commands.grammar import syntax
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, Support, flags, integer
+from marram.commands.spec import (
+    SYNTAX,
+    Args,
+    Command,
+    CommandError,
+    KeySpec,
+    Reply,
+    Support,
+    flags,
+    integer,
+)
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple
 
 if TYPE_CHECKING:
@@ -157,6 +167,10 @@ def _moved_keys(args: Args) -> list[int]:
 
 _SYNCS: Final = flags("admin noscript no_async_loading no_multi")
 _NOTE: Final = "An RDB file, and no stream behind it."
+_MIGRATE_SPECS: Final = (  # one key, or those after KEYS
+    KeySpec("RW access delete", 3),
+    KeySpec("RW access delete incomplete", -2, "KEYS", last=-1),
+)
 
 ROWS: Final[tuple[Command, ...]] = (
     Command(
@@ -181,5 +195,7 @@ ROWS: Final[tuple[Command, ...]] = (
             "host port key destination-db timeout [COPY] [REPLACE] [AUTH password] "
             "[AUTH2 username password] [KEYS key ...]"
         ),
+        access="RW access delete, RW access delete incomplete", key_specs=_MIGRATE_SPECS,
+        categories="keyspace dangerous", tips="nondeterministic_output",
     ),
 )  # fmt: skip

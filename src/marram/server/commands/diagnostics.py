@@ -323,6 +323,7 @@ _DEBUG_HELP: Final = (
 
 _ADMIN: Final = "admin loading stale"
 _LATENCY: Final = "admin noscript loading stale"
+_PER_NODE: Final = "nondeterministic_output request_policy:all_nodes response_policy:special"
 _row: Final = partial(subcommand, group="server")
 _NAME: Final = Arg("event")
 
@@ -333,11 +334,14 @@ ROWS: Final[tuple[Command, ...]] = (
             _row("slowlog|get", _slowlog_get, -2, _ADMIN, since="2.2.12",
                  summary="Gives the newest entries (default: 10, -1 for all): number, time, "
                  "microseconds, arguments, address, connection's name.",
-                 complexity="O(N) for N entries", args=(Arg("count", "integer", optional=True),)),
+                 complexity="O(N) for N entries", args=(Arg("count", "integer", optional=True),),
+                 tips="nondeterministic_output request_policy:all_nodes"),
             _row("slowlog|len", _slowlog_len, 2, _ADMIN, since="2.2.12",
-                 summary="Counts the entries."),
+                 summary="Counts the entries.",
+                 tips="nondeterministic_output request_policy:all_nodes response_policy:agg_sum"),
             _row("slowlog|reset", _slowlog_reset, 2, _ADMIN, since="2.2.12",
-                 summary="Drops the entries."),
+                 summary="Drops the entries.",
+                 tips="request_policy:all_nodes response_policy:all_succeeded"),
         ),
         since="2.2.12",
     ),
@@ -345,22 +349,23 @@ ROWS: Final[tuple[Command, ...]] = (
         "latency", "server", "Events that took long.",
         (
             _row("latency|doctor", _latency_doctor, 2, _LATENCY, since="2.8.13",
-                 summary="Reports on the samples, in words."),
+                 summary="Reports on the samples, in words.", tips=_PER_NODE),
             _row("latency|graph", _latency_graph, 3, _LATENCY, since="2.8.13",
-                 summary="Draws an event's samples.", args=(_NAME,)),
+                 summary="Draws an event's samples.", args=(_NAME,), tips=_PER_NODE),
             _row("latency|histogram", _latency_histogram, -2, _LATENCY, since="7.0.0",
                  summary="Gives the distribution of commands' latencies.",
                  support=Support.PARTIAL,
                  note="Of constant-time commands one call in 100 ms is timed; all are while "
                  "slowlog-log-slower-than is below 1000 or latency-monitor-threshold is set.",
-                 args=(Arg("command", optional=True, multiple=True),)),
+                 args=(Arg("command", optional=True, multiple=True),), tips=_PER_NODE),
             _row("latency|history", _latency_history, 3, _LATENCY, since="2.8.13",
-                 summary="Gives an event's samples.", args=(_NAME,)),
+                 summary="Gives an event's samples.", args=(_NAME,), tips=_PER_NODE),
             _row("latency|latest", _latency_latest, 2, _LATENCY, since="2.8.13",
-                 summary="Gives the last sample of every event."),
+                 summary="Gives the last sample of every event.", tips=_PER_NODE),
             _row("latency|reset", _latency_reset, -2, _LATENCY, since="2.8.13",
                  summary="Drops the samples of some events, or all.",
-                 args=(Arg("event", optional=True, multiple=True),)),
+                 args=(Arg("event", optional=True, multiple=True),),
+                 tips="request_policy:all_nodes response_policy:all_succeeded"),
         ),
         since="2.8.13",
     ),
@@ -369,13 +374,16 @@ ROWS: Final[tuple[Command, ...]] = (
         (
             _row("memory|usage", _memory_usage, -3, "readonly", keys=(2, 2, 1), since="4.0.0",
                  summary="Estimates what a key and its value use, bytes.",
-                 args=(KEY, Arg("count", "integer", "SAMPLES", True))),
+                 args=(KEY, Arg("count", "integer", "SAMPLES", True)), access="RO"),
             _row("memory|stats", _memory_stats, 2, "", since="4.0.0",
-                 summary="Gives figures about memory."),
+                 summary="Gives figures about memory.",
+                 tips="nondeterministic_output request_policy:all_shards response_policy:special"),
             _row("memory|doctor", _memory_doctor, 2, "", since="4.0.0",
-                 summary="Reports on memory, in words."),
+                 summary="Reports on memory, in words.",
+                 tips="nondeterministic_output request_policy:all_shards response_policy:special"),
             _row("memory|purge", _memory_purge, 2, "", since="4.0.0",
-                 summary="Accepted; Python gives memory back by itself."),
+                 summary="Accepted; Python gives memory back by itself.",
+                 tips="request_policy:all_shards response_policy:all_succeeded"),
         ),
         since="4.0.0",
     ),

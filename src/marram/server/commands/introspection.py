@@ -9,14 +9,24 @@ Threading: control handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from marram.commands.containers import container, subcommand
 from marram.commands.context import Context
 from marram.commands.glob import Glob
 from marram.commands.grammar import one_of
-from marram.commands.spec import SYNTAX, Arg, Args, Command, CommandError, Reply, Support
+from marram.commands.spec import (
+    SYNTAX,
+    Arg,
+    Args,
+    Command,
+    CommandError,
+    KeySpec,
+    Reply,
+    Support,
+    with_access,
+)
 from marram.foundation.protocol.replies import SetReply, Simple
 
 _GROUP_CATEGORIES: Final = {
@@ -42,101 +52,6 @@ _FLAG_CATEGORIES: Final = {
     "blocking": "blocking",
 }
 
-
-def _by_name(table: dict[str, str]) -> dict[str, list[str]]:
-    """A table's words by the commands that are listed for each."""
-    found: dict[str, list[str]] = {}
-    for word, names in table.items():
-        for name in names.split():
-            found.setdefault(name, []).append(word)
-    return found
-
-
-# What Redis says of its commands and neither their groups nor their flags tell.
-
-_CATEGORIES: Final = _by_name(
-    {
-        "set": "sort sort_ro",
-        "sortedset": "sort sort_ro",
-        "list": "sort sort_ro",
-        "connection": "asking command readonly readwrite wait",
-        "keyspace": "dbsize flushall flushdb keys migrate restore swapdb",
-        "dangerous": "migrate restore sort sort_ro flushall flushdb info keys lastsave role swapdb",
-        "admin": "lastsave role",
-        "read": "snapshot|open snapshot|get snapshot|scan snapshot|changed snapshot|close "
-        "cluster|feed",
-    }
-)
-"""ACL categories that take the place of the group's."""
-
-_LATENCY: Final = "latency|doctor latency|graph latency|histogram latency|history latency|latest"
-_TIPS: Final = _by_name(
-    {
-        "nondeterministic_output": "dump migrate xadd xautoclaim xclaim xinfo|consumers xpending "
-        "xtrim hrandfield hscan spop srandmember sscan zrandmember zscan "
-        "client|info client|list cluster|bumpepoch function|stats "
-        "cluster|count-failure-reports cluster|getkeysinslot cluster|info cluster|links "
-        "cluster|nodes cluster|replicas cluster|shards cluster|slaves cluster|slots info lastsave "
-        "memory|doctor memory|stats object|encoding object|freq object|idletime object|refcount "
-        f"pttl randomkey scan slowlog|get slowlog|len time ttl {_LATENCY}",
-        "nondeterministic_output_order": "command command|docs command|info command|list "
-        "function|list hgetall hkeys hvals keys module|list sdiff sinter smembers sunion",
-        "request_policy:all_nodes": "config|set latency|reset script|flush script|load "
-        "slowlog|get slowlog|len "
-        f"slowlog|reset {_LATENCY}",
-        "request_policy:all_shards": "dbsize flushall flushdb function|delete function|flush "
-        "function|kill function|load function|restore function|stats info keys "
-        "memory|doctor memory|purge memory|stats ping randomkey script|exists script|kill wait",
-        "request_policy:multi_shard": "del exists mget mset msetnx touch unlink",
-        "request_policy:special": "scan",
-        "response_policy:agg_logical_and": "script|exists",
-        "response_policy:agg_min": "msetnx wait",
-        "response_policy:one_succeeded": "function|kill script|kill",
-        "response_policy:agg_sum": "dbsize del exists slowlog|len touch unlink",
-        "response_policy:all_succeeded": "config|set flushall flushdb function|delete "
-        "function|flush function|load function|restore latency|reset "
-        "memory|purge mset ping script|flush script|load slowlog|reset",
-        "response_policy:special": f"function|stats info memory|doctor memory|stats {_LATENCY}",
-    }
-)
-"""How clients of a cluster send a command and put the replies together."""
-
-_CHANNELS: Final = {"ssubscribe": (1, -1, 1), "sunsubscribe": (1, -1, 1), "spublish": (1, 1, 1)}
-"""Commands whose channels clients route by, as if they were keys."""
-
-_ACCESS: Final = _by_name(
-    {
-        "OW insert": "msetnx setnx",
-        "OW update": "mset psetex restore setex",
-        "OW update, RO access": "bitop geosearchstore sdiffstore sunionstore zdiffstore "
-        "zinterstore zrangestore zunionstore",
-        "RM delete": "del unlink",
-        "RO": "xlen exists hexists hlen hstrlen llen memory|usage object|encoding object|freq "
-        "object|idletime object|refcount scard sismember strlen touch type watch zcard",
-        "RO access": "xreadgroup",
-        "RO access, OW update": "copy sort georadius georadiusbymember",
-        "RW access delete, RW access delete incomplete": "migrate",
-        "RW access delete": "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel lmpop lpop rpop "
-        "spop zmpop zpopmax zpopmin",
-        "RW access delete, RW insert": "blmove brpoplpush lmove rpoplpush smove",
-        "RW access delete, OW insert": "renamenx",
-        "RW access delete, OW update": "rename",
-        "RW access": "pfcount",
-        "RW access insert, RO access": "pfmerge",
-        "RW access update": "eval evalsha fcall",
-        "RW access update variable_flags": "bitfield set",
-        "RW delete": "xautoclaim xdel xgroup|delconsumer xgroup|destroy xtrim hdel lrem ltrim srem "
-        "zrem zremrangebylex zremrangebyrank zremrangebyscore",
-        "RW insert": "xgroup|create xgroup|createconsumer append hsetnx linsert lpush lpushx pfadd "
-        "rpush rpushx sadd",
-        "RW update": "xack xadd xclaim xgroup|setid xsetid expire expireat geoadd hmset hset lset "
-        "persist pexpire pexpireat setrange zadd",
-        "RW update, RO access": "sinterstore",
-    }
-)
-"""What is done to the keys: to the first, the second, ...; the last is said of all that follow."""
-
-
 CATEGORIES: Final = (
     "keyspace", "read", "write", "set", "sortedset", "list", "hash", "string", "bitmap",
     "hyperloglog", "geo", "stream", "pubsub", "admin", "fast", "slow", "blocking", "dangerous",
@@ -145,35 +60,21 @@ CATEGORIES: Final = (
 
 READ: Final = 1
 WRITE: Final = 2
-"""What a command needs to do with a key."""
+"""The rights that a command needs on a key, as bits."""
 
 
 def needs(row: Command, args: Args) -> list[tuple[int, int]]:
-    """(where a key is in args, READ and WRITE as the command uses it) of each key."""
-    if row.keys[0] == 0 and row.find_keys is None:
-        return []
+    """For each key of a call: its index in args, and the rights (READ, WRITE) that it needs."""
     indexes = row.key_indexes(args)
-    if row.name == "set":  # what it does depends on its options
-        reads = b"GET" in [word.upper() for word in args[3:]]
-        return [(index, WRITE | (READ if reads else 0)) for index in indexes]
-    if row.name == "bitfield":
-        writes = {b"SET", b"INCRBY"} & {word.upper() for word in args[2:]}
-        return [(index, READ | (WRITE if writes else 0)) for index in indexes]
-    if row.name in ("commitif", "commitat") and indexes:  # what they read comes first, counted
-        at = 1 if row.name == "commitif" else 3
-        count = int(args[at]) if at == 1 or args[2].upper() == b"READS" else 0
-        return [(index, READ if n < count else WRITE) for n, index in enumerate(indexes)]
-    access = [
-        (READ if "access" in words else 0)
-        | (WRITE if {"insert", "update", "delete"} & set(words) else 0)
-        for words in ([word.text for word in each.items] for each in _access(row))
-    ]
-    return [(index, access[min(at, len(access) - 1)]) for at, index in enumerate(indexes)]
+    if not indexes:
+        return []
+    parts = row.access_parts() if row.find_access is None else row.find_access(args)
+    return [(index, _rights(part)) for index, part in with_access(indexes, parts)]
 
 
 def categories(row: Command) -> list[str]:
     """The ACL categories of a row, without their @."""
-    found = list(_CATEGORIES.get(row.name, ()))
+    found = row.categories.split()
     if not found and not row.subcommands and row.group in _GROUP_CATEGORIES:
         found.append(_GROUP_CATEGORIES[row.group])
     for flag, words in _FLAG_CATEGORIES.items():
@@ -195,17 +96,19 @@ def find(context: Context, name: bytes) -> Command | None:
 
 def entry(row: Command) -> list[Any]:
     """COMMAND INFO's entry of a row."""
-    first, last, step = _CHANNELS.get(row.name, row.keys)
+    first, last, step = row.keys
+    if row.channels is not None and row.channels.is_sharded:  # clients route by them as by keys
+        first, last, step = 1, row.channels.last, 1
     return [
         row.name.encode(),
         row.arity,
-        SetReply([Simple(word) for word in sorted(row.flags)]),
+        _words(sorted(row.flags)),
         first,
         last,
         step,
         SetReply([Simple("@" + name) for name in categories(row)]),
-        SetReply([tip.encode() for tip in _TIPS.get(row.name, ())]),
-        SetReply(_key_specs(row)),
+        SetReply([tip.encode() for tip in row.tips.split()]),
+        SetReply([_key_spec_reply(spec) for spec in row.key_specs or _derived_key_specs(row)]),
         [entry(sub) for sub in row.subcommands],
     ]
 
@@ -276,11 +179,8 @@ def _getkeys(context: Context, args: Args) -> Reply:
 
 def _getkeys_and_flags(context: Context, args: Args) -> Reply:
     row, command = _target(context, args)
-    access = _access(row)
-    return [
-        [command[index], access[min(at, len(access) - 1)]]
-        for at, index in enumerate(_key_indexes(row, command))
-    ]
+    keys = with_access(_key_indexes(row, command), row.access_parts())
+    return [[command[index], _words(part.split())] for index, part in keys]
 
 
 # -- private ---------------------------------------------------------------------------------------
@@ -305,77 +205,58 @@ def _key_indexes(row: Command, command: Args) -> list[int]:
     return row.key_indexes(command)
 
 
-def _access(row: Command) -> list[SetReply]:
-    """What a command does to its keys, as _ACCESS has it, in the words of key specifications."""
-    (words,) = _ACCESS.get(row.name, ["RW access update" if row.writes else "RO access"])
-    return [SetReply([Simple(word) for word in part.split()]) for part in words.split(",")]
+@cache
+def _rights(access: str) -> int:
+    """READ and WRITE, as one part of a row's access needs them."""
+    words = set(access.split())
+    reads, writes = "access" in words, words & {"insert", "update", "delete"}
+    return (READ if reads else 0) | (WRITE if writes else 0)
 
 
-def _key_specs(row: Command) -> list[dict[bytes, Any]]:
-    if row.name in ("sort", "sort_ro"):  # the key, what BY and GET find, and STORE's
-        unknown = {b"type": b"unknown", b"spec": {}}
-        uses = ("RO access", "RO access", "OW update")[: 2 + row.writes]
-        named, *others = [SetReply([Simple(word) for word in each.split()]) for each in uses]
-        return [
-            _range_spec(named, 1, 0, 1),
-            *[{b"flags": w, b"begin_search": unknown, b"find_keys": unknown} for w in others],
-        ]
-    if row.name in _CHANNELS:
-        first, last, step = _CHANNELS[row.name]
-        return [_range_spec(SetReply([Simple("not_key")]), first, min(0, last), step)]
+def _words(words: Iterable[str]) -> SetReply:
+    return SetReply([Simple(word) for word in words])
+
+
+def _derived_key_specs(row: Command) -> list[KeySpec]:
+    """The key specifications that follow from a row's key positions, arguments and access."""
+    if row.channels is not None and row.channels.is_sharded:
+        return [KeySpec("not_key", 1, last=min(0, row.channels.last))]
     first, last, step = row.keys
-    access = _access(row)
-    if row.name == "migrate":  # one key, or those behind KEYS
-        return [_range_spec(access[0], 3, 0, 1), _keyword_spec(access[1], "KEYS", -2, -1, 0)]
+    access = row.access_parts()
     if row.find_keys is not None:
+        fixed = [KeySpec(access[0], first)] if first else []
         counted = [at for at, arg in enumerate(row.args, 1) if arg.name == "numkeys"]
         if counted:
-            how = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
-            search = {b"type": b"index", b"spec": {b"index": counted[0]}}
-            found = {b"type": b"keynum", b"spec": how}
-            spec = {b"flags": access[-1], b"begin_search": search, b"find_keys": found}
-            return [*([_range_spec(access[0], 1, 0, 1)] if first else []), spec]
-        stores = [arg.token for arg in row.args if arg.type == "key" and arg.token]
-        if stores:  # after the arguments that must be there
-            return [
-                _range_spec(access[0], 1, 0, 1),
-                *[_keyword_spec(access[1], token, -row.arity, 0, 0) for token in stores],
-            ]
-        if any(arg.token == "STREAMS" for arg in row.args):  # keys, and as many ids
-            return [_keyword_spec(access[0], "STREAMS", 4 if row.writes else 1, -1, 2)]
-        unknown = {b"type": b"unknown", b"spec": {}}
-        return [{b"flags": access[0], b"begin_search": unknown, b"find_keys": unknown}]
+            return [*fixed, KeySpec(access[-1], counted[0], is_counted=True)]
+        tokens = [arg.token for arg in row.args if arg.type == "key" and arg.token]
+        if tokens:  # such as STORE, which is searched for after the required arguments
+            return [*fixed, *[KeySpec(access[-1], -row.arity, token) for token in tokens]]
+        return [KeySpec(access[0])]
     if first == 0:
         return []
     specs = []
-    for at, words in enumerate(access):
+    for at, part in enumerate(access):
         index = first + at * step
         stop = last if at == len(access) - 1 else index
-        # Counted from the key, where COMMAND's entry counts from the name.
-        specs.append(_range_spec(words, index, stop if stop < 0 else stop - index, step))
+        # A specification counts its last key from its first key; the row counts from the name.
+        specs.append(KeySpec(part, index, last=stop if stop < 0 else stop - index, step=step))
     return specs
 
 
-def _range_spec(words: SetReply, index: int, last: int, step: int) -> dict[bytes, Any]:
-    return _spec(words, b"index", {b"index": index}, (last, step, 0))
-
-
-def _keyword_spec(
-    words: SetReply, token: str, start: int, last: int, limit: int
-) -> dict[bytes, Any]:
-    """The keys behind a word, that is looked for from the argument `start` on."""
-    place = {b"keyword": token.encode(), b"startfrom": start}
-    return _spec(words, b"keyword", place, (last, 1, limit))
-
-
-def _spec(
-    words: SetReply, kind: bytes, place: dict[bytes, Any], reach: tuple[int, int, int]
-) -> dict[bytes, Any]:
-    names = (b"lastkey", b"keystep", b"limit")
+def _key_spec_reply(spec: KeySpec) -> dict[bytes, Any]:
+    """A key specification as COMMAND INFO shows it."""
+    begin: tuple[bytes, dict[bytes, Any]] = b"index", {b"index": spec.index}
+    keys = b"range", {b"lastkey": spec.last, b"keystep": spec.step, b"limit": spec.limit}
+    if spec.index == 0:
+        begin = keys = b"unknown", {}
+    elif spec.keyword:
+        begin = b"keyword", {b"keyword": spec.keyword.encode(), b"startfrom": spec.index}
+    elif spec.is_counted:
+        keys = b"keynum", {b"keynumidx": 0, b"firstkey": 1, b"keystep": spec.step}
     return {
-        b"flags": words,
-        b"begin_search": {b"type": kind, b"spec": place},
-        b"find_keys": {b"type": b"range", b"spec": dict(zip(names, reach, strict=True))},
+        b"flags": _words(spec.access.split()),
+        b"begin_search": {b"type": begin[0], b"spec": begin[1]},
+        b"find_keys": {b"type": keys[0], b"spec": keys[1]},
     }
 
 
@@ -387,7 +268,7 @@ def _argument(arg: Arg) -> dict[bytes, Any]:
         found[b"token"] = arg.token.encode()
     words = [word for word in ("optional", "multiple") if getattr(arg, word)]
     if words:
-        found[b"flags"] = SetReply([Simple(word) for word in words])
+        found[b"flags"] = _words(words)
     if arg.parts:
         found[b"arguments"] = [_argument(part) for part in arg.parts]
     return found
@@ -413,11 +294,12 @@ ROWS: Final[tuple[Command, ...]] = (
         (
             _row("command|count", _count, 2, summary="Counts the commands.", since="2.8.13"),
             _row("command|list", _list, -2, summary="Names the commands.", since="7.0.0",
-                 args=(Arg("filterby", "oneof", "FILTERBY", True, parts=_FILTER.parts),)),
+                 args=(Arg("filterby", "oneof", "FILTERBY", True, parts=_FILTER.parts),),
+                 tips="nondeterministic_output_order"),
             _row("command|info", _info, -2, summary="Describes commands to client libraries.",
-                 since="2.8.13", args=(_NAMES,)),
+                 since="2.8.13", args=(_NAMES,), tips="nondeterministic_output_order"),
             _row("command|docs", _docs, -2, summary="Documents commands for people.",
-                 since="7.0.0", args=(_NAMES,)),
+                 since="7.0.0", args=(_NAMES,), tips="nondeterministic_output_order"),
             _row("command|getkeys", _getkeys, -4, summary="Finds the keys in a full command.",
                  since="2.8.13", args=_FULL),
             _row("command|getkeysandflags", _getkeys_and_flags, -4, since="7.0.0",
@@ -425,6 +307,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  args=_FULL, support=Support.PARTIAL,
                  note="SET's and BITFIELD's flags do not depend on their options."),
         ),
-        since="2.8.13", bare=_all, words="loading stale",
+        since="2.8.13", bare=_all, words="loading stale", categories="connection",
+        tips="nondeterministic_output_order",
     ),
 )  # fmt: skip

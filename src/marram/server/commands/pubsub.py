@@ -17,7 +17,7 @@ from typing import Final
 from marram.commands.containers import container, subcommand, unfitting
 from marram.commands.context import Channels, Context, Session
 from marram.commands.glob import Glob
-from marram.commands.spec import Arg, Args, Command, Reply, flags
+from marram.commands.spec import Arg, Args, ChannelArgs, Command, Reply, flags
 from marram.foundation.protocol.replies import NO_REPLY, Push
 
 
@@ -134,44 +134,49 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "subscribe", _subscribe, -2, _WORDS, "pubsub", "Listens to channels.", since="2.0.0",
         complexity="O(N) for N channels", control=True, args=(Arg("channel", multiple=True),),
+        channels=ChannelArgs(), while_subscribed=True,
     ),
     Command(
         "unsubscribe", _unsubscribe, -1, _WORDS, "pubsub",
         "Stops listening to channels, or to all.", since="2.0.0",
-        complexity="O(N) for N channels", control=True, args=(_SOME,),
+        complexity="O(N) for N channels", control=True, args=(_SOME,), while_subscribed=True,
     ),
     Command(
         "psubscribe", _psubscribe, -2, _WORDS, "pubsub",
         "Listens to the channels that match patterns.", since="2.0.0",
         complexity="O(N) for N patterns", control=True,
-        args=(Arg("pattern", "pattern", multiple=True),),
+        args=(Arg("pattern", "pattern", multiple=True),), channels=ChannelArgs(are_patterns=True),
+        while_subscribed=True,
     ),
     Command(
         "punsubscribe", _punsubscribe, -1, _WORDS, "pubsub",
         "Stops listening to patterns, or to all.", since="2.0.0",
         complexity="O(N) for N patterns", control=True,
-        args=(Arg("pattern", "pattern", optional=True, multiple=True),),
+        args=(Arg("pattern", "pattern", optional=True, multiple=True),), while_subscribed=True,
     ),
     Command(
         "publish", _publish, 3, flags("pubsub loading stale fast"), "pubsub",
         "Sends a message to a channel and counts who gets it.", since="2.0.0",
         complexity="O(N+M) for N subscribers and M patterns", control=True,
-        args=(Arg("channel"), Arg("message")),
+        args=(Arg("channel"), Arg("message")), channels=ChannelArgs(last=1), may_replicate=True,
     ),
     Command(
         "ssubscribe", _ssubscribe, -2, _WORDS, "pubsub",
         "Listens to channels that belong to a slot, as keys do.", since="7.0.0",
         complexity="O(N) for N channels", control=True, args=(Arg("channel", multiple=True),),
+        channels=ChannelArgs(is_sharded=True), while_subscribed=True,
     ),
     Command(
         "sunsubscribe", _sunsubscribe, -1, _WORDS, "pubsub",
         "Stops listening to such channels, or to all.", since="7.0.0",
         complexity="O(N) for N channels", control=True, args=(_SOME,),
+        channels=ChannelArgs(is_sharded=True, is_checked=False), while_subscribed=True,
     ),
     Command(
         "spublish", _spublish, 3, flags("pubsub loading stale fast"), "pubsub",
         "Sends a message to such a channel, within the group that has its slot.", since="7.0.0",
         complexity="O(N) for N subscribers", control=True, args=(Arg("channel"), Arg("message")),
+        channels=ChannelArgs(last=1, is_sharded=True), may_replicate=True,
     ),
     container(
         "pubsub", "pubsub", "Who listens to what.",

@@ -171,12 +171,13 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "role", _role, 1, flags("noscript loading stale fast"), "server",
         "Says whether this server is a primary or a replica, and how far it is.",
-        since="2.8.12", control=True,
+        since="2.8.12", control=True, categories="dangerous admin",
     ),
     Command(
         "wait", _wait, 3, flags("noscript"), "generic",
         "Waits until so many replicas have applied this connection's writes; gives how many have.",
-        since="3.0.0", control=True, args=(_REPLICA_COUNT, _TIMEOUT),
+        since="3.0.0", control=True, args=(_REPLICA_COUNT, _TIMEOUT), categories="connection",
+        tips="request_policy:all_shards response_policy:agg_min",
     ),
     Command(
         "waitaof", _waitaof, 4, flags("noscript blocking"), "generic",

@@ -134,6 +134,8 @@ def script_row(
         name, run, -3, flags(f"readonly {_WORDS}" if reads_only else _WORDS), "scripting", summary,
         since=since, complexity="Depends on the script that is executed.", control=True,
         find_keys=_keys, args=(Arg(what), Arg("numkeys", "integer"), _MANY_KEYS, _MANY_ARGS),
+        access="RO access" if reads_only else "RW access update", runs_script=True,
+        may_replicate=not reads_only,
     )  # fmt: skip
 
 
@@ -151,16 +153,20 @@ ROWS: Final[tuple[Command, ...]] = (
         (
             _sub("script|load", _load, 3, "noscript stale", "scripting",
                  "Keeps a script until SCRIPT FLUSH; gives its SHA1.", args=(Arg("script"),),
-                 complexity="O(N) with N being the length in bytes of the script body."),
+                 complexity="O(N) with N being the length in bytes of the script body.",
+                 tips="request_policy:all_nodes response_policy:all_succeeded"),
             _sub("script|exists", _exists, -3, "noscript", "scripting",
                  "Says of each SHA1 if the server has the script.",
                  args=(Arg("sha1", multiple=True),),
-                 complexity="O(N) with N being the number of scripts to check."),
+                 complexity="O(N) with N being the number of scripts to check.",
+                 tips="request_policy:all_shards response_policy:agg_logical_and"),
             _sub("script|flush", _flush, -2, "noscript", "scripting", "Forgets all scripts.",
                  args=(optional(one_of("async", word("ASYNC"), word("SYNC"))),),
-                 complexity="O(N) with N being the number of scripts in cache"),
+                 complexity="O(N) with N being the number of scripts in cache",
+                 tips="request_policy:all_nodes response_policy:all_succeeded"),
             _sub("script|kill", _kill, 2, "noscript allow_busy", "scripting",
-                 "Ends the script that runs, if it has written nothing."),
+                 "Ends the script that runs, if it has written nothing.",
+                 tips="request_policy:all_shards response_policy:one_succeeded"),
             _sub("script|debug", _debug, 3, "noscript", "scripting",
                  "Takes NO: there is no debugger.", since="3.2.0", support=Support.PARTIAL,
                  note="Only NO.",

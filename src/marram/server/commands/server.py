@@ -182,7 +182,8 @@ _CONFIG: Final = container(
         _row("config|set", _config_set, -4, _ADMIN, since="2.0.0",
              summary="Sets parameters, all or none, until the server stops.",
              args=(Arg("parameter-value", "block", multiple=True,
-                       parts=(Arg("parameter"), Arg("value"))),)),
+                       parts=(Arg("parameter"), Arg("value"))),),
+             tips="request_policy:all_nodes response_policy:all_succeeded"),
         _row("config|resetstat", _config_resetstat, 2, _ADMIN, since="2.0.0",
              summary="Sets the counters that INFO shows to zero."),
         _row("config|rewrite", _config_rewrite, 2, _ADMIN, since="2.8.0",
@@ -216,16 +217,18 @@ _COMPACT: Final = container(
 ROWS: Final[tuple[Command, ...]] = (
     Command(
         "info", _info, -1, flags("loading stale"), "server", "Describes the server in figures.",
-        control=True, args=(Arg("section", optional=True, multiple=True),),
+        control=True, args=(Arg("section", optional=True, multiple=True),), categories="dangerous",
+        tips="nondeterministic_output request_policy:all_shards response_policy:special",
     ),
     _CONFIG,
     Command(
         "time", _time, 1, flags("loading stale fast"), "server", "Gives the time.",
-        since="2.6.0", control=True,
+        since="2.6.0", control=True, tips="nondeterministic_output",
     ),
     Command(
         "randomkey", _randomkey, 1, flags("readonly"), "generic",
         "Gives a key picked at random.", control=True,
+        tips="nondeterministic_output request_policy:all_shards",
     ),
     Command(
         "save", _save, 1, flags("admin noscript no_async_loading no_multi"), "server",
@@ -240,6 +243,7 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "lastsave", _lastsave, 1, flags("loading stale fast"), "server",
         "Gives the time of the last checkpoint, seconds since 1970.", control=True,
+        categories="dangerous admin", tips="nondeterministic_output",
     ),
     Command(
         "shutdown", _shutdown, -1, flags("admin noscript loading stale no_multi allow_busy"),

@@ -252,6 +252,12 @@ def _commit_keys(args: Args) -> list[int]:
     return read.keys + [write.at for write in writes if write.at]
 
 
+def _commit_access(args: Args) -> list[str]:
+    """COMMITAT reads the keys after READS, which come first, and overwrites the others."""
+    count = int(args[3]) if args[2].upper() == b"READS" else 0
+    return ["RO access"] * count + ["OW update"]
+
+
 def _commit_ranges(args: Args) -> list[KeyRange]:
     """Which ranges COMMITAT names; none where it is malformed."""
     try:
@@ -323,24 +329,29 @@ ROWS: Final[tuple[Command, ...]] = (
         "snapshot", "marram", "Read views of one position, which stay as they are.",
         (
             _row("snapshot|open", _open, 2,
-                 summary="Opens a snapshot of the selected database; gives its id and position."),
+                 summary="Opens a snapshot of the selected database; gives its id and position.",
+                 categories="read"),
+            # It reads what this shard had when the snapshot was opened, so it is not redirected
+            # if a key's slot has moved since.
             _row("snapshot|get", _get, -4, keys=(3, -1, 1),
                  summary="Gives the strings at several keys.",
-                 complexity="O(N) for N keys", args=(_ID, KEYS)),
+                 complexity="O(N) for N keys", args=(_ID, KEYS), routed_by_keys=False,
+                 categories="read"),
             _row("snapshot|scan", _scan, -5,
                  summary="Gives where to go on, and keys and values of a range, in key order.",
                  complexity="O(log(N)+M) for N keys held and M given",
                  find_ranges=lambda args: [(args[3], args[4] or None)],
                  args=(_ID, _START, _STOP, Arg("limit", "integer", "LIMIT", True),
-                       optional(word("REV")), optional(word("DEADLINES")))),
+                       optional(word("REV")), optional(word("DEADLINES"))), categories="read"),
             _row("snapshot|changed", _changed, -3,
                  summary="Says whether keys or ranges were written since.",
                  complexity="O(N+M) for N keys and ranges and M keys written since",
                  find_ranges=_changed_ranges,
-                 args=(_ID, *_READ)),
-            _row("snapshot|close", _close, 3, summary="Lets a snapshot go.", args=(_ID,)),
+                 args=(_ID, *_READ), categories="read"),
+            _row("snapshot|close", _close, 3, summary="Lets a snapshot go.", args=(_ID,),
+                 categories="read"),
         ),
-        since=_SINCE, support=Support.OWN,
+        since=_SINCE, support=Support.OWN, uses_data=True,
     ),
     Command(
         "commitat", commitat, -4, flags("write denyoom noscript no_multi movablekeys"), "marram",
@@ -352,5 +363,6 @@ ROWS: Final[tuple[Command, ...]] = (
             Arg("writes", "block", "WRITES",
                 parts=(Arg("count", "integer"), optional(repeated(_WRITE)))),
         ),
+        access="RW access update", find_access=_commit_access,
     ),
 )  # fmt: skip

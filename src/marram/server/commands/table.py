@@ -30,6 +30,7 @@ from marram.commands import (
     sets,
     sorted_sets,
     sorting,
+    stream_admin,
     streams,
     strings,
 )
@@ -77,6 +78,7 @@ _FAMILIES: Final[tuple[tuple[Command, ...], ...]] = (
     dumping.ROWS,
     copying.ROWS,
     streams.ROWS,
+    stream_admin.ROWS,
     pubsub.ROWS,
     connection.ROWS,
     replication.ROWS,

@@ -51,21 +51,22 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "multi", _multi, 1, _WORDS, "transactions",
         "Starts a transaction: what follows is queued.", since="1.2.0", control=True,
+        skips_queue=True,
     ),
     Command(
         "exec", _exec, 1, flags("noscript loading stale skip_slowlog"), "transactions",
         "Runs the queue as one: all its changes survive a crash, or none.", since="1.2.0",
-        complexity="Depends on commands in the transaction.", control=True,
+        complexity="Depends on commands in the transaction.", control=True, skips_queue=True,
     ),
     Command(
         "discard", _discard, 1, _WORDS, "transactions",
-        "Drops the queue and what is watched.", since="2.0.0", control=True,
+        "Drops the queue and what is watched.", since="2.0.0", control=True, skips_queue=True,
     ),
     Command(
         "watch", _watch, -2, _WORDS, "transactions",
         "Makes the next EXEC do nothing if one of the keys is written before it.",
         keys=(1, -1, 1), since="2.2.0", complexity="O(1) for every key.", control=True,
-        args=(KEYS,),
+        args=(KEYS,), access="RO", skips_queue=True,
     ),
     Command(
         "unwatch", _unwatch, 1, _WORDS, "transactions",

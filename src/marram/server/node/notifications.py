@@ -13,11 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import takewhile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
-from marram.commands import hash_deadlines
-from marram.commands.sorted_sets import ADD_OPTIONS
+from marram.commands.spec import Command, Events, with_access
 from marram.foundation.coding.batch import (
     DELETE,
     EDIT,
@@ -47,72 +45,16 @@ LETTERS: Final = frozenset(CLASSES + "AKEm")
 _LETTERS: Final = {TYPE_STRING: "$", LIST: "l", SET: "s", HASH: "h", SORTED_SET: "z", STREAM: "t"}
 """The class of what is done to elements, by the collection's type."""
 
-_NAMES: Final = {
-    "setrange": "setrange", "append": "append", "setbit": "setbit", "bitfield": "setbit",
-    "incr": "incrby", "decr": "incrby", "incrby": "incrby", "decrby": "incrby",
-    "incrbyfloat": "incrbyfloat", "hmset": "hset", "hsetnx": "hset", "lpushx": "lpush",
-    "rpushx": "rpush", "blpop": "lpop", "brpop": "rpop", "zincrby": "zincr",
-    "bzpopmin": "zpopmin", "bzpopmax": "zpopmax", "sort": "sortstore",
-    "pfadd": "pfadd", "pfmerge": "pfadd", "pfcount": "", "geoadd": "zadd",
-    "georadius": "georadiusstore", "georadiusbymember": "georadiusstore",
-}  # fmt: skip
-"""What a command's event is called, if not by the command's name; else a string's is "set"."""
-_GROUPS: Final = ("geo", "hash", "list", "set", "sorted-set", "stream")
 
-_READERS: Final = ("xreadgroup", "xclaim", "xautoclaim", "xack")
-_READS: Final = ("getdel", "getex", "getset", "pfmerge", *_READERS)
-"""Commands that write, and whose keys may be missed all the same."""
-
-_WITH_DEADLINE: Final = ("set", "setex", "psetex")
-_OF_FIELDS: Final = frozenset(row.name for row in hash_deadlines.ROWS)
-
-
-class _Events(NamedTuple):
-    """What a command's events are called; "" for none."""
-
-    comes: str = ""  # for a string, a collection or elements that come
-    goes: str = ""  # for elements that go
-    key_comes: str = ""  # for a key that is moved, whatever it holds
-    key_goes: str = "del"
-
-
-_MOVES: Final = {
-    "rename": _Events(key_comes="rename_to", key_goes="rename_from"),
-    "renamenx": _Events(key_comes="rename_to", key_goes="rename_from"),
-    "move": _Events(key_comes="move_to", key_goes="move_from"),
-    "copy": _Events(key_comes="copy_to"),
-    "restore": _Events(key_comes="restore"),
-}
-
-
-def _events_of(row: Row, args: list[bytes]) -> _Events:
-    """By a command that was run."""
-    name, group = row.name, row.command.group
-    if name in _MOVES:
-        return _MOVES[name]
-    if name in ("lmove", "blmove"):
-        return _Events(_end(args[4]) + "push", _end(args[3]) + "pop")
-    if name in ("rpoplpush", "brpoplpush"):
-        return _Events("lpush", "rpop")
-    if name == "xadd":
-        return _Events("xadd", "xtrim")
-    if name in _READERS:
-        return _Events("xgroup-createconsumer")
-    if name in _OF_FIELDS:
-        return _Events("hset", "hdel")
-    if name == "smove":
-        return _Events("sadd", "srem")
-    if name.endswith("mpop"):
-        side = args[row.command.key_indexes(args)[-1] + 1]
-        return _Events("", f"zpop{side.decode().lower()}" if "z" in name else _end(side) + "pop")
-    if name == "zadd" and b"INCR" in takewhile(
-        ADD_OPTIONS.__contains__, map(bytes.upper, args[2:])
-    ):
-        return _Events("zincr")
-    if group not in _GROUPS:
-        return _Events(_NAMES.get(name, "set"))
-    event = _NAMES.get(name, name).replace("|", "-")
-    return _Events(event, "" if event.endswith("store") else event)
+def _keymiss_indexes(command: Command, args: list[bytes]) -> list[int]:
+    """The indexes of the keys that cause a "keymiss" event if they do not exist."""
+    if command.keymiss is False:
+        return []
+    indexes = command.key_indexes(args)
+    if command.keymiss or not command.writes:
+        return indexes
+    keys = with_access(indexes, command.access_parts())
+    return [index for index, part in keys if part.startswith("RO")]
 
 
 def _of_deadlines(steps: bytes) -> str:
@@ -121,10 +63,6 @@ def _of_deadlines(steps: bytes) -> str:
     if kind != UNTIL:
         return ""
     return "hexpire" if any(items[0]) else "hpersist"
-
-
-def _end(side: bytes) -> str:
-    return side.decode()[0].lower()
 
 
 Notice = tuple[str, int, bytes]
@@ -162,11 +100,12 @@ class Notices:
         """What the command that runs is about to do; before it is written."""
         if self.command is None:
             return []
-        events = _events_of(*self.command)
+        row, args = self.command
+        events = row.command.events_of(args)
         notices: list[Notice] = []
         seen: set[tuple[int, bytes]] = set()
         changes: Sequence[Change] = changes_of(batch)
-        for change in reversed(changes) if events.key_comes else changes:
+        for change in reversed(changes) if events.key_added else changes:
             if change[1] == OWN_KEYSPACE:
                 continue
             place = change[1], change[2]
@@ -176,7 +115,7 @@ class Notices:
                     (event, *place) for letter, event in found if event and letter in self.classes
                 ]
             seen.add(place)
-        if events.key_comes:
+        if events.key_added:
             notices.sort(key=lambda notice: notice[0] != "new")
         return notices
 
@@ -205,43 +144,33 @@ class Notices:
     def begin(self, row: Row, args: list[bytes]) -> None:
         """A command is about to run; tell which of the keys that it reads are not there."""
         self.command = row, args
-        if _MISSES not in self.classes or row.name.startswith("object"):
+        if _MISSES not in self.classes:
             return
         view = self._node.session.view
-        keys = [args[at] for at in row.command.key_indexes(args)]
-        if row.name == "bitop" or row.name.endswith("store"):
-            del keys[0]
-        elif row.name in ("copy", "sort", "georadius", "georadiusbymember"):
-            del keys[1:]
-        elif row.writes and row.name not in _READS:
-            return
+        keys = [args[at] for at in _keymiss_indexes(row.command, args)]
         missing = [("keymiss", view.keyspace, key) for key in keys if not view.exists(key)]
         self.tell(missing, view.reads_at)
 
-    def _told(self, events: _Events, change: Change, *, is_first: bool) -> list[tuple[str, str]]:
+    def _told(self, events: Events, change: Change, *, is_first: bool) -> list[tuple[str, str]]:
         """What a change comes to, as (class, event). is_first: of its key, in the batch."""
         kind, keyspace, key, value, number, type_ = change
         held = self._node.store.engine.spaces[keyspace].get(key)
         if kind == DELETE:
-            goes = [(_LETTERS[entry_of(held).type], events.goes)] if held and events.goes else []
-            return [*goes, ("g", events.key_goes)]
+            if held and events.removed:  # the collection loses its last elements
+                return [(_LETTERS[entry_of(held).type], events.removed), ("g", events.key_removed)]
+            return [("g", events.key_removed)]
         if kind == EXPIRE:
             return [("g", "expire" if number else "persist")]
         if kind == EDIT and number:
-            event = (_of_deadlines(value or b"") if type_ == HASH else "") or events.goes
+            event = (_of_deadlines(value or b"") if type_ == HASH else "") or events.removed
             return [(_LETTERS[type_], event)] if event else []
         if kind not in (PUT, PATCH, EDIT):
             return []
-        found = [("n", "new")] if is_first and (held is None or events.key_comes) else []
-        found += [("g", events.key_comes) if events.key_comes else (_LETTERS[type_], events.comes)]
-        if kind == PUT and number and self._sets_deadline():
+        found = [("n", "new")] if is_first and (held is None or events.key_added) else []
+        found += [("g", events.key_added) if events.key_added else (_LETTERS[type_], events.added)]
+        if kind == PUT and number and events.expire:
             found.append(("g", "expire"))
         return found
-
-    def _sets_deadline(self) -> bool:
-        assert self.command is not None
-        row, args = self.command
-        return row.name in _WITH_DEADLINE and b"KEEPTTL" not in [word.upper() for word in args[3:]]
 
     def _tell_newest(self, notices: list[Notice]) -> None:
         self.tell(notices, self._node.store.last)

@@ -33,10 +33,7 @@ from marram.server.commands.introspection import CATEGORIES, READ, WRITE, catego
 
 _BOTH: Final = READ | WRITE
 
-_OTHERS: Final = flags(
-    "bgrewriteaof failover lolwut migrate pfdebug pfselftest psync replconf "
-    "restore-asking spublish ssubscribe sunsubscribe sync"
-)
+_OTHERS: Final = flags("bgrewriteaof failover lolwut pfdebug pfselftest restore-asking")
 """Commands that Redis has and this version has not: rules may speak of them."""
 
 _HASH: Final = re.compile("[0-9a-f]{64}")
@@ -422,8 +419,7 @@ def _check_command(rule: str, find: Find) -> None:
 
 def _channels(row: Command, args: Args) -> Iterable[tuple[bytes, bool]]:
     """(channel, whether it is a pattern) of a command."""
-    if row.name in ("publish", "spublish"):
-        return [(args[1], False)]
-    if row.name in ("subscribe", "ssubscribe", "psubscribe"):
-        return [(name, row.name == "psubscribe") for name in args[1:]]
-    return ()
+    channels = row.channels
+    if channels is None or not channels.is_checked:
+        return ()
+    return [(name, channels.are_patterns) for name in channels.named_in(args)]

@@ -31,14 +31,6 @@ _RATE_SAMPLES: Final = 16
 
 _ONE_KEY: Final = (1, 1)
 _MANY_KEYS: Final = (1, -1)
-_RUN_IN_MULTI: Final = {"multi", "exec", "discard", "watch", "quit", "reset"}
-_IN_SUBSCRIBER_MODE: Final = {
-    "subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe",
-    "ping", "quit", "reset",
-}  # fmt: skip
-_MAY_WRITE: Final = {"publish", "spublish", "eval", "evalsha", "fcall", "pfcount"}
-_SCRIPTS: Final = {"eval", "evalsha", "eval_ro", "evalsha_ro", "fcall", "fcall_ro"}
-_LOOKUPS: Final = {"get", "getex", "getdel", "mget"}
 
 
 class Row:
@@ -100,19 +92,17 @@ class Row:
         self.least: int = abs(command.arity)
         self.most: int = command.arity if command.arity >= 0 else _ANY_NUMBER
         self.writes: bool = command.writes
-        self.may_write: bool = (
-            command.writes or command.name in _MAY_WRITE
-        )  # what a pause of writes holds
+        self.may_write: bool = command.writes or command.may_replicate  # a write pause holds it
         self.adds: bool = "denyoom" in words  # it is refused where memory is short
-        self.is_script: bool = command.name in _SCRIPTS
+        self.is_script: bool = command.runs_script
         self.no_auth: bool = "no_auth" in words
         self.no_multi: bool = "no_multi" in words
         self.no_script: bool = "noscript" in words
-        self.run_in_multi: bool = command.name in _RUN_IN_MULTI
-        self.subscriber_mode: bool = command.name in _IN_SUBSCRIBER_MODE
+        self.run_in_multi: bool = command.skips_queue
+        self.subscriber_mode: bool = command.while_subscribed
         self.shown: bool = "admin" not in words and "skip_monitor" not in words
         self.slow_logged: bool = "skip_slowlog" not in words
-        self.lookup: bool = command.name in _LOOKUPS
+        self.lookup: bool = command.counts_hits
         self.fast: bool = "fast" in words or (not command.control and command.complexity == "O(1)")
         self.timed: bool = not self.fast
         self.has_keys: bool = command.keys[0] > 0 or command.find_keys is not None
@@ -126,7 +116,7 @@ class Row:
             self.has_keys
             or not command.control
             or bool(words & {"write", "readonly"})
-            or command.name.startswith("snapshot")
+            or command.uses_data
         )
         self.many_keys: bool = command.keys[:2] == _MANY_KEYS or command.find_keys is not None
         self.may_be_plain: bool = (

@@ -1,0 +1,222 @@
+"""XGROUP and XINFO: the commands that manage consumer groups and describe streams.
+
+Not here: adding, reading and claiming entries (streams.py), and the layout of XINFO's replies
+(stream_info.py).
+Threading: pure handlers, which the rows wrap as control handlers.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from marram.commands import stream_info
+from marram.commands.containers import container, subcommand
+from marram.commands.context import Context
+from marram.commands.grammar import syntax
+from marram.commands.spec import (
+    SYNTAX,
+    Args,
+    Command,
+    CommandError,
+    Reply,
+    integer,
+)
+from marram.commands.stream_ids import (
+    id_of,
+)
+from marram.commands.streams import stream_at, stream_edit, wall_ms
+from marram.foundation.coding.batch import Batch, changes_of
+from marram.foundation.coding.collections import number
+from marram.foundation.coding.streams import (
+    CONSUMER,
+    GROUP,
+    NO_CONSUMER,
+    NO_GROUP,
+    NO_ID,
+    Group,
+    Stream,
+)
+from marram.foundation.native.elements import step
+from marram.foundation.protocol.replies import OK
+from marram.storage.store.view import View
+
+_NO_KEY: Final = (
+    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use "
+    "the MKSTREAM option to create an empty stream automatically."
+)
+
+
+# -- XGROUP ----------------------------------------------------------------------------------------
+
+
+def _xgroup_create(view: View, args: Args) -> Reply:
+    """XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]."""
+    makes, read = False, -1
+    words = iter(args[5:])
+    for given in words:
+        if given.upper() == b"MKSTREAM":
+            makes = True
+        elif given.upper() == b"ENTRIESREAD":
+            read = _entries_read(next(words, b""))
+        else:
+            raise CommandError(SYNTAX)
+    key, name = args[2], args[3]
+    held = stream_at(view, key)
+    if held is None and not makes:
+        raise CommandError(_NO_KEY)
+    last = held.last if held is not None and args[4] == b"$" else NO_ID
+    if args[4] != b"$":
+        last = id_of(args[4])
+    if held is not None and name in held.groups:
+        raise CommandError("BUSYGROUP Consumer Group name already exists")
+    return Batch(OK, [stream_edit(view, key, [step(GROUP, [name, last, number(read + 1)])])])
+
+
+def _entries_read(text: bytes) -> int:
+    read = integer(text)
+    if read < -1:
+        raise CommandError("ERR value for ENTRIESREAD must be positive or -1")
+    return read
+
+
+def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
+    """Of XGROUP's key and group. Raises CommandError."""
+    held = stream_at(view, args[2])
+    if held is None:
+        raise CommandError(_NO_KEY)
+    group = held.groups.get(args[3])
+    if group is None:
+        shown = [word.decode("utf-8", "surrogateescape") for word in args[2:4]]
+        raise CommandError(f"NOGROUP No such consumer group '{shown[1]}' for key name '{shown[0]}'")
+    return held, group
+
+
+def _xgroup_setid(view: View, args: Args) -> Reply:
+    """XGROUP SETID key group id|$ [ENTRIESREAD entries-read]."""
+    read = -1
+    if len(args) > 5:
+        if len(args) != 7 or args[5].upper() != b"ENTRIESREAD":
+            raise CommandError(SYNTAX)
+        read = _entries_read(args[6])
+    held, _ = _known_group(view, args)
+    last = held.last if args[4] == b"$" else id_of(args[4])
+    return Batch(OK, [stream_edit(view, args[2], [step(GROUP, [args[3], last, number(read + 1)])])])
+
+
+def _xgroup_destroy(view: View, args: Args) -> Reply:
+    """XGROUP DESTROY key group."""
+    held = stream_at(view, args[2])
+    if held is None:
+        raise CommandError(_NO_KEY)
+    if args[3] not in held.groups:
+        return 0
+    return Batch(1, [stream_edit(view, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
+
+
+def _xgroup_createconsumer(view: View, args: Args) -> Reply:
+    """XGROUP CREATECONSUMER key group consumer."""
+    _, group = _known_group(view, args)
+    if args[4] in group.consumers:
+        return 0
+    items = [args[3], args[4], number(wall_ms(view))]
+    return Batch(1, [stream_edit(view, args[2], [step(CONSUMER, items)])])
+
+
+def _xgroup_delconsumer(view: View, args: Args) -> Reply:
+    """XGROUP DELCONSUMER key group consumer: how many entries it had."""
+    _, group = _known_group(view, args)
+    if args[4] not in group.consumers:
+        return 0
+    count = group.consumers[args[4]].count
+    change = stream_edit(view, args[2], [step(NO_CONSUMER, args[3:5])], takes_away=True)
+    return Batch(count, [change])
+
+
+# -- XINFO -----------------------------------------------------------------------------------------
+
+
+def _known(view: View, key: bytes) -> Stream:
+    held = stream_at(view, key)
+    if held is None:
+        raise CommandError("ERR no such key")
+    return held
+
+
+def _xinfo_stream(view: View, args: Args) -> Reply:
+    """XINFO STREAM key [FULL [COUNT count]]."""
+    held = _known(view, args[2])
+    if len(args) == 3:
+        return stream_info.in_short(held)
+    if args[3].upper() != b"FULL" or len(args) not in (4, 6):
+        raise CommandError(SYNTAX)
+    count = integer(args[5]) if len(args) == 6 else -1
+    return stream_info.in_full(held, 10 if count < 0 else count)
+
+
+def _xinfo_groups(view: View, args: Args) -> Reply:
+    """XINFO GROUPS key."""
+    return stream_info.of_groups(_known(view, args[2]))
+
+
+def _xinfo_consumers(view: View, args: Args) -> Reply:
+    """XINFO CONSUMERS key group."""
+    _known(view, args[2])
+    return stream_info.of_consumers(_known_group(view, args)[1], wall_ms(view))
+
+
+# -- rows ------------------------------------------------------------------------------------------
+
+
+def _sub(
+    name: str, run: Any, arity: int, words: str, usage: str, summary: str, **facts: Any
+) -> Command:
+    return subcommand(
+        name, _on_view(run), arity, words, "stream", summary, keys=(2, 2, 1),
+        since="6.2.0" if name.endswith("createconsumer") else "5.0.0", args=syntax(usage), **facts,
+    )  # fmt: skip
+
+
+def _on_view(run: Any) -> Any:
+    """A subcommand's handler, which is a control handler, of one that is pure."""
+
+    def handler(context: Context, args: Args) -> Reply:
+        reply = run(context.view, args)
+        if not isinstance(reply, Batch):
+            return reply
+        context.append(changes_of(reply))
+        return reply.reply
+
+    return handler
+
+
+ROWS: Final[tuple[Command, ...]] = (
+    container(
+        "xgroup", "stream", "Groups of consumers.",
+        (
+            _sub("xgroup|create", _xgroup_create, -5, "denyoom write",
+                 "key group id [MKSTREAM] [ENTRIESREAD entries-read]", "Makes a group.",
+                 access="RW insert"),
+            _sub("xgroup|setid", _xgroup_setid, -5, "write",
+                 "key group id [ENTRIESREAD entries-read]", "Sets what a group read last.",
+                 access="RW update"),
+            _sub("xgroup|destroy", _xgroup_destroy, 4, "write", "key group", "Removes a group.",
+                 access="RW delete"),
+            _sub("xgroup|createconsumer", _xgroup_createconsumer, 5, "denyoom write",
+                 "key group consumer", "Adds a consumer.", access="RW insert"),
+            _sub("xgroup|delconsumer", _xgroup_delconsumer, 5, "write", "key group consumer",
+                 "Removes a consumer, and what it has.", access="RW delete"),
+        ),
+        since="5.0.0",
+    ),
+    container(
+        "xinfo", "stream", "What streams and groups are like.",
+        (
+            _sub("xinfo|stream", _xinfo_stream, -3, "readonly", "key [FULL [COUNT count]]",
+                 "Describes a stream."),
+            _sub("xinfo|groups", _xinfo_groups, 3, "readonly", "key", "Describes its groups."),
+            _sub("xinfo|consumers", _xinfo_consumers, 4, "readonly", "key group",
+                 "Describes a group's consumers.", tips="nondeterministic_output"),
+        ),
+        since="5.0.0",
+    ),
+)  # fmt: skip
