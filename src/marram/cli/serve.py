@@ -9,6 +9,7 @@ Threading: the main thread.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from argparse import SUPPRESS, ArgumentParser, BooleanOptionalAction, RawDescriptionHelpFormatter
 from collections.abc import Sequence
@@ -158,7 +159,8 @@ def _metavar(option: Option) -> str:
 
 
 def _help(option: Option) -> str:
-    text = option.help[:1].upper() + option.help[1:] + "."
+    text = re.sub(r"`(\w+)`", lambda name: "--" + name[1].replace("_", "-"), option.help)
+    text = text[:1].upper() + text[1:] + "."
     if option.secret or option.default in ("", ()):
         return text
     default = str(option.default).lower() if option.kind is SWITCH else option.default

@@ -1,16 +1,24 @@
-"""What a store can be told, and what it was told wrong.
+"""The options of a store, and how any option of marram is declared.
 
-Owns the options' names, defaults and validation; not where they come from (arguments, files,
-environment: server/config.py).
+An option is declared once, as a dataclass field made by option(). The declaration holds its
+default, help, unit and bounds, its name in Redis's CONFIG, and whether CONFIG SET can change it.
+Validation, the flag, the environment variable, the key in the file and the CONFIG parameter follow
+from that. To add an option, declare it in the class that its reader has at hand:
 
-Threading: frozen values.
+    Options       below                     read by the store
+    Settings      server/node/settings.py   read by the node, or shown by CONFIG
+    ServerConfig  server/config.py          read by the listeners, or when the server starts
+
+Not here: reading values from flags, the environment and files (server/config.py), and CONFIG
+(server/node/parameters.py).
+Threading: nothing here changes after it was created.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass, fields
-from typing import Any
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, fields
+from typing import Any, Final
 
 from marram.errors import InvalidArgument, UnsupportedFormat
 
@@ -23,133 +31,233 @@ EVICTIONS = (
 
 KIB = 1024
 MIB = 1024 * KIB
+INT32_MAX: Final = 2**31 - 1
+INT64_MAX: Final = 2**63 - 1
+
+
+class Declaration:
+    """Everything about one option. A plain class: a dataclass would slow down `import marram`.
+
+    default: the default value. Its type is the option's type; None stands for "auto".
+    help: starts in lower case and has no final period. Write another option as `its_name`.
+    unit: of a number. "bytes" makes the server accept values such as "64mb".
+    minimum, maximum: the inclusive bounds of a number. The default maximum fits compiled code.
+    choices: the allowed values of a string; empty for any.
+    secret: keep the value out of messages and repr().
+
+    For the server:
+    has_flag: whether `marram serve` has it as a flag, a variable and a key in the file.
+    name: its name there, if that is not the name of the field.
+    syntax: "port" also accepts "off"; "duration" also accepts values such as "15m".
+    to_field: converts the option's value to the field's, for example days to seconds.
+    server_default, server_maximum: where the server's differ from the library's.
+
+    For CONFIG, which works with the field's value:
+    redis: the parameter's name; several are separated by spaces. "" hides it from CONFIG.
+    changeable: whether CONFIG SET can change it. Code that uses such an option must keep no copy
+        of it, but read it from node.settings or store.options each time.
+    redis_bounds: the (minimum, maximum) that CONFIG SET accepts, where Redis's differ from ours.
+    """
+
+    def __init__(
+        self, default: Any, help: str, *,
+        unit: str = "", minimum: float = 0, maximum: float = 2**62,
+        choices: tuple[str, ...] = (), secret: bool = False,
+        has_flag: bool = True, name: str = "", syntax: str = "",
+        to_field: Callable[[Any], Any] = lambda value: value,
+        server_default: Any = None, server_maximum: float | None = None,
+        redis: str = "", changeable: bool = False, redis_bounds: tuple[int, int] | None = None,
+    ) -> None:  # fmt: skip
+        self.default = default
+        self.help = help
+        self.is_number = type(default) in (int, float)
+        self.unit = unit
+        self.minimum = minimum
+        self.maximum = maximum
+        self.choices = choices
+        self.secret = secret
+        self.has_flag = has_flag
+        self.name = name
+        self.syntax = syntax
+        self.to_field = to_field
+        self.server_default = default if server_default is None else server_default
+        self.server_maximum = maximum if server_maximum is None else server_maximum
+        self.redis = redis
+        self.changeable = changeable
+        self.redis_bounds = redis_bounds
+
+
+def option(default: Any, help: str, **about: Any) -> Any:
+    """Return a dataclass field that is an option. The arguments are those of Declaration."""
+    declared = Declaration(default, help, **about)
+    metadata = {"option": declared}
+    return field(default=declared.to_field(default), repr=not declared.secret, metadata=metadata)
+
+
+def declarations(cls: type[Any]) -> dict[str, Declaration]:
+    """Return the options that a dataclass declares, by the name of their field."""
+    return {each.name: each.metadata["option"] for each in fields(cls) if "option" in each.metadata}
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How a store behaves.
+    """How a store behaves. open() takes the same names as keyword arguments.
 
-    engine: where the map lives: "memory", or "lsm", which keeps it in sorted tables on disk; None
-        for whichever an existing store has, and "memory" for a new one.
-    durability: when a write is acknowledged. "sync": after its log frame is on disk; "interval":
-        after it is with the operating system, and what that has not written out yet was written
-        within interval_ms: where the disk takes longer, writers wait;
-        "none": after it is with the operating system. All three survive the death of the process.
-    interval_ms: for durability "interval", milliseconds, >= 1.
-    create: make the store where the directory holds none.
-    read_only: change nothing in the directory, which may be on a read-only file system. Whatever
-        would write raises ReadOnly. Any number of handles may be open so at once, and no other one.
-    max_key_bytes, max_value_bytes: what put() accepts; at least 1.
-    checkpoint_log_bytes, checkpoint_log_ratio: a checkpoint is due when the log has both that many
-        bytes and that many times the live data; 0 bytes turns background checkpoints off.
-    replica_log_bytes: how much of the log, from before the last checkpoint, is kept for who goes on
-        from an earlier position: replicas that are away, and watch(after=...); bytes, 0 for none.
-        A replica that needs more takes a copy of everything. What a connected one needs is kept
-        while the disk has room, and so is what an open watch() has not told yet.
-    replica_log_age_s: ... and for how long at most, seconds; 0 for no limit.
-    compression: "none", "zlib" or "zstd", for the blocks of checkpoints and tables. "zstd" needs
-        Python 3.14, or the package backports.zstd, wherever the store is opened.
-    mapped_log: with durability "interval" and "none", write the log through memory mapped to its
-        file, where the file system is one that is safe for it (ext4, xfs, tmpfs); else by a call.
-    max_bytes: how much the store may hold, bytes; 0 for no bound. For the memory engine: keys and
-        values, and 40 bytes more for each key (160 interpreted). For the lsm engine: about what
-        its keys and values take on disk, without what compactions have still to take away.
-    eviction: which keys a write deletes if it would pass that bound. "none": it raises StoreFull.
-        "lru": those not used for longest; "lfu": those used least; "random"; "ttl": those whose
-        deadlines are next, and none without. "volatile-lru", "volatile-lfu" and "volatile-random"
-        keep those without a deadline, too.
-    eviction_samples: how many keys are drawn for each that is evicted; of more than a
-        thousand keys the best of those drawn goes, and not of all.
-    lfu_log_factor, lfu_decay_minutes: "lfu": how much rarer each use counts than the one before,
-        and after how long without one a key has one less, 0 for never.
-    memory_limit: bytes, 0 for none. For the memory engine, which has all data in memory, another
-        name of max_bytes. For the lsm engine: the one budget that memtables, block cache and open
-        tables share; by default 512 MiB.
-    memtable_bytes: lsm: how much is collected in memory before it is flushed to a table; 0 for an
-        eighth of the budget, but 64 MiB at most.
-    filter_bits_per_key: lsm: what tables spend on telling that a key is not there, 0 to 64 bits.
-    blob_bytes: lsm: values of that size and more go to files of their own, beside the tables, which
-        compactions need not rewrite; 0 for none, else at least 64.
-    compaction_rate: lsm: bytes a second that compactions may read and write together; 0 for as
-        many as the disk takes.
-    max_open_tables: lsm: table files held open at most, and as many files of large values.
+    Raises InvalidArgument for a value that is out of bounds, or not one of the choices.
     """
 
-    engine: str | None = None
-    durability: str = "sync"
-    interval_ms: int = 1000
-    create: bool = True
-    read_only: bool = False
-    max_key_bytes: int = 64 * KIB
-    max_value_bytes: int = 512 * MIB
-    checkpoint_log_bytes: int = 64 * MIB
-    checkpoint_log_ratio: float = 1.0
-    replica_log_bytes: int = 0
-    replica_log_age_s: int = 0
-    compression: str = "none"
-    mapped_log: bool = True
-    max_bytes: int = 0
-    eviction: str = "none"
-    eviction_samples: int = 5
-    lfu_log_factor: int = 10
-    lfu_decay_minutes: int = 1
-    memory_limit: int = 0
-    memtable_bytes: int = 0
-    filter_bits_per_key: int = 10
-    blob_bytes: int = 4 * KIB
-    compaction_rate: int = 0
-    max_open_tables: int = 1000
+    # fmt: off
+    engine: str | None = option(
+        None, "where the data is kept: in memory (memory), or in sorted tables on disk (lsm). By "
+        "default an existing store keeps its engine, and a new one gets memory", choices=ENGINES,
+    )
+    durability: str = option(
+        "sync", "when a write is acknowledged. sync: once it is on disk. interval: once the "
+        "operating system has it, and it is synced within `interval_ms`; writers wait if the disk "
+        "is slower. none: once the operating system has it. All three survive a crash of the "
+        "process", choices=DURABILITIES, redis="appendfsync",
+    )
+    interval_ms: int = option(
+        1000, "with `durability` interval: how long a write may stay unsynced",
+        unit="ms", minimum=1, maximum=10**9,
+    )
+    create: bool = option(True, "create the store if the directory has none")
+    read_only: bool = option(
+        False, "change nothing in the directory, which may be on a read-only file system. Writes "
+        "raise ReadOnly. Any number of read-only handles can be open at once, but no other handle",
+        has_flag=False,
+    )
+    max_key_bytes: int = option(
+        64 * KIB, "the longest key that can be written",
+        unit="bytes", minimum=1, maximum=16 * MIB, redis="max-key-bytes",
+    )
+    max_value_bytes: int = option(
+        512 * MIB, "the longest value that can be written; below 4 GiB",
+        unit="bytes", minimum=1, server_maximum=2**32 - 33 * MIB, redis="max-value-bytes",
+    )
+    checkpoint_log_bytes: int = option(
+        64 * MIB, "start a checkpoint when the log has reached both this size and "
+        "`checkpoint_log_ratio`; 0 turns background checkpoints off",
+        unit="bytes", redis="checkpoint-log-bytes",
+    )
+    checkpoint_log_ratio: float = option(
+        1.0, "start a checkpoint only when the log is this many times as large as the live data",
+        server_maximum=10**6,
+    )
+    replica_log_bytes: int = option(
+        0, "how much log from before the last checkpoint to keep, for replicas that are "
+        "disconnected and for change feeds that start at an earlier position; 0 for none. A "
+        "replica that needs more takes a full copy. What a connected replica or an open change "
+        "feed still needs is kept as long as the disk has room",
+        unit="bytes", server_default=256 * MIB,
+    )
+    replica_log_age_s: int = option(
+        0, "how long at most to keep the log of `replica_log_bytes`; 0 for no limit",
+        unit="seconds", server_default=86_400, server_maximum=10**9,
+    )
+    compression: str = option(
+        "none", "how the blocks of checkpoints and tables are compressed. zstd needs Python 3.14 "
+        "or the package backports.zstd, wherever the store is opened", choices=COMPRESSIONS,
+    )
+    mapped_log: bool = option(
+        True, "with `durability` interval or none: write the log through a memory mapping, if the "
+        "file system is safe for that (ext4, xfs, tmpfs). Otherwise each commit is a system call",
+    )
+    max_bytes: int = option(
+        0, "how much data the store may hold, like Redis's maxmemory; 0 for no limit. The memory "
+        "engine counts keys and values, plus 40 bytes a key (160 if interpreted). The lsm engine "
+        "counts about what they take on disk, without what compactions have yet to remove",
+        unit="bytes", redis="maxmemory", changeable=True, redis_bounds=(0, INT64_MAX),
+    )
+    eviction: str = option(
+        "none", "which keys are evicted when a write would exceed `max_bytes`. none: the write is "
+        "refused (StoreFull). lru: the least recently used. lfu: the least frequently used. "
+        "random: any. ttl: those that expire next. ttl and the volatile- policies never evict a "
+        "key that has no expiry time", choices=EVICTIONS, redis="maxmemory-policy", changeable=True,
+    )
+    eviction_samples: int = option(
+        5, "how many keys are sampled for each eviction; more give a better choice. Above about a "
+        "thousand keys, the best of the sample is evicted, not the best of all",
+        minimum=1, maximum=INT32_MAX, redis="maxmemory-samples", changeable=True,
+    )
+    lfu_log_factor: int = option(
+        10, "with `eviction` lfu: the higher this is, the more uses it takes to raise a key's "
+        "logarithmic counter", maximum=INT32_MAX, redis="lfu-log-factor", changeable=True,
+    )
+    lfu_decay_minutes: int = option(
+        1, "with `eviction` lfu: the idle time after which a key's counter drops by one; 0 for "
+        "never", unit="minutes", maximum=INT32_MAX, redis="lfu-decay-time", changeable=True,
+    )
+    memory_limit: int = option(
+        0, "memory engine: the same as `max_bytes`, since all data is in memory. lsm engine: the "
+        "budget that memtables, the block cache and open tables share; 0 for 512 MiB", unit="bytes",
+    )
+    memtable_bytes: int = option(
+        0, "lsm engine: flush the memtable to a table at this size; 0 for an eighth of "
+        "`memory_limit`, but 64 MiB at most", unit="bytes",
+    )
+    filter_bits_per_key: int = option(
+        10, "lsm engine: the size of a table's filter, which avoids reading the table for a key "
+        "that it does not have; 0 for no filter, 64 at most", unit="bits", maximum=64,
+    )
+    blob_bytes: int = option(
+        4 * KIB, "lsm engine: values of this size or more are kept in blob files, which "
+        "compactions need not rewrite; 0 for no blob files, otherwise at least 64", unit="bytes",
+    )
+    compaction_rate: int = option(
+        0, "lsm engine: how much compactions may read and write per second, together; 0 for no "
+        "limit", unit="bytes",
+    )
+    max_open_tables: int = option(
+        1000, "lsm engine: how many table files may be open at once, and how many blob files",
+        minimum=1, server_maximum=10**6,
+    )
+    # fmt: on
 
     def __post_init__(self) -> None:
-        if self.engine is not None:
-            _one_of("engine", self.engine, ENGINES)
-        _one_of("durability", self.durability, DURABILITIES)
-        _one_of("compression", self.compression, COMPRESSIONS)
+        for name, declared in _DECLARED.items():
+            value = getattr(self, name)
+            if declared.is_number:
+                _check_bounds(name, value, declared.minimum, declared.maximum)
+            elif declared.choices and value != declared.default:
+                _check_choice(name, value, declared.choices)
         if self.compression == "zstd":
             _check_zstd("compression")
-        _at_least("interval_ms", self.interval_ms, 1, 10**9)
-        _at_least("max_key_bytes", self.max_key_bytes, 1)
-        _at_least("max_value_bytes", self.max_value_bytes, 1)
-        _at_least("checkpoint_log_bytes", self.checkpoint_log_bytes, 0)
-        _at_least("checkpoint_log_ratio", self.checkpoint_log_ratio, 0)
-        _at_least("replica_log_bytes", self.replica_log_bytes, 0)
-        _at_least("replica_log_age_s", self.replica_log_age_s, 0)
-        _at_least("max_bytes", self.max_bytes, 0)
-        _one_of("eviction", self.eviction, EVICTIONS)
-        _at_least("eviction_samples", self.eviction_samples, 1, 2**31 - 1)
-        _at_least("lfu_log_factor", self.lfu_log_factor, 0, 2**31 - 1)
-        _at_least("lfu_decay_minutes", self.lfu_decay_minutes, 0, 2**31 - 1)
-        _at_least("memory_limit", self.memory_limit, 0)
-        _at_least("memtable_bytes", self.memtable_bytes, 0)
-        _at_least("filter_bits_per_key", self.filter_bits_per_key, 0)
-        _at_least("blob_bytes", self.blob_bytes, 0)
-        _at_least("compaction_rate", self.compaction_rate, 0)
-        _at_least("max_open_tables", self.max_open_tables, 1)
         if 0 < self.blob_bytes < 64:
             raise InvalidArgument("blob_bytes must be 0 or at least 64")
-        if self.filter_bits_per_key > 64:
-            raise InvalidArgument("filter_bits_per_key must be at most 64")
-        if self.max_key_bytes > 16 * MIB:
-            raise InvalidArgument("max_key_bytes must be at most 16777216")
         if self.max_value_bytes >= 2**32 - 32 * MIB:
             raise InvalidArgument("max_value_bytes must be below 4 GiB")
 
     @property
     def sync_within_ns(self) -> int:
-        """Within what time all that is not synced was written; 0 where that is not bounded."""
+        """How long a write may stay unsynced; 0 unless the durability is "interval"."""
         return self.interval_ms * 1_000_000 if self.durability == "interval" else 0
 
 
+_DECLARED: Final = declarations(Options)
+
+
+def _described(name: str, declared: Declaration) -> str:
+    default = f"{declared.default!r} {declared.unit}".rstrip()
+    choices = f" One of {', '.join(declared.choices)}." if declared.choices else ""
+    return f"    {name}: {declared.help}.{choices} Default: {default}.\n"
+
+
+# So that help(marram.Options) and the reference list every option.
+Options.__doc__ = f"{(Options.__doc__ or '').rstrip()}\n\n" + "".join(
+    [_described(name, declared) for name, declared in _DECLARED.items()]
+)
+
+
 def options_from(values: dict[str, Any]) -> Options:
-    """Options from keyword arguments. Raises InvalidArgument naming an unknown one."""
-    known = [field.name for field in fields(Options)]
+    """Return Options from keyword arguments. Raises InvalidArgument, also for an unknown name."""
     for name in values:
-        if name not in known:
-            raise InvalidArgument(f"unknown option {name!r}{_suggestion(name, known)}")
+        if name not in _DECLARED:
+            raise InvalidArgument(f"unknown option {name!r}{_suggestion(name, _DECLARED)}")
     return Options(**values)
 
 
-def _one_of(name: str, value: object, allowed: tuple[str, ...]) -> None:
+def _check_choice(name: str, value: object, allowed: tuple[str, ...]) -> None:
     if value not in allowed:
         choices = ", ".join(allowed)
         hint = _suggestion(str(value), list(allowed))
@@ -157,7 +265,7 @@ def _one_of(name: str, value: object, allowed: tuple[str, ...]) -> None:
 
 
 def _check_zstd(name: str) -> None:
-    """Refuse "zstd" for option `name` where it cannot be had."""
+    """Raise InvalidArgument for the option `name` if zstd is not installed."""
     from marram.foundation.coding.compression import load_zstd
 
     try:
@@ -166,15 +274,15 @@ def _check_zstd(name: str) -> None:
         raise InvalidArgument(f"{name} 'zstd': {error}") from error
 
 
-def _at_least(name: str, value: float, minimum: int, maximum: int = 2**62) -> None:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not value >= minimum:
+def _check_bounds(name: str, value: float, minimum: float, maximum: float) -> None:
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not value >= minimum:
         raise InvalidArgument(f"{name} must be a number of at least {minimum}, not {value!r}")
-    if value > maximum:  # what compiled code has no room for
+    if value > maximum:
         raise InvalidArgument(f"{name} must be at most {maximum}, not {value!r}")
 
 
 def closest(word: str, known: Iterable[str]) -> str | None:
-    """The known word that one was probably meant to be."""
+    """Return the known word that `word` is probably a misspelling of, or None."""
     from difflib import get_close_matches
 
     return next(iter(get_close_matches(word, list(known), n=1)), None)

@@ -47,7 +47,7 @@ from marram.server.listeners.while_busy import Bystanders, Listener
 from marram.server.logs import event
 from marram.server.node.node import Node
 from marram.server.node.passwords import RANDOM_BYTES, Password
-from marram.server.node.settings import OutputLimit, ReplicationSettings, Settings
+from marram.server.node.settings import Settings
 from marram.server.recent import Recent
 from marram.server.target import Target
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
@@ -280,9 +280,11 @@ class Server:
     async def _serve_on(self, sockets: dict[str, socket.socket]) -> None:
         config = self.config
         loop = asyncio.get_running_loop()
-        settings = _settings(config, self._password, self._primary_password, self.env)
+        password = None
+        if self._password:
+            password = Password(self._password.encode(), self.env.random_bytes(RANDOM_BYTES))
+        settings = config.node_settings(password, self._primary_password)
         self._password = self._primary_password = ""
-        settings.host = config.host
         has_port = "resp" in sockets and self._local is None
         settings.port = sockets["resp"].getsockname()[1] if has_port else 0
         self.node = Node(self.store, settings, self.env, loop)
@@ -581,44 +583,6 @@ def _listen(host: str, port: int, backlog: int, name: str) -> socket.socket:
 def _address_of(sock: socket.socket) -> str:
     host, port = sock.getsockname()[:2]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def _settings(config: ServerConfig, password: str, primary_password: str, env: Env) -> Settings:
-    kept = Password(password.encode(), env.random_bytes(RANDOM_BYTES)) if password else None
-    return Settings(
-        password=kept,
-        debug_commands=config.debug_commands,
-        backup_dir=os.path.abspath(config.backup_dir) if config.backup_dir else "",
-        tls_cert=os.path.abspath(config.tls_cert) if config.tls_cert else "",
-        backup_every_s=config.backup_every,
-        backup_keep_s=config.backup_keep_days * 24 * 3600,
-        users_file=os.path.abspath(config.users_file) if config.users_file else "",
-        notify=config.notify_keyspace_events,
-        maxclients=config.maxclients,
-        timeout_s=config.idle_timeout_s,
-        tcp_keepalive_s=config.tcp_keepalive_s,
-        slowlog_us=config.slowlog_us,
-        slowlog_entries=config.slowlog_entries,
-        max_bulk_bytes=max(config.max_value_bytes, config.max_key_bytes),
-        max_request_bytes=config.max_request_bytes,
-        normal_output=OutputLimit(config.output_limit_bytes),
-        replication=ReplicationSettings(
-            min_acks=config.min_acks,
-            ack_on_disk=config.ack_level == "disk",
-            ack_timeout_ms=round(config.ack_timeout_s * 1000),
-            max_replicas=config.max_replicas,
-            sync_rate=config.sync_rate,
-            password=primary_password.encode(),
-            max_frame_bytes=config.max_value_bytes + config.max_request_bytes,
-            election_timeout_ms=config.election_timeout_ms,
-            read_lease_ms=config.read_lease_ms,
-        ),
-        pubsub_output=OutputLimit(
-            config.pubsub_output_limit_bytes,
-            config.pubsub_output_soft_bytes,
-            config.pubsub_output_soft_s,
-        ),
-    )
 
 
 def _resp_limits(settings: Settings) -> RespLimits:

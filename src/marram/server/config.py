@@ -1,36 +1,36 @@
-"""The server's options: names, defaults, units, help, and where their values come from.
+"""The server's configuration: its own options, and reading the values of all options.
 
-Owns the order of sources, the conversion of text and every message about a bad value; not what an
-option does. The command line makes its flags from OPTIONS, so a new field is a new flag.
+ServerConfig has a field for every option of `marram serve`. It declares those of the listeners and
+the process, and takes over those that the node and the store declare (foundation/options.py says
+how and where). store_options() and node_settings() hand their values back.
 
-G1  defaults < file (TOML, flat) < MARRAM_* environment < flags.
-G2  an unknown key is an error that names its nearest neighbour; nothing is ignored.
-G3  a secret is never part of a message or of repr().
-G4  a listener beyond loopback has a password, or an explicit option that says it has none.
+load() reads the values. A later source overrides an earlier one: the defaults, a flat TOML file,
+the MARRAM_* environment variables, the flags.
 
-Threading: frozen values.
+* Nothing is ignored: an unknown name is an error, which suggests the closest known one.
+* A secret never appears in a message or in repr().
+* A listener beyond loopback needs a password, or the option that explicitly allows having none.
+
+Not here: what an option does, and parsing the command line (cli/serve.py).
+Threading: nothing here changes after it was created.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, fields
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram import compiled
 from marram.errors import InvalidArgument
-from marram.foundation.options import (
-    COMPRESSIONS,
-    DURABILITIES,
-    ENGINES,
-    EVICTIONS,
-    KIB,
-    MIB,
-    Options,
-    closest,
-)
+from marram.foundation.options import MIB, Declaration, Options, closest, declarations, option
 from marram.server.cluster.address import split_address
+from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSettings, Settings
+
+if TYPE_CHECKING:
+    from marram.server.node.passwords import Password
 
 DEFAULT_FILE: Final = "marram.toml"
 """Read where it exists in the working directory and no other file is named."""
@@ -189,313 +189,199 @@ class Option:
         return InvalidArgument(f"{source} {wish}{shown}")
 
 
-def _option(default: Any, kind: Kind, help: str, **about: Any) -> Any:
-    """A field of ServerConfig that is an option; `about`: the rest of Option's fields."""
-    metadata = {"kind": kind, "help": help, **about}
-    return field(default=default, metadata=metadata, repr=not about.get("secret", False))
+_KIND_BY_SYNTAX: Final = {"port": PORT, "duration": DURATION}
+_KIND_BY_TYPE: Final = {str: TEXT, bool: SWITCH, int: INTEGER, float: NUMBER, tuple: LIST}
+
+
+def _options_of(cls: type[Any]) -> list[Option]:
+    """Return the options of `marram serve` that a class declares."""
+    return [_option_of(name, each) for name, each in declarations(cls).items() if each.has_flag]
+
+
+def _option_of(field_name: str, declared: Declaration) -> Option:
+    default, choices = declared.server_default, declared.choices
+    if default is None:
+        default, choices = AUTO, (AUTO, *choices)
+    if declared.syntax:
+        kind = _KIND_BY_SYNTAX[declared.syntax]
+    else:
+        kind = SIZE if declared.unit == "bytes" else _KIND_BY_TYPE[type(default)]
+    return Option(
+        declared.name or field_name, kind, default, declared.help, declared.unit, choices,
+        minimum=declared.minimum if declared.is_number else None,
+        maximum=declared.server_maximum if declared.is_number else None,
+        secret=declared.secret,
+    )  # fmt: skip
 
 
 # -- the options ---------------------------------------------------------------------------------
 
-_PORTS: Final = {"minimum": 0, "maximum": 65535}
-_SECONDS: Final = {"unit": "seconds", "minimum": 0, "maximum": 10**9}
-_BYTES: Final = {"unit": "bytes", "minimum": 0, "maximum": 2**62}
-_SOME_BYTES: Final = {"unit": "bytes", "minimum": 1, "maximum": 2**62}
+_TAKEN_OVER: Final = (
+    *_options_of(ReplicationSettings),
+    *_options_of(Settings),
+    *_options_of(Options),
+)
+_DECLARED_ELSEWHERE: Final[Any] = None
+_Class = TypeVar("_Class", bound=type)
+
+
+def _with_options_of_node_and_store(cls: _Class) -> _Class:
+    """Add a field for each option in _TAKEN_OVER, before dataclass() reads the class.
+
+    Inheritance can't do this: Settings is not frozen, and some fields have other names there.
+    """
+    for each in _TAKEN_OVER:
+        cls.__annotations__.setdefault(each.name, "Any")
+        setattr(cls, each.name, field(default=each.default, repr=not each.secret))
+    return cls
+
+
+_PORT: Final = {"syntax": "port", "maximum": 65535}
+_SECONDS: Final = {"unit": "seconds", "maximum": 10**9}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+@_with_options_of_node_and_store
 class ServerConfig:
-    """Everything `marram serve` can be told. See OPTIONS for help, units and bounds.
+    """The values of all options of `marram serve`. A value may be given as text, such as "64mb".
 
-    Raises InvalidArgument: a value is of the wrong type or out of range.
+    Raises InvalidArgument: a value has the wrong type, is out of bounds, or contradicts another.
     """
 
-    dir: str = _option("./data", TEXT, "directory of the store")
-    engine: str = _option(
-        AUTO, TEXT, "where the map lives: in memory, or in sorted tables on disk (lsm); auto: as "
-        "the store that is there has it, and in memory for a new one", choices=(AUTO, *ENGINES),
-    )  # fmt: skip
-    durability: str = _option(
-        "sync", TEXT, "when a write is acknowledged: once it is on disk (sync), once the system "
-        "has it and syncs it every interval-ms (interval), or once the system has it (none)",
-        choices=DURABILITIES,
-    )  # fmt: skip
-    interval_ms: int = _option(
-        1000, INTEGER, "how often to sync with --durability interval", unit="ms",
-        minimum=1, maximum=10**9,
-    )  # fmt: skip
-    create: bool = _option(True, SWITCH, "make the store where the directory holds none")
+    # fmt: off
+    dir: str = option("./data", "the directory of the store")
 
-    host: str = _option("127.0.0.1", TEXT, "address to listen on, for every listener")
-    resp_port: int | str = _option(7379, PORT, "RESP (Redis's protocol)", **_PORTS)
-    http_port: int | str = _option(7380, PORT, "HTTP + JSON", **_PORTS)
-    frame_port: int | str = _option(7381, PORT, "the framed protocol", **_PORTS)
-    grpc_port: int | str = _option(7382, PORT, "gRPC", **_PORTS)
-    tcp_backlog: int = _option(
-        511, INTEGER, "connections the system may hold for a listener", minimum=1, maximum=65535
+    host: str = option("127.0.0.1", "the address that every listener binds to")
+    resp_port: int | str = option(7379, "the port for RESP (Redis's protocol)", **_PORT)
+    http_port: int | str = option(7380, "the port for HTTP + JSON", **_PORT)
+    frame_port: int | str = option(7381, "the port for the framed protocol", **_PORT)
+    grpc_port: int | str = option(7382, "the port for gRPC", **_PORT)
+    tcp_backlog: int = option(
+        511, "how many connections may wait for a listener to accept them",
+        minimum=1, maximum=65535,
     )
-    tcp_keepalive_s: int = _option(
-        300, INTEGER, "probe silent connections this often; 0 for never",
-        unit="seconds", minimum=0, maximum=32767,
-    )  # fmt: skip
 
-    password: str = _option(
-        "", TEXT, "what clients must present; others on this machine can see flags: prefer "
-        "--password-file or MARRAM_PASSWORD", secret=True,
-    )  # fmt: skip
-    password_file: str = _option("", TEXT, "file whose first line is the password")
-    users_file: str = _option(
-        "", TEXT, "keep users in this file, in the format of Redis's aclfile; without it they are "
-        "part of the data, as durable, and on every replica",
-    )  # fmt: skip
-    notify_keyspace_events: str = _option(
-        "", TEXT, "tell subscribers what is done to which key: Redis's letters, for instance KEA"
+    password: str = option(
+        "", "the password that clients must present. Other users of this machine can see flags, "
+        "so prefer `password_file` or MARRAM_PASSWORD", secret=True,
     )
-    allow_network_without_password: bool = _option(
-        False, SWITCH, "listen beyond this machine without a password: anyone who can reach the "
-        "port can read and change everything",
-    )  # fmt: skip
-    allowed_hosts: tuple[str, ...] = _option(
-        (), LIST, "names in the Host header of HTTP requests to answer besides this machine's "
-        "loopback names and --host; * for any",
-    )  # fmt: skip
-    backup_dir: str = _option(
-        "", TEXT, "directory of backups: of --backup-every, and those that the BACKUP command makes"
+    password_file: str = option("", "a file whose first line is the password")
+    allow_network_without_password: bool = option(
+        False, "listen beyond this machine without a password: anyone who can reach the port can "
+        "read and change everything",
     )
-    backup_every: int = _option(
-        0, DURATION, "add to the backups in backup-dir this often; 0 for never", **_SECONDS
+    allowed_hosts: tuple[str, ...] = option(
+        (), "the names to accept in the Host header of an HTTP request, besides this machine's "
+        "loopback names and `host`; * for any",
     )
-    backup_keep_days: int = _option(
-        7, INTEGER, "... and keep what restoring any moment of so many days takes", unit="days",
-        minimum=1, maximum=36500,
-    )  # fmt: skip
-    debug_commands: bool = _option(False, SWITCH, "allow the DEBUG command")
+    tls_cert: str = option(
+        "", "use TLS on every listener and for connections to other servers: the file with the "
+        "certificate and its intermediate certificates (PEM). Changed files are reloaded",
+    )
+    tls_key: str = option("", "the file with the certificate's private key (PEM)")
+    tls_client_ca: str = option(
+        "", "accept only clients with a certificate signed by an authority in this file (PEM)",
+    )
+    tls_ca: str = option(
+        "", "the file with the authorities that other servers' certificates must be signed by "
+        "(PEM). By default those of `tls_client_ca`, or else the system's",
+    )
 
-    maxclients: int = _option(
-        10_000, INTEGER, "RESP and framed connections at once", minimum=1, maximum=10**6
-    )
-    idle_timeout_s: int = _option(
-        0, INTEGER, "close a connection that is silent for this long; 0 for never", **_SECONDS
-    )
-    handshake_timeout_s: int = _option(
-        10, INTEGER, "close a connection that has not authenticated by then; 0 for never",
+    handshake_timeout_s: int = option(
+        10, "close a connection that has not authenticated within this time; 0 for never",
         **_SECONDS,
-    )  # fmt: skip
-    output_limit_bytes: int = _option(
-        0, SIZE, "close a client that has this much unread output; 0: only slow it down", **_BYTES
     )
-    pubsub_output_limit_bytes: int = _option(
-        32 * MIB, SIZE, "close a subscriber that has this much unread output; 0 for no limit",
-        **_BYTES,
-    )  # fmt: skip
-    pubsub_output_soft_bytes: int = _option(
-        8 * MIB, SIZE, "... or this much for pubsub-output-soft-s; 0 for no limit", **_BYTES
+    output_limit_bytes: int = option(
+        0, "disconnect a client that has this much unread output; 0 to only slow it down",
+        unit="bytes",
     )
-    pubsub_output_soft_s: int = _option(
-        60, INTEGER, "how long a subscriber may stay above pubsub-output-soft-bytes", **_SECONDS
+    pubsub_output_limit_bytes: int = option(
+        PUBSUB_LIMIT.hard_bytes,
+        "disconnect a subscriber that has this much unread output; 0 for no limit", unit="bytes",
     )
-
-    replica_of: str = _option(
-        "", TEXT, "follow the server whose frame port is HOST:PORT, as a read-only replica; none: "
-        "be a primary, whatever this store was before; without it a store goes on as it was",
-    )  # fmt: skip
-    cluster: str = _option(
-        "", TEXT, "be a member of an elected group: new founds one with what this store holds, "
-        "HOST:PORT joins the one that has a member with that frame port; a member stays one "
-        "without it",
-    )  # fmt: skip
-    group: str = _option(
-        "", TEXT, "new: found a group of its own that shares the keys with the one that cluster "
-        "names, instead of joining that; it has no slots until it takes some",
-        choices=("", "new"),
-    )  # fmt: skip
-    election_timeout_ms: int = _option(
-        1000, INTEGER, "how long the leader of the group may be silent before the others elect "
-        "another one", unit="ms", minimum=50, maximum=10**6,
-    )  # fmt: skip
-    read_lease_ms: int = _option(
-        0, INTEGER, "answer readers for so long without asking the group who leads: that is right "
-        "while all members' clocks run at about the same rate, and have this option; 0: ask",
-        unit="ms", minimum=0, maximum=10**6,
-    )  # fmt: skip
-    min_acks: int = _option(
-        0, INTEGER, "replicas that have to have every write before it is acknowledged, or read",
-        minimum=0, maximum=1000,
-    )  # fmt: skip
-    ack_level: str = _option(
-        "disk", TEXT, "what they have to have done with it: applied it (received), or made it "
-        "durable (disk)", choices=("received", "disk"),
-    )  # fmt: skip
-    ack_timeout_s: float = _option(
-        5.0, NUMBER, "how long a write waits for replicas before its outcome is called unknown",
-        unit="seconds", minimum=0.001, maximum=10**6,
-    )  # fmt: skip
-    max_replicas: int = _option(
-        32, INTEGER, "replicas that may be connected at once", minimum=0, maximum=1000
+    pubsub_output_soft_bytes: int = option(
+        PUBSUB_LIMIT.soft_bytes, "disconnect a subscriber that has had this much unread output "
+        "for `pubsub_output_soft_s`; 0 for no limit", unit="bytes",
     )
-    sync_rate: int = _option(
-        0, SIZE, "bytes a second that a full copy for a replica may take; 0: as fast as it goes",
-        **_BYTES,
-    )  # fmt: skip
-    primary_password: str = _option(
-        "", TEXT, "what this server presents to the one it follows; without it, its own password",
-        secret=True,
-    )  # fmt: skip
-    primary_password_file: str = _option(
-        "", TEXT, "file whose first line is the primary's password"
+    pubsub_output_soft_s: int = option(
+        PUBSUB_LIMIT.soft_s, "how long a subscriber may stay above `pubsub_output_soft_bytes`",
+        **_SECONDS,
     )
-    tls_cert: str = _option(
-        "", TEXT, "speak TLS on every listener, and to other servers: file with the certificate, "
-        "and those between it and its authority (PEM). Files that change are read anew",
-    )  # fmt: skip
-    tls_key: str = _option("", TEXT, "file with the certificate's private key (PEM)")
-    tls_client_ca: str = _option(
-        "", TEXT, "take only clients whose certificate is of an authority in this file (PEM)"
+    http_max_body_bytes: int = option(
+        64 * MIB, "the longest body of an HTTP request, and the longest gRPC request message",
+        unit="bytes", minimum=1,
     )
-    tls_ca: str = _option(
-        "", TEXT, "authorities that other servers' certificates have to be of (PEM); without it "
-        "those of --tls-client-ca, or else the system's",
-    )  # fmt: skip
-    announce: str = _option(
-        "", TEXT, "the address that others are told to reach this server by, instead of --host"
+    http_max_connections: int = option(
+        1000, "how many HTTP connections may be open at once, and how many gRPC requests may be "
+        "in flight on one connection", minimum=1, maximum=10**6,
+    )
+    http_request_timeout_s: int = option(
+        30, "close an HTTP connection whose request is not complete within this time",
+        minimum=1, **_SECONDS,
+    )
+    http_keepalive_s: int = option(
+        75, "close an HTTP connection that has been idle for this long after a response",
+        minimum=1, **_SECONDS,
     )
 
-    max_key_bytes: int = _option(
-        64 * KIB, SIZE, "the longest key", unit="bytes", minimum=1, maximum=16 * MIB
+    log_format: str = option(
+        "auto", "write log lines for people (human) or for programs (json); auto: human on a "
+        "terminal, otherwise json", choices=("auto", "human", "json"),
     )
-    max_value_bytes: int = _option(
-        512 * MIB, SIZE, "the longest value", unit="bytes", minimum=1, maximum=2**32 - 33 * MIB
+    log_level: str = option(
+        "info", "the lowest severity that is logged", choices=("debug", "info", "warning", "error"),
     )
-    max_request_bytes: int = _option(
-        1 << 30, SIZE, "the longest RESP request, all its arguments together; and what is kept of "
-        "the requests of a client that reads no replies, before it is closed",
-        unit="bytes", minimum=1024, maximum=2**40,
-    )  # fmt: skip
-    http_max_body_bytes: int = _option(
-        64 * MIB,
-        SIZE,
-        "the longest body of an HTTP request, or message of a gRPC one",
-        **_SOME_BYTES,
+    shutdown_timeout_s: float = option(
+        10.0, "how long running commands may take to finish when the server stops", **_SECONDS,
     )
-    http_max_connections: int = _option(
-        1000,
-        INTEGER,
-        "HTTP connections at once, and gRPC requests of one connection",
-        minimum=1,
-        maximum=10**6,
-    )
-    http_request_timeout_s: int = _option(
-        30, INTEGER, "close an HTTP connection whose request has not arrived whole by then",
-        unit="seconds", minimum=1, maximum=10**9,
-    )  # fmt: skip
-    http_keepalive_s: int = _option(
-        75, INTEGER, "close an HTTP connection that is silent for this long after an answer",
-        unit="seconds", minimum=1, maximum=10**9,
-    )  # fmt: skip
-
-    checkpoint_log_bytes: int = _option(
-        64 * MIB, SIZE, "start a checkpoint when the log has this many bytes, and ...; 0 for never",
-        **_BYTES,
-    )  # fmt: skip
-    checkpoint_log_ratio: float = _option(
-        1.0, NUMBER, "... this many times the live data", minimum=0, maximum=10**6
-    )
-    replica_log_bytes: int = _option(
-        256 * MIB, SIZE, "keep this much of the log, from before the last checkpoint, for replicas "
-        "that are away and for who watches changes from an earlier position; 0 for none. A replica "
-        "that needs more takes a copy of everything. What a connected one needs is kept while the "
-        "disk has room", **_BYTES,
-    )  # fmt: skip
-    replica_log_age_s: int = _option(
-        86_400, INTEGER, "... and for so long at most; 0 for no limit", **_SECONDS,
-    )  # fmt: skip
-    mapped_log: bool = _option(
-        True, SWITCH, "with --durability interval or none, write the log through memory where the "
-        "file system is one that is safe for it; else by a call for each commit",
-    )  # fmt: skip
-    huge_pages: bool = _option(
-        True, SWITCH, "hold keys and values in huge pages, where the kernel has them"
-    )
-    compression: str = _option(
-        "none", TEXT, "how checkpoints, and the tables of lsm, are compressed; zstd needs Python "
-        "3.14 or the package backports.zstd", choices=COMPRESSIONS,
-    )  # fmt: skip
-    max_bytes: int = _option(
-        0, SIZE, "hold this much data at most, 0 for no bound; Redis's maxmemory. Beyond it "
-        "--eviction says what goes", **_BYTES,
-    )  # fmt: skip
-    eviction: str = _option(
-        "none", TEXT, "which keys make room for others: those not used for longest (lru), those "
-        "used least (lfu), any (random), those whose deadlines are next (ttl); volatile-: only "
-        "those with a deadline; none: writes that add data are refused", choices=EVICTIONS,
-    )  # fmt: skip
-    eviction_samples: int = _option(
-        5, INTEGER, "keys drawn for each that is evicted: the more, the better the choice",
-        minimum=1, maximum=2**31 - 1,
-    )  # fmt: skip
-    lfu_log_factor: int = _option(
-        10, INTEGER, "with lfu: how much rarer each use of a key counts than the one before",
-        minimum=0, maximum=2**31 - 1,
-    )  # fmt: skip
-    lfu_decay_minutes: int = _option(
-        1, INTEGER, "with lfu: after how long without a use a key's counter loses one; 0 for never",
-        unit="minutes", minimum=0, maximum=2**31 - 1,
-    )  # fmt: skip
-    memory_limit: int = _option(
-        0, SIZE, "with engine memory, which has all data in memory: the same as --max-bytes; with "
-        "lsm: what memtables, caches and open tables share, 0 for 512 MiB", **_BYTES,
-    )  # fmt: skip
-    memtable_bytes: int = _option(
-        0, SIZE, "with lsm: flush to a table when this much is collected in memory; 0 for an "
-        "eighth of memory-limit, 64 MiB at most", **_BYTES,
-    )  # fmt: skip
-    filter_bits_per_key: int = _option(
-        10, INTEGER, "with lsm: what tables spend on telling that a key is not there; 0: nothing",
-        unit="bits", minimum=0, maximum=64,
-    )  # fmt: skip
-    blob_bytes: int = _option(
-        4 * KIB, SIZE, "with lsm: values of that size and more go to files of their own, which "
-        "compactions need not rewrite; 0 for none, else at least 64 bytes", **_BYTES,
-    )  # fmt: skip
-    compaction_rate: int = _option(
-        0, SIZE, "with lsm: what compactions may read and write together in a second; 0: as "
-        "much as the disk takes", **_BYTES,
-    )  # fmt: skip
-    max_open_tables: int = _option(
-        1000,
-        INTEGER,
-        "with lsm: table files held open at most, and files of large values",
-        minimum=1,
-        maximum=10**6,
-    )
-
-    log_format: str = _option(
-        "auto", TEXT, "log lines for people (human) or machines (json); auto: for people on a "
-        "terminal", choices=("auto", "human", "json"),
-    )  # fmt: skip
-    log_level: str = _option(
-        "info", TEXT, "the least severe log lines to write",
-        choices=("debug", "info", "warning", "error"),
-    )  # fmt: skip
-    slowlog_us: int = _option(
-        10_000, INTEGER, "SLOWLOG keeps commands that take longer; 0 for all, -1 for none",
-        unit="microseconds", minimum=-1, maximum=10**15,
-    )  # fmt: skip
-    slowlog_entries: int = _option(
-        128, INTEGER, "how many commands SLOWLOG keeps", minimum=0, maximum=10**6
-    )
-    shutdown_timeout_s: float = _option(
-        10.0, NUMBER, "how long running commands may take to finish when stopping", **_SECONDS
-    )
-    loop: str = _option(
-        "auto", TEXT, "event loop; auto: uvloop where it is installed",
+    loop: str = option(
+        "auto", "the event loop; auto: uvloop if it is installed",
         choices=("auto", "asyncio", "uvloop"),
-    )  # fmt: skip
+    )
+    huge_pages: bool = option(True, "keep keys and values in huge pages, if the kernel has them")
+
+    replica_of: str = option(
+        "", "be a read-only replica of the server whose frame port is HOST:PORT. none: be a "
+        "primary, whatever this store was before. By default a store keeps its role",
+    )
+    cluster: str = option(
+        "", "be a node of a cluster. new: found one with the data of this store. HOST:PORT: join "
+        "the shard of the node with that frame port. A node stays one without this option",
+    )
+    group: str = option(
+        "", "new: found a new shard in the cluster that `cluster` names, instead of joining an "
+        "existing shard. It has no slots until some are moved to it", choices=("", "new"),
+    )
+    announce: str = option(
+        "", "the address at which clients and other servers reach this one, if it is not `host`",
+    )
+    primary_password: str = option(
+        "", "the password that this server presents to the one it follows; by default its own",
+        secret=True,
+    )
+    primary_password_file: str = option("", "a file whose first line is the primary's password")
+    # fmt: on
+
+    # Options of the store and the node that code reads from a ServerConfig. These lines only give
+    # mypy their types: the fields exist without them.
+    engine: str = _DECLARED_ELSEWHERE
+    durability: str = _DECLARED_ELSEWHERE
+    interval_ms: int = _DECLARED_ELSEWHERE
+    max_key_bytes: int = _DECLARED_ELSEWHERE
+    max_value_bytes: int = _DECLARED_ELSEWHERE
+    max_open_tables: int = _DECLARED_ELSEWHERE
+    maxclients: int = _DECLARED_ELSEWHERE
+    max_request_bytes: int = _DECLARED_ELSEWHERE
+    backup_dir: str = _DECLARED_ELSEWHERE
+    backup_every: int = _DECLARED_ELSEWHERE
+    min_acks: int = _DECLARED_ELSEWHERE
+    max_replicas: int = _DECLARED_ELSEWHERE
+    election_timeout_ms: int = _DECLARED_ELSEWHERE
+    read_lease_ms: int = _DECLARED_ELSEWHERE
 
     def __post_init__(self) -> None:
-        for option in OPTIONS:
-            converted = option.convert(getattr(self, option.name), option.name)
-            object.__setattr__(self, option.name, converted)
+        for each in OPTIONS:
+            object.__setattr__(self, each.name, each.convert(getattr(self, each.name), each.name))
         if not self.dir:
             raise InvalidArgument("dir is empty")
         if not self.host:
@@ -536,13 +422,42 @@ class ServerConfig:
             raise InvalidArgument("cluster goes neither with min_acks nor with replica_of")
 
     def store_options(self) -> Options:
-        """The part that the store takes. Raises InvalidArgument."""
-        names = [field.name for field in fields(Options)]
-        values: dict[str, Any] = {
-            name: getattr(self, name) for name in names if hasattr(self, name)
-        }
-        values["engine"] = None if self.engine == AUTO else self.engine
-        return Options(**values)
+        """Return the options of the store. Raises InvalidArgument."""
+        return Options(**self._values_for(Options))
+
+    def node_settings(self, password: Password | None, primary_password: str) -> Settings:
+        """Return the settings of the node, except the port, which the listener knows.
+
+        The passwords are arguments because a running server has removed them from its config.
+        """
+        replication = ReplicationSettings(
+            **self._values_for(ReplicationSettings),
+            password=primary_password.encode(),
+            max_frame_bytes=self.max_value_bytes + self.max_request_bytes,
+        )
+        pubsub_output = OutputLimit(
+            self.pubsub_output_limit_bytes, self.pubsub_output_soft_bytes, self.pubsub_output_soft_s
+        )
+        return Settings(
+            **self._values_for(Settings),
+            max_bulk_bytes=max(self.max_value_bytes, self.max_key_bytes),
+            password=password,
+            normal_output=OutputLimit(self.output_limit_bytes),
+            pubsub_output=pubsub_output,
+            host=self.host,
+            tls_cert=os.path.abspath(self.tls_cert) if self.tls_cert else "",
+            replication=replication,
+        )
+
+    def _values_for(self, cls: type[Any]) -> dict[str, Any]:
+        """Return the values of the options that `cls` declares, as its fields take them."""
+        values = {}
+        for name, declared in declarations(cls).items():
+            if declared.has_flag:
+                value = getattr(self, declared.name or name)
+                is_auto = declared.default is None and value == AUTO
+                values[name] = None if is_auto else declared.to_field(value)
+        return values
 
     def check_exposure(self) -> None:
         """Keeps G4. Raises InvalidArgument."""
@@ -554,17 +469,14 @@ class ServerConfig:
         )
 
 
-def _options() -> tuple[Option, ...]:
-    return tuple(
-        Option(name=field.name, default=field.default, **field.metadata)
-        for field in fields(ServerConfig)
-    )
+_SHOWN_FIRST: Final = ("dir", "engine", "durability", "interval_ms", "create")
 
+OPTIONS: Final[tuple[Option, ...]] = tuple(
+    sorted((*_options_of(ServerConfig), *_TAKEN_OVER), key=lambda o: o.name not in _SHOWN_FIRST)
+)
+"""Every option of `marram serve`, in the order of its help."""
 
-OPTIONS: Final[tuple[Option, ...]] = _options()
-"""Every option, in the order they are shown."""
-
-_BY_NAME: Final = {option.name: option for option in OPTIONS}
+_BY_NAME: Final = {each.name: each for each in OPTIONS}
 
 
 # -- sources -------------------------------------------------------------------------------------
@@ -588,8 +500,8 @@ def load(
     values.update(_from_environment(environ, frozenset(other_variables)))
     for name, value in flags.items():
         if value is not None:
-            option = _find(name, "", _as_flag)
-            values[name] = option.convert(value, option.flag)
+            found = _find(name, "", _as_flag)
+            values[name] = found.convert(value, found.flag)
     if values.get("password_file"):
         if values.get("password"):
             raise InvalidArgument("password and password_file are both given")
@@ -640,8 +552,8 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
         raise InvalidArgument(f"{name} is not TOML that options could be written in") from None
     values = {}
     for key, value in table.items():
-        option = _find(key, f"{name}: ", str)
-        values[key] = option.convert(value, f"{name}: {key}")
+        found = _find(key, f"{name}: ", str)
+        values[key] = found.convert(value, f"{name}: {key}")
     return values
 
 
@@ -650,20 +562,20 @@ def _from_environment(environ: Mapping[str, str], others: frozenset[str]) -> dic
     for variable, text in environ.items():
         if variable.startswith("MARRAM_") and variable not in others:
             name = variable.removeprefix("MARRAM_").lower()
-            option = _find(name, "environment: ", _as_variable)
-            values[option.name] = option.convert(text, variable)
+            found = _find(name, "environment: ", _as_variable)
+            values[found.name] = found.convert(text, variable)
     return values
 
 
 def _find(name: str, where: str, written: Callable[[str], str]) -> Option:
     """The option of that name. where: begins the complaint; written: how a name looks there."""
-    option = _BY_NAME.get(name)
-    if option is None:
+    found = _BY_NAME.get(name)
+    if found is None:
         shown = name[:_SHOWN_MAX]
         close = closest(shown, _BY_NAME)
         hint = f"; did you mean {written(close)}?" if close else ""
         raise InvalidArgument(f"{where}unknown option {written(shown)!s}{hint}")
-    return option
+    return found
 
 
 def _shown(value: object) -> str:
@@ -687,15 +599,15 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
     return f" (did you mean {close}?)" if close else ""
 
 
-def _read_password(path: str, option: str = "password_file") -> str:
+def _read_password(path: str, name: str = "password_file") -> str:
     try:
         with open(path, encoding="utf-8") as file:
             password = file.readline().rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
-        raise InvalidArgument(f"cannot read {option} {path}: {reason}") from None
+        raise InvalidArgument(f"cannot read {name} {path}: {reason}") from None
     if not password:
-        raise InvalidArgument(f"{option} {path} begins with an empty line")
+        raise InvalidArgument(f"{name} {path} begins with an empty line")
     return password
 
 

@@ -21,19 +21,17 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, Protocol
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
-from marram.foundation.options import Options
+from marram.foundation.options import INT32_MAX, INT64_MAX, Declaration, Options, declarations
 from marram.server.node.notifications import LETTERS, normal_form
 from marram.server.node.passwords import Password
-from marram.server.node.settings import OutputLimit, Settings
+from marram.server.node.settings import OutputLimit, ReplicationSettings, Settings
+from marram.storage.store.eviction import Rules
 from marram.storage.store.store import Store
-
-_INT64_MAX: Final = (1 << 63) - 1
-_UINT32_MAX: Final = (1 << 32) - 1
-_INT32_MAX: Final = (1 << 31) - 1
 
 
 class _Refused(Exception):
@@ -54,7 +52,7 @@ class _Kind(Protocol):
 
 
 class _Number:
-    def __init__(self, least: int = 0, most: int = _INT64_MAX) -> None:
+    def __init__(self, least: int = 0, most: int = INT64_MAX) -> None:
         self._least = least
         self._most = most
 
@@ -119,6 +117,21 @@ class _Choice:
         return value.encode()
 
 
+class _Translated:
+    """A choice for which Redis has other words than marram. ours: marram's word by Redis's."""
+
+    def __init__(self, ours: dict[str, str]) -> None:
+        self._ours = ours
+        self._theirs = {word: redis_word for redis_word, word in ours.items()}
+        self._choice = _Choice(*ours)
+
+    def parse(self, text: bytes) -> str:
+        return self._ours[self._choice.parse(text)]
+
+    def show(self, value: str) -> bytes:
+        return self._theirs[value].encode()
+
+
 class _Words:
     """Words that each look like something, a multiple of `step` of them."""
 
@@ -180,20 +193,19 @@ class _Parameter(Protocol):
         ...
 
 
-class _Real:
-    """A field of Settings."""
+class _Changeable:
+    """An option that CONFIG SET can change. read and write access its value."""
 
-    def __init__(self, settings: Settings, field: str, kind: _Kind) -> None:
-        self._settings = settings
-        self._field = field
+    def __init__(self, read: Callable[[], Any], write: Callable[[Any], None], kind: _Kind) -> None:
+        self._read = read
+        self._write = write
         self._kind = kind
 
     def get(self) -> bytes:
-        return self._kind.show(getattr(self._settings, self._field))
+        return self._kind.show(self._read())
 
     def prepare(self, text: bytes) -> Apply:
-        value = self._kind.parse(text)
-        return lambda: setattr(self._settings, self._field, value)
+        return partial(self._write, self._kind.parse(text))
 
 
 _IMMUTABLE: Final = "can't set immutable config"
@@ -331,9 +343,10 @@ class Parameters:
         """keep: makes what is kept of a password. upstream: whom the node follows, as CONFIG's."""
         self.on_change = None
         self._table: dict[bytes, _Parameter] = {
-            **_real(settings, keep),
-            **_bound(store),
-            **_fixed(settings, store.options),
+            **_declared(settings, store),
+            b"requirepass": _Password(settings, keep),
+            b"client-output-buffer-limit": _OutputLimits(settings),
+            **_fixed(settings),
             **_compat(),
             b"dir": _Shown(lambda: store.directory, _TEXT, "can't set protected config"),
             b"replicaof": _Shown(upstream, _TEXT),
@@ -377,88 +390,86 @@ class Parameters:
             self.on_change()
 
 
-def _real(settings: Settings, keep: Callable[[bytes], Password]) -> dict[bytes, _Parameter]:
-    def real(field: str, kind: _Kind) -> _Parameter:
-        return _Real(settings, field, kind)
+# -- the parameters that options declare -----------------------------------------------------------
 
-    return {
-        b"maxclients": real("maxclients", _Number(1, _UINT32_MAX)),
-        b"timeout": real("timeout_s", _Number(0, _INT32_MAX)),
-        b"tcp-keepalive": real("tcp_keepalive_s", _Number(0, 32767)),
-        b"requirepass": _Password(settings, keep),
-        b"slowlog-log-slower-than": real("slowlog_us", _Number(-1)),
-        b"slowlog-max-len": real("slowlog_entries", _Number(0, 1_000_000)),
-        b"latency-monitor-threshold": real("latency_ms", _NUMBER),
-        b"proto-max-bulk-len": real("max_bulk_bytes", _Memory(1 << 20, _INT64_MAX)),
-        b"client-query-buffer-limit": real("max_request_bytes", _Memory(1 << 20, _INT64_MAX)),
-        b"client-output-buffer-limit": _OutputLimits(settings),
-        b"notify-keyspace-events": real("notify", _Events()),
-        b"busy-reply-threshold": real("busy_script_ms", _Number(0, _INT32_MAX)),
-        b"lua-time-limit": real("busy_script_ms", _Number(0, _INT32_MAX)),
-    }
-
-
-_POLICIES: Final = {
+_POLICY: Final = _Translated({
     "volatile-lru": "volatile-lru", "volatile-lfu": "volatile-lfu",
     "volatile-random": "volatile-random", "volatile-ttl": "ttl", "allkeys-lru": "lru",
     "allkeys-lfu": "lfu", "allkeys-random": "random", "noeviction": "none",
-}  # fmt: skip
-"""What options.eviction calls Redis's policies."""
-_REDIS_POLICIES: Final = {ours: theirs for theirs, ours in _POLICIES.items()}
+})  # fmt: skip
+
+_REDIS_SYNTAX: Final[dict[str, _Kind]] = {
+    "notify-keyspace-events": _Events(),
+    "maxmemory-policy": _POLICY,
+    "appendfsync": _Translated({"everysec": "interval", "always": "sync", "no": "none"}),
+}
+"""The parameters whose values Redis writes in a way of its own."""
+
+_WHY_FIXED: Final = {
+    "appendfsync": "durability is chosen when the server starts",
+    "min-replicas-to-write": "set --min-acks at the start",
+}
+"""The parameters that Redis can change and marram can't, with the reason that a client gets."""
 
 
 def policy_name(eviction: str) -> str:
-    """Redis's name of a policy."""
-    return _REDIS_POLICIES[eviction]
+    """Return Redis's name for an eviction policy."""
+    return _POLICY.show(eviction).decode()
 
 
-class _Policy(_Choice):
-    def parse(self, text: bytes) -> str:
-        return _POLICIES[super().parse(text)]
+def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
+    """Return a parameter for each Redis name in the declaration of an option."""
 
-    def show(self, value: str) -> bytes:
-        return policy_name(value).encode()
+    def read_replication(field: str) -> Any:
+        return getattr(settings.replication, field)
 
+    def write_replication(field: str, value: Any) -> None:
+        settings.replication = replace(settings.replication, **{field: value})
 
-class _Rule:
-    """A field of the store's rules of eviction."""
+    def read_store(field: str) -> Any:
+        return getattr(store.eviction.rules if field in Rules._fields else store.options, field)
 
-    def __init__(self, store: Store, field: str, kind: _Kind) -> None:
-        self._store = store
-        self._field = field
-        self._kind = kind
+    def write_store(field: str, value: Any) -> None:
+        if field in Rules._fields:
+            store.limit(store.eviction.rules._replace(**{field: value}))
+        else:
+            store.options = replace(store.options, **{field: value})
 
-    def get(self) -> bytes:
-        return self._kind.show(getattr(self._store.eviction.rules, self._field))
-
-    def prepare(self, text: bytes) -> Apply:
-        store, values = self._store, {self._field: self._kind.parse(text)}
-        return lambda: store.limit(store.eviction.rules._replace(**values))
-
-
-def _bound(store: Store) -> dict[bytes, _Parameter]:
-    number = _Number(0, _INT32_MAX)
-    return {
-        b"maxmemory": _Rule(store, "max_bytes", _SIZE),
-        b"maxmemory-policy": _Rule(store, "eviction", _Policy(*_POLICIES)),
-        b"maxmemory-samples": _Rule(store, "eviction_samples", _Number(1, _INT32_MAX)),
-        b"lfu-log-factor": _Rule(store, "lfu_log_factor", number),
-        b"lfu-decay-time": _Rule(store, "lfu_decay_minutes", number),
-    }
-
-
-_FSYNC: Final = {"sync": "always", "interval": "everysec", "none": "no"}
+    table: dict[bytes, _Parameter] = {}
+    for cls, read, write in (
+        (Settings, partial(getattr, settings), partial(setattr, settings)),
+        (ReplicationSettings, read_replication, write_replication),
+        (Options, read_store, write_store),
+    ):
+        for field, declared in declarations(cls).items():
+            for name in declared.redis.split():
+                kind = _REDIS_SYNTAX.get(name) or _kind_of(declared)
+                table[name.encode()] = (
+                    _Changeable(partial(read, field), partial(write, field), kind)
+                    if declared.changeable
+                    else _Fixed(read(field), kind, _WHY_FIXED.get(name, _IMMUTABLE))
+                )
+    return table
 
 
-def _fixed(settings: Settings, options: Options) -> dict[bytes, _Parameter]:
-    fsync = _Choice("everysec", "always", "no")
-    durable = "durability is chosen when the server starts"
+def _kind_of(declared: Declaration) -> _Kind:
+    if isinstance(declared.default, bool):
+        return _SWITCH
+    if isinstance(declared.default, str):
+        return _Choice(*declared.choices) if declared.choices else _TEXT
+    assert isinstance(declared.default, int), "CONFIG has no syntax for this type of option"
+    least, most = declared.redis_bounds or (int(declared.minimum), int(declared.maximum))
+    if not declared.changeable:  # any other number is refused as a change, not as out of bounds
+        least, most = min(least, 0), INT64_MAX
+    return _Memory(least, most) if declared.unit == "bytes" else _Number(least, most)
+
+
+# -- the parameters that are not options -----------------------------------------------------------
+
+
+def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
     return {
         b"appendonly": _Fixed(True, _SWITCH, "marram's log cannot be turned off"),
-        b"appendfsync": _Fixed(_FSYNC[options.durability], fsync, durable),
-        b"min-replicas-to-write": _Fixed(
-            settings.replication.min_acks, _NUMBER, "set --min-acks at the start"
-        ),
         b"databases": _Fixed(16, _NUMBER),
         b"port": _Shown(lambda: settings.port, _NUMBER),
         b"tls-port": _Fixed(0, _NUMBER),
@@ -467,12 +478,8 @@ def _fixed(settings: Settings, options: Options) -> dict[bytes, _Parameter]:
         b"io-threads": _Fixed(1, _NUMBER),
         b"daemonize": _Fixed(False, _SWITCH),
         b"supervised": _Fixed("no", _Choice("no", "upstart", "systemd", "auto")),
-        b"enable-debug-command": _Fixed(settings.debug_commands, _SWITCH),
         b"enable-module-command": _Fixed(False, _SWITCH),
         b"enable-protected-configs": _Fixed(False, _SWITCH),
-        b"max-key-bytes": _Fixed(options.max_key_bytes, _SIZE),
-        b"max-value-bytes": _Fixed(options.max_value_bytes, _SIZE),
-        b"checkpoint-log-bytes": _Fixed(options.checkpoint_log_bytes, _SIZE),
     }
 
 
@@ -510,7 +517,7 @@ _COMPAT_SWITCHES: Final = {
 
 
 def _compat() -> dict[bytes, _Parameter]:
-    signed = _Number(-(1 << 31), _INT32_MAX)
+    signed = _Number(-(1 << 31), INT32_MAX)
     table: dict[bytes, _Parameter] = {
         # marram decides by the log's size when to checkpoint.
         b"save": _Compat(b"", _Words(rb"[0-9]{1,10}", "Invalid save parameters", step=2)),
@@ -522,7 +529,7 @@ def _compat() -> dict[bytes, _Parameter]:
         ),
     }
     kinds: list[tuple[dict[str, Any], _Kind]] = [
-        (dict(_COMPAT_NUMBERS), _Number(0, _INT32_MAX)),
+        (dict(_COMPAT_NUMBERS), _Number(0, INT32_MAX)),
         (dict(_COMPAT_SIZES), _SIZE),
         (dict(_COMPAT_SWITCHES), _SWITCH),
     ]

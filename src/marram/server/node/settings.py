@@ -1,21 +1,33 @@
-"""Settings: what an operator can set about the node, typed.
+"""The node's settings: the options that it reads, and its built-in limits.
 
-Owns the fields and their defaults; parameters.py shows them as CONFIG does and validates what
-clients send, the server fills them from its configuration.
+A field made by option() is an option (foundation/options.py explains the declaration). `marram
+serve` has a flag for it, and CONFIG knows it if it has a Redis name; neither needs further code.
+The server computes some of the other fields from its own options (ServerConfig.node_settings()).
+The rest are limits that only tests change.
 
+Not here: the options of the store (foundation/options.py) and of the listeners (server/config.py),
+and CONFIG (parameters.py).
 Threading: read and written on the thread that owns the node.
 """
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from marram.server.node.passwords import Password
+from marram.foundation.options import INT32_MAX, INT64_MAX, MIB, option
+
+if TYPE_CHECKING:
+    from marram.server.node.passwords import Password
 
 
 class OutputLimit(NamedTuple):
-    """When a client that does not read is cut off; 0 for never."""
+    """When a client that does not read its replies is disconnected.
+
+    That happens once it has hard_bytes of unread output, or has had soft_bytes for soft_s seconds.
+    A size of 0 means no limit.
+    """
 
     hard_bytes: int = 0
     soft_bytes: int = 0
@@ -23,80 +35,142 @@ class OutputLimit(NamedTuple):
 
 
 NO_LIMIT: Final = OutputLimit()
-PUBSUB_LIMIT: Final = OutputLimit(32 << 20, 8 << 20, 60)
+PUBSUB_LIMIT: Final = OutputLimit(32 * MIB, 8 * MIB, 60)
+
+
+def _absolute(path: str) -> str:
+    return os.path.abspath(path) if path else ""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicationSettings:
     """How a node replicates.
 
-    min_acks: replicas that every write has to reach, 0 for none; ack_on_disk: what they have to
-    have done with it, else they have applied it; ack_timeout_ms: how long a write may wait for
-    them. max_replicas: that may be connected. sync_rate: bytes a second of a full copy, 0 for any.
-    password: what the upstream asks for, b"" for none. max_frame_bytes: of what it sends.
-    election_timeout_ms, read_lease_ms: of an elected group; see replication/election.py.
+    password: what this node presents to its upstream; b"" for none.
+    max_frame_bytes: the largest frame that it accepts from its upstream.
     """
 
-    min_acks: int = 0
-    ack_on_disk: bool = True
-    ack_timeout_ms: int = 5000
-    max_replicas: int = 32
-    sync_rate: int = 0
+    # fmt: off
+    min_acks: int = option(
+        0, "how many replicas must have a write before it is acknowledged or can be read",
+        maximum=1000, redis="min-replicas-to-write",
+    )
+    ack_on_disk: bool = option(
+        "disk", "when a replica counts for `min_acks`: once it has applied the write (received), "
+        "or once it has made it durable (disk)",
+        name="ack_level", choices=("received", "disk"), to_field=lambda level: level == "disk",
+    )
+    ack_timeout_ms: int = option(
+        5.0, "how long a write waits for replicas before its outcome is reported as unknown",
+        name="ack_timeout_s", unit="seconds", minimum=0.001, maximum=10**6,
+        to_field=lambda seconds: round(seconds * 1000),
+    )
+    max_replicas: int = option(32, "how many replicas may be connected at once", maximum=1000)
+    sync_rate: int = option(
+        0, "how much of a full copy is sent to a replica per second; 0 for no limit", unit="bytes",
+    )
+    election_timeout_ms: int = option(
+        1000, "how long a shard's leader may be silent before the other nodes elect a new one",
+        unit="ms", minimum=50, maximum=10**6,
+    )
+    read_lease_ms: int = option(
+        0, "how long the leader may serve reads without confirming that it still leads; 0 to "
+        "confirm for every read. A lease is safe only if all nodes of the shard have this option, "
+        "and their clocks run at about the same rate", unit="ms", maximum=10**6,
+    )
+    # fmt: on
+
     password: bytes = field(default=b"", repr=False)
     max_frame_bytes: int = 1 << 30
-    election_timeout_ms: int = 1000
-    read_lease_ms: int = 0
 
 
 @dataclass(slots=True)
 class Settings:
-    """Everything about the node that is not the store's (storage.options.Options).
+    """Everything that can be set about a node, except the options of its store."""
 
-    password: of the user "default", or None for none.
-    debug_commands: whether DEBUG is allowed.
-    maxclients: connections at once. timeout_s: silence after which one is closed; 0 for never.
-    tcp_keepalive_s: seconds between probes. slowlog_us: SLOWLOG's threshold; 0 all, -1 none.
-    slowlog_entries: how many it keeps. latency_ms: LATENCY's threshold; 0 for none.
-    busy_script_ms: how long a script may run before others are told that it does.
-    max_bulk_bytes, max_request_bytes: of one argument, of one request; the latter also bounds the
-    requests that are kept while a client reads no replies.
-    normal_output, pubsub_output: limits on unread output.
-    host, port: where RESP is served, for INFO and CONFIG; 0: not.
-    backup_dir: where BACKUP makes its directories, absolute; "" turns it off. backup_every_s: how
-    often one is made without being asked; 0 for never; backup_keep_s: how far back they go.
-    max_subscriptions, max_watched_keys, max_snapshots: per session. snapshot_age_s: how long a
-    session may keep one. max_queue_bytes: of the commands between MULTI and EXEC.
-    notify: which keyspace notifications are sent, by Redis's letters (notices.py).
-    tls_cert: the file of the server's certificate, to tell when it expires; "" for none.
-    users_file: where users are kept; "" for in the store. acl_log_entries: how many refusals ACL
-    LOG keeps.
-    """
+    # fmt: off
+    maxclients: int = option(
+        10_000, "how many RESP and framed connections may be open at once",
+        minimum=1, maximum=10**6, redis="maxclients", changeable=True, redis_bounds=(1, 2**32 - 1),
+    )
+    timeout_s: int = option(
+        0, "close a connection that has been idle for this long; 0 for never",
+        name="idle_timeout_s", unit="seconds", maximum=10**9,
+        redis="timeout", changeable=True, redis_bounds=(0, INT32_MAX),
+    )
+    tcp_keepalive_s: int = option(
+        300, "how often to send TCP keepalive probes on an idle connection; 0 for never",
+        unit="seconds", maximum=32767, redis="tcp-keepalive", changeable=True,
+    )
+    slowlog_us: int = option(
+        10_000, "SLOWLOG records commands that take longer than this; 0 for all, -1 for none",
+        unit="microseconds", minimum=-1, maximum=10**15,
+        redis="slowlog-log-slower-than", changeable=True, redis_bounds=(-1, INT64_MAX),
+    )
+    slowlog_entries: int = option(
+        128, "how many commands SLOWLOG keeps",
+        maximum=10**6, redis="slowlog-max-len", changeable=True,
+    )
+    latency_ms: int = option(
+        0, "LATENCY records events that take at least this long; 0 for none",
+        unit="ms", maximum=INT64_MAX, has_flag=False,
+        redis="latency-monitor-threshold", changeable=True,
+    )
+    max_bulk_bytes: int = option(
+        512 * MIB, "the longest argument of a request. A server starts with the larger of "
+        "`max_key_bytes` and `max_value_bytes`",
+        unit="bytes", minimum=MIB, maximum=INT64_MAX, has_flag=False,
+        redis="proto-max-bulk-len", changeable=True,
+    )
+    max_request_bytes: int = option(
+        1 << 30, "the longest RESP request, with all its arguments. A client that reads no replies "
+        "is disconnected once this much of its requests is buffered",
+        unit="bytes", minimum=1024, maximum=2**40,
+        redis="client-query-buffer-limit", changeable=True, redis_bounds=(MIB, INT64_MAX),
+    )
+    notify: str = option(
+        "", "which keyspace notifications to publish, in Redis's letters, for example KEA",
+        name="notify_keyspace_events", redis="notify-keyspace-events", changeable=True,
+    )
+    busy_script_ms: int = option(
+        5000, "how long a script may run before other clients get a BUSY error",
+        unit="ms", maximum=INT32_MAX, has_flag=False,
+        redis="busy-reply-threshold lua-time-limit", changeable=True,
+    )
+    debug_commands: bool = option(False, "allow the DEBUG command", redis="enable-debug-command")
+    users_file: str = option(
+        "", "keep users in this file, in the format of Redis's aclfile. By default they are kept "
+        "in the store, so they are as durable as the data, and replicated", to_field=_absolute,
+    )
+    backup_dir: str = option(
+        "", "the directory for the backups of `backup_every` and of the BACKUP command; both need "
+        "it", to_field=_absolute,
+    )
+    backup_every_s: int = option(
+        0, "how often to add to the backups in `backup_dir`; 0 for never",
+        name="backup_every", syntax="duration", unit="seconds", maximum=10**9,
+    )
+    backup_keep_s: int = option(
+        7, "keep the backups that are needed to restore any point in time of this many days",
+        name="backup_keep_days", unit="days", minimum=1, maximum=36500,
+        to_field=lambda days: days * 24 * 3600,
+    )
+    # fmt: on
 
-    password: Password | None = None
-    debug_commands: bool = False
-    maxclients: int = 10_000
-    timeout_s: int = 0
-    tcp_keepalive_s: int = 300
-    slowlog_us: int = 10_000
-    slowlog_entries: int = 128
-    latency_ms: int = 0
-    busy_script_ms: int = 5000
-    max_bulk_bytes: int = 512 << 20
-    max_request_bytes: int = 1 << 30
+    # Computed by the server.
+    password: Password | None = None  # of the user "default"
     normal_output: OutputLimit = NO_LIMIT
     pubsub_output: OutputLimit = PUBSUB_LIMIT
-    host: str = ""
-    port: int = 0
-    backup_dir: str = ""
-    backup_every_s: int = 0
-    backup_keep_s: int = 7 * 24 * 3600
+    host: str = ""  # where RESP is served, for INFO and CONFIG
+    port: int = 0  # 0 if RESP is not served on a TCP port
+    tls_cert: str = ""  # the server's certificate file, so that INFO can say when it expires
+    replication: ReplicationSettings = field(default_factory=ReplicationSettings)
+
+    # Limits of one session.
     max_subscriptions: int = 100_000
     max_watched_keys: int = 100_000
     max_snapshots: int = 16
-    snapshot_age_s: int = 3600
-    max_queue_bytes: int = 256 << 20
-    notify: str = ""
-    tls_cert: str = ""
-    users_file: str = ""
-    acl_log_entries: int = 128
-    replication: ReplicationSettings = field(default_factory=ReplicationSettings)
+    snapshot_age_s: int = 3600  # how long it may keep a snapshot
+    max_queue_bytes: int = 256 * MIB  # of the commands between MULTI and EXEC
+
+    acl_log_entries: int = 128  # how many refusals ACL LOG keeps

@@ -1,0 +1,92 @@
+"""An option is declared once; its flag, its CONFIG parameter and its help follow from that."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import fields
+
+import pytest
+
+from marram.cli.serve import serve
+from marram.commands.spec import CommandError
+from marram.foundation.options import Options, declarations
+from marram.server.config import OPTIONS, ServerConfig, load
+from marram.server.node.settings import ReplicationSettings, Settings
+from tests.server.node.harness import World
+
+DECLARING = (Options, Settings, ReplicationSettings, ServerConfig)
+DECLARED = [each for cls in DECLARING for each in declarations(cls).values()]
+NAMES = {option.name for option in OPTIONS}
+
+
+def test_a_server_config_has_a_field_for_each_option_and_no_other() -> None:
+    assert {field.name for field in fields(ServerConfig)} == NAMES
+
+
+def test_every_field_of_the_store_options_is_declared_and_documented() -> None:
+    for field in fields(Options):
+        assert f"{field.name}: {declarations(Options)[field.name].help}." in (Options.__doc__ or "")
+
+
+def test_a_help_text_names_only_options_that_exist() -> None:
+    named = {name for each in DECLARED for name in re.findall(r"`(.*?)`", each.help)}
+    assert named and named <= NAMES
+
+
+def test_the_help_of_serve_shows_other_options_as_flags(capsys: pytest.CaptureFixture[str]) -> None:
+    assert serve(["--help"]) == 0
+    text = " ".join(capsys.readouterr().out.split())
+    assert "With --durability interval" in text
+    assert "`" not in text
+
+
+def test_config_knows_every_redis_name_and_none_is_declared_twice() -> None:
+    """This fails for a Redis name in ServerConfig, which the node does not see."""
+    names = [name.encode() for each in DECLARED for name in each.redis.split()]
+    assert len(names) == len(set(names))
+    assert set(names) <= set(World().node.parameters.get([b"*"]))
+    assert all(each.redis for each in DECLARED if each.changeable)
+
+
+def test_the_node_has_the_same_defaults_with_and_without_a_server() -> None:
+    served = ServerConfig().node_settings(None, "")
+    frame_bytes = served.replication.max_frame_bytes
+    replication = ReplicationSettings(max_frame_bytes=frame_bytes)
+    assert served == Settings(host="127.0.0.1", replication=replication)
+
+
+def test_values_reach_the_node_under_its_names_and_in_its_units() -> None:
+    flags = {
+        "idle_timeout_s": "9", "backup_dir": "/a/../b", "backup_every": "15m",
+        "backup_keep_days": "2", "ack_level": "received", "ack_timeout_s": "0.25",
+    }  # fmt: skip
+    settings = load(flags, {}).node_settings(None, "")
+    assert (settings.timeout_s, settings.backup_dir) == (9, "/b")
+    assert (settings.backup_every_s, settings.backup_keep_s) == (900, 2 * 86_400)
+    assert (settings.replication.ack_on_disk, settings.replication.ack_timeout_ms) == (False, 250)
+
+
+@pytest.mark.parametrize(
+    ("cls", "name"),
+    [
+        (Settings, "backup_every_s"),
+        (ReplicationSettings, "max_replicas"),
+        (Options, "filter_bits_per_key"),
+    ],
+)
+def test_a_declaration_is_all_that_config_set_needs(
+    monkeypatch: pytest.MonkeyPatch, cls: type, name: str
+) -> None:
+    monkeypatch.setattr(declarations(cls)[name], "redis", "new-name")
+    with pytest.raises(CommandError, match="immutable"):
+        World().node.parameters.set([(b"new-name", b"7")])
+
+    monkeypatch.setattr(declarations(cls)[name], "changeable", True)
+    world = World()
+    world.node.parameters.set([(b"new-name", b"7")])
+
+    holders = (world.settings, world.settings.replication, world.store.options)
+    assert [getattr(each, name) for each in holders if isinstance(each, cls)] == [7]
+    assert world.node.parameters.get([b"new-name"]) == {b"new-name": b"7"}
+    with pytest.raises(CommandError, match="must be between 0 and"):
+        world.node.parameters.set([(b"new-name", b"%d" % 2**40)])
