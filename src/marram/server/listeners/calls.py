@@ -2,7 +2,7 @@
 
 Owns how a request runs commands; not what is asked (levels.py), nor what an answer looks like.
 
-C1  what a command replied is told only after settle(): it may show what is not committed yet.
+C1  what a command replied is told only after wait_committed(): it may show what is not committed yet.
 
 Threading: the event loop's; a request is a coroutine.
 """
@@ -79,7 +79,7 @@ class Call:
         if self._awaited is not None and not self._awaited.done():
             self._awaited.set_exception(_ended())
 
-    async def ask(self, *commands: list[bytes]) -> list[Any]:
+    async def execute(self, *commands: list[bytes]) -> list[Any]:
         """Run commands; gives their replies (C1). Nothing comes between them, but where one has to
         wait: then the next one runs once it was answered. Raises Refused after end().
         """
@@ -112,8 +112,8 @@ class Call:
 class Calls:
     """What all requests of a door share. door: its name, by which a primary tells its address."""
 
-    def __init__(self, door: str, node: Node, committer: Committer) -> None:
-        self._door = door
+    def __init__(self, protocol: str, node: Node, committer: Committer) -> None:
+        self._protocol = protocol
         self._node = node
         self._committer = committer
 
@@ -169,7 +169,7 @@ class Calls:
             raise _unauthorized(WRONG)
         return user
 
-    def check_right(self, user: User, command: bytes) -> None:
+    def check_permission(self, user: User, command: bytes) -> None:
         """Refuse what a user may not ask, by the command that tells the same. Raises Refused."""
         row = self._node.rows.lookup(command)
         assert row is not None
@@ -177,7 +177,7 @@ class Calls:
         if denied is not None:
             raise Refused(403, "forbidden", no_permission(denied).partition(" ")[2])
 
-    async def settle(self, call: Call, reply: Any) -> None:
+    async def wait_committed(self, call: Call, reply: Any) -> None:
         """Return once the reply may be told (C1). Raises Refused: it is an error, or in doubt."""
         try:
             await self._committer.wait(call.position)
@@ -185,7 +185,7 @@ class Calls:
             raise Refused(500, "outcome_unknown", str(error)) from None
         self.raise_for(reply)
 
-    async def reach(self, wanted: Wanted) -> None:
+    async def wait_for_position(self, wanted: Wanted) -> None:
         """Return once the store holds the position that is asked for. Raises Refused."""
         if wanted.position is None:
             return
@@ -222,7 +222,7 @@ class Calls:
             message = f"this server does not answer for the key; {primary} does"
         return Refused(status, code, message, fields=fields, headers=headers)
 
-    def only_reads(self, args: list[bytes]) -> bool:
+    def is_read_only(self, args: list[bytes]) -> bool:
         """Whether a command is known and changes nothing."""
         row = self._node.rows.lookup(args[0])
         return row is not None and "readonly" in row.flags
@@ -239,8 +239,8 @@ class Calls:
         if reply.code == "MOVED" and replication.membership is not None:
             shard, slot = replication.membership.shard, int(reply.text.split(" ")[1])
             if slot not in shard.own:
-                return shard.address_of(slot, self._door)
-        return replication.primary.get(self._door)
+                return shard.address_of(slot, self._protocol)
+        return replication.primary.get(self._protocol)
 
 
 def _unauthorized(message: str) -> Refused:

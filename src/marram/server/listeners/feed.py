@@ -41,8 +41,8 @@ async def news(
         options.append(b"SNAPSHOT")
     block: list[bytes] = []  # (F1)
     while not calls.is_stopping:
-        (reply,) = await call.ask([b"CHANGES", onward, *options, *block])
-        await calls.settle(call, reply)
+        (reply,) = await call.execute([b"CHANGES", onward, *options, *block])
+        await calls.wait_committed(call, reply)
         onward, flat = reply
         block = [b"BLOCK", b"%d" % _BLOCK_MS]
         place = "" if onward.startswith(b"copy") else onward.decode()

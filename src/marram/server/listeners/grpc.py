@@ -83,12 +83,12 @@ class KeyValues(KVServicer):
         """The value of a key, and its deadline."""
         async with self._call(context, at_least=request.at_least) as call:
             key = self._key(request.key)
-            found = await call.ask([b"GET", key], [b"PEXPIRETIME", key])
+            found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
             while call.has_waited:  # the deadline may be another value's
                 call.has_waited = False
-                found = await call.ask([b"GET", key], [b"PEXPIRETIME", key])
+                found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
             value, deadline_ms = found
-            await self._calls.settle(call, value)
+            await self._calls.wait_committed(call, value)
             self._calls.raise_for(deadline_ms)  # some may run GET alone
         return messages.GetReply(
             found=value is not None, value=value or b"", deadline_ms=max(0, deadline_ms),
@@ -100,15 +100,15 @@ class KeyValues(KVServicer):
         async with self._call(context, writes=True) as call:
             put = self._put(request)
             ttl = [] if put.ttl_ms is None else [b"PX", b"%d" % put.ttl_ms]
-            (reply,) = await call.ask([b"SET", put.key, put.value, *ttl])
-            await self._calls.settle(call, reply)
+            (reply,) = await call.execute([b"SET", put.key, put.value, *ttl])
+            await self._calls.wait_committed(call, reply)
         return messages.WriteReply(position=self._position(call.position))
 
     async def Delete(self, request: Any, context: Context) -> Any:
         """Remove a key, if it is there."""
         async with self._call(context, writes=True) as call:
-            (count,) = await call.ask([b"DEL", self._key(request.key)])
-            await self._calls.settle(call, count)
+            (count,) = await call.execute([b"DEL", self._key(request.key)])
+            await self._calls.wait_committed(call, count)
         position = self._position(call.position or self._store.committed)
         return messages.WriteReply(position=position, existed=bool(count))
 
@@ -116,16 +116,16 @@ class KeyValues(KVServicer):
         """Keys and values of a range, of one moment (K2)."""
         start, stop = prefix_range(request.prefix, request.start or None, request.stop or None)
         async with self._call(context) as call:
-            (opened,) = await call.ask([b"SNAPSHOT", b"OPEN"])
-            await self._calls.settle(call, opened)
+            (opened,) = await call.execute([b"SNAPSHOT", b"OPEN"])
+            await self._calls.wait_committed(call, opened)
             left = request.limit or sys.maxsize
             while left and (stop is None or start < stop):
                 words = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]
                 words += [b"LIMIT", b"%d" % min(left, _CHUNK), b"DEADLINES"]
-                (reply,) = await call.ask([*words, b"REV"] if request.reverse else words)
+                (reply,) = await call.execute([*words, b"REV"] if request.reverse else words)
                 if isinstance(reply, ErrorReply) and reply.text == NO_SNAPSHOT:
                     raise Refused(503, "ended", "the scan took longer than a snapshot is kept")
-                await self._calls.settle(call, reply)
+                await self._calls.wait_committed(call, reply)
                 onward, rows = reply
                 for at in range(0, len(rows), 3):
                     key, value, deadline_ms = rows[at : at + 3]
@@ -141,8 +141,8 @@ class KeyValues(KVServicer):
             ops = list(self._operations(request))
             reply: Any = 1
             if ops:
-                (reply,) = await call.ask(operations.commitif(ops, self._store.clock.wall_ms()))
-                await self._calls.settle(call, reply)
+                (reply,) = await call.execute(operations.commitif(ops, self._store.clock.wall_ms()))
+                await self._calls.wait_committed(call, reply)
         position = self._position(call.position or self._store.committed)
         return messages.BatchReply(committed=bool(reply), position=position)
 
@@ -210,7 +210,7 @@ class KeyValues(KVServicer):
             wanted = read_levels(lambda name: given.get(name.lower(), []), writes=writes)
             if at_least:
                 wanted = wanted._replace(position=read_position(at_least, "at_least"))
-            await self._calls.reach(wanted)
+            await self._calls.wait_for_position(wanted)
             where = client.partition(":")[2]
             with self._calls.open(client, where, self._address, wanted, user) as call:
                 yield call

@@ -161,8 +161,8 @@ class Api:
         Raises Refused.
         """
         with self.open(request) as call:
-            (reply,) = await call.ask(list(args))
-        await self.calls.settle(call, reply)
+            (reply,) = await call.execute(list(args))
+        await self.calls.wait_committed(call, reply)
         return reply, call.position
 
     def position_header(self, position: int) -> dict[str, str]:
@@ -192,14 +192,14 @@ class Api:
             user = self.calls.log_in(request.headers.get("authorization"))
             request.state.user = user
             if route.tells:
-                self.calls.check_right(user, route.tells)
+                self.calls.check_permission(user, route.tells)
         if route.writes:
             self.access.check_origin(request)
         if not route.parameters:
             read_no_parameters(request)
         levels = read_levels(request.headers.getlist, writes=route.writes)
         request.state.levels = levels
-        await self.calls.reach(levels)
+        await self.calls.wait_for_position(levels)
         return await route.run(self, request)
 
 
@@ -261,13 +261,13 @@ async def get_range(api: Api, request: Request) -> Response:
         return _answer({"items": [], "cursor": None})
     cursor = None
     with api.open(request) as call:
-        (flat,) = await call.ask(_scanrange(wanted, wanted.limit))
+        (flat,) = await call.execute(_scanrange(wanted, wanted.limit))
         if isinstance(flat, list) and flat:
             # A page may be short and not the last: ask whether there is more, nothing between.
             rest = wanted.after(flat[-2])
-            more = [] if rest.empty else await call.ask(_scanrange(rest, 1))
+            more = [] if rest.empty else await call.execute(_scanrange(rest, 1))
             cursor = rest.cursor() if more and more[0] else None
-    await api.calls.settle(call, flat)
+    await api.calls.wait_committed(call, flat)
     items = [
         {**key_members(key), **value_members(value, wanted.encoding)}
         for key, value in zip(flat[::2], flat[1::2], strict=True)
@@ -283,17 +283,17 @@ async def post_batch(api: Api, request: Request) -> Response:
     failed: int | None = None
     with api.open(request) as call:
         commit = commitif(ops, api.store.clock.wall_ms())
-        (reply,) = await call.ask(commit)
+        (reply,) = await call.execute(commit)
         checks = [(at, op) for at, op in enumerate(ops) if isinstance(op, Check)]
         while reply == 0 and failed is None:
             # Ask the checks again one by one to say which one it was. Where they were held back
             # meanwhile, all may hold by now: then the batch has its chance again.
-            verdicts = await call.ask(*[commitif([op], 0) for _, op in checks])
+            verdicts = await call.execute(*[commitif([op], 0) for _, op in checks])
             if 0 in verdicts:
                 failed = checks[verdicts.index(0)][0]
             else:
-                (reply,) = await call.ask(commit)
-    await api.calls.settle(call, reply)
+                (reply,) = await call.execute(commit)
+    await api.calls.wait_committed(call, reply)
     if failed is not None:
         message = f"ops[{failed}] does not hold; nothing was changed"
         raise Refused(409, "check_failed", message, fields={"op": failed})
@@ -309,11 +309,11 @@ async def post_command(api: Api, request: Request) -> Response:
             raise bad_request(f"{name} answers on and on: use GET /v1/watch, or Redis's protocol")
     with api.open(request) as call:
         if asked.database:
-            (selected,) = await call.ask([b"SELECT", b"%d" % asked.database])
+            (selected,) = await call.execute([b"SELECT", b"%d" % asked.database])
             api.calls.raise_for(selected)
-        work = _checked(api, call, asked) if asked.checks else call.ask(*asked.commands)
+        work = _checked(api, call, asked) if asked.checks else call.execute(*asked.commands)
         replies = await _while_there(request, work)
-    await api.calls.settle(call, replies[0] if asked.is_one else None)
+    await api.calls.wait_committed(call, replies[0] if asked.is_one else None)
     told = [json_of(reply, api.calls.refusal_of) for reply in replies]
     body = {"reply": told[0]} if asked.is_one else {"replies": told}
     return _answer(body, headers=api.position_header(call.position or api.store.committed))
@@ -428,21 +428,21 @@ async def _checked(api: Api, call: Call, asked: Commands) -> list[Any]:
     calls = api.calls
     reads = [check.command for check in asked.checks]
     for at, args in enumerate(reads):
-        if not calls.only_reads(args):
+        if not calls.is_read_only(args):
             raise bad_request(f"checks[{at}]: a check is a command that only reads")
     for at, args in enumerate(asked.commands):
         if args[0].lower() in _ENDS:
             raise bad_request(f"commands[{at}]: with 'checks' the commands are one transaction")
     keys = list(dict.fromkeys(key for args in reads for key in calls.keys_of(args)))
-    watched, *found = await call.ask([b"WATCH", *keys] if keys else [b"PING"], *reads)
+    watched, *found = await call.execute([b"WATCH", *keys] if keys else [b"PING"], *reads)
     calls.raise_for(watched)
     for at, (check, reply) in enumerate(zip(asked.checks, found, strict=True)):
         calls.raise_for(reply)
         if json_of(reply, calls.refusal_of) != check.reply:
-            await calls.settle(call, reply)  # the refusal reveals something of it
+            await calls.wait_committed(call, reply)  # the refusal reveals something of it
             message = f"checks[{at}] does not hold; nothing was changed"
             raise Refused(409, "check_failed", message, fields={"op": at})
-    _, *queued, replies = await call.ask([b"MULTI"], *asked.commands, [b"EXEC"])
+    _, *queued, replies = await call.execute([b"MULTI"], *asked.commands, [b"EXEC"])
     for reply in queued:
         calls.raise_for(reply)
     calls.raise_for(replies)
