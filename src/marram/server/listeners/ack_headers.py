@@ -28,7 +28,7 @@ WAIT_MS: Final = "X-Marram-Wait-Ms"
 CONSISTENCY: Final = "X-Marram-Consistency"
 PRIMARY: Final = "X-Marram-Primary"
 
-Given = Callable[[str], list[str]]
+HeaderValues = Callable[[str], list[str]]
 """All values of a header."""
 
 WAIT_MS_MAX: Final = 3_600_000
@@ -36,7 +36,7 @@ _REPLICAS_MAX: Final = 1000
 _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})", re.ASCII)
 
 
-class Wanted(NamedTuple):
+class AckHeaders(NamedTuple):
     """What the headers say. position: (epoch, sequence); wait_ms: 0 for the server's own limit.
 
     is_local: a member of a group may answer though it does not lead.
@@ -48,11 +48,11 @@ class Wanted(NamedTuple):
     is_local: bool = False
 
 
-def read_levels(given: Given, *, writes: bool) -> Wanted:
+def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
     """The headers of a request; writes: whether it is one. Raises Refused."""
-    wait_ms = _number(given, WAIT_MS, WAIT_MS_MAX)
-    replicas = _number(given, ACKS, _REPLICAS_MAX)
-    level = _once(given, ACK_LEVEL)
+    wait_ms = _number(values_of, WAIT_MS, WAIT_MS_MAX)
+    replicas = _number(values_of, ACKS, _REPLICAS_MAX)
+    level = _once(values_of, ACK_LEVEL)
     if level not in (None, "received", "disk"):
         raise bad_request(f"{ACK_LEVEL} must be received or disk")
     if (replicas or level) and not writes:
@@ -61,12 +61,12 @@ def read_levels(given: Given, *, writes: bool) -> Wanted:
         raise bad_request(f"{ACK_LEVEL} says what {ACKS} replicas have to have done, and there is "
                           "none of the latter")  # fmt: skip
     acks = AckWish(replicas, level != "received", wait_ms) if replicas else None
-    text = _once(given, MIN_POSITION)
+    text = _once(values_of, MIN_POSITION)
     position = None if text is None else read_position(text, MIN_POSITION)
-    consistency = _once(given, CONSISTENCY)
+    consistency = _once(values_of, CONSISTENCY)
     if consistency not in (None, "local", "linearizable"):
         raise bad_request(f"{CONSISTENCY} must be local or linearizable")
-    return Wanted(position, acks, wait_ms, consistency == "local")
+    return AckHeaders(position, acks, wait_ms, consistency == "local")
 
 
 def read_position(text: str, what: str) -> tuple[int, int]:
@@ -77,8 +77,8 @@ def read_position(text: str, what: str) -> tuple[int, int]:
     return int(match[1]), int(match[2])
 
 
-def _number(given: Given, name: str, most: int) -> int:
-    text = _once(given, name)
+def _number(values_of: HeaderValues, name: str, most: int) -> int:
+    text = _once(values_of, name)
     if text is None:
         return 0
     if not (text.isascii() and text.isdecimal() and len(text) <= 9 and int(text) <= most):
@@ -86,8 +86,8 @@ def _number(given: Given, name: str, most: int) -> int:
     return int(text)
 
 
-def _once(given: Given, name: str) -> str | None:
-    found = given(name)
+def _once(values_of: HeaderValues, name: str) -> str | None:
+    found = values_of(name)
     if len(found) > 1:
         raise bad_request(f"{name} is given more than once")
     return found[0].strip() if found else None

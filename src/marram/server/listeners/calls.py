@@ -20,7 +20,7 @@ from marram.errors import OutcomeUnknown
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.cluster.routing import OWN_CLIENT
 from marram.server.commit import Committer
-from marram.server.listeners.ack_headers import PRIMARY, Wanted
+from marram.server.listeners.ack_headers import PRIMARY, AckHeaders
 from marram.server.listeners.refused import Refused
 from marram.server.node.deferred import Deferred
 from marram.server.node.logins import WRONG
@@ -128,7 +128,7 @@ class Calls:
         client: object,
         where: str,
         at: str,
-        wanted: Wanted,
+        ack_headers: AckHeaders,
         user: User,
         is_connected: Callable[[], bool] | None = None,
     ) -> Iterator[Call]:
@@ -142,13 +142,13 @@ class Calls:
         if now is None or not now.is_on:
             raise _unauthorized("the user was removed or turned off")
         session = node.open_session(where, at, _no_push, lambda: None)
-        call = Call(node, self._committer, session, client, wanted.acks)
+        call = Call(node, self._committer, session, client, ack_headers.acks)
         session.close = call.end
         session.is_connected = is_connected or session.is_connected
         node.logins.accept(session, now)
         session.lib_name = OWN_CLIENT
         session.protocol = 3  # replies keep their types
-        session.is_readonly = wanted.is_local
+        session.is_readonly = ack_headers.is_local
         try:
             yield call
         finally:
@@ -185,13 +185,13 @@ class Calls:
             raise Refused(500, "outcome_unknown", str(error)) from None
         self.raise_for(reply)
 
-    async def wait_for_position(self, wanted: Wanted) -> None:
+    async def wait_for_position(self, ack_headers: AckHeaders) -> None:
         """Return once the store holds the position that is asked for. Raises Refused."""
-        if wanted.position is None:
+        if ack_headers.position is None:
             return
-        epoch, sequence = wanted.position
+        epoch, sequence = ack_headers.position
         replication = self._node.replication
-        timeout_ms = wanted.wait_ms or self._node.settings.replication.ack_timeout_ms
+        timeout_ms = ack_headers.wait_ms or self._node.settings.replication.ack_timeout_ms
         reply = replication.waits.wait_position(epoch, sequence, timeout_ms, int)
         if isinstance(reply, Deferred):
             reply = await _reply_of(reply)

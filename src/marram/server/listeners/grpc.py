@@ -40,7 +40,7 @@ from marram.grpc.marram_pb2_grpc import KVServicer, add_KVServicer_to_server
 from marram.server.commands.snapshots import NO_SNAPSHOT
 from marram.server.config import ServerConfig
 from marram.server.listeners import operations
-from marram.server.listeners.ack_headers import read_levels, read_position
+from marram.server.listeners.ack_headers import read_ack_headers, read_position
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.feed import news
 from marram.server.listeners.refused import Refused, bad_request
@@ -207,12 +207,12 @@ class KeyValues(KVServicer):
         client = sys.intern(unquote(context.peer()))
         try:
             user = self._calls.log_in(given.get("authorization", [None])[0])
-            wanted = read_levels(lambda name: given.get(name.lower(), []), writes=writes)
+            ack_headers = read_ack_headers(lambda name: given.get(name.lower(), []), writes=writes)
             if at_least:
-                wanted = wanted._replace(position=read_position(at_least, "at_least"))
-            await self._calls.wait_for_position(wanted)
+                ack_headers = ack_headers._replace(position=read_position(at_least, "at_least"))
+            await self._calls.wait_for_position(ack_headers)
             where = client.partition(":")[2]
-            with self._calls.open(client, where, self._address, wanted, user) as call:
+            with self._calls.open(client, where, self._address, ack_headers, user) as call:
                 yield call
         except Refused as error:
             about = {"x-marram-error": error.code}

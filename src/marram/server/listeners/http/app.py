@@ -33,7 +33,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from marram.foundation.protocol.replies import NULL_ARRAY
 from marram.server.commit import Committer
 from marram.server.config import ServerConfig
-from marram.server.listeners.ack_headers import read_levels
+from marram.server.listeners.ack_headers import read_ack_headers
 from marram.server.listeners.calls import Call, Calls
 from marram.server.listeners.http.access import Access
 from marram.server.listeners.http.bodies import (
@@ -152,7 +152,12 @@ class Api:
         )
         state = request.state
         return self.calls.open(
-            request.scope["client"], where, at, state.levels, state.user, request.scope[CONNECTED]
+            request.scope["client"],
+            where,
+            at,
+            state.ack_headers,
+            state.user,
+            request.scope[CONNECTED],
         )
 
     async def run(self, request: Request, *args: bytes) -> tuple[Any, int]:
@@ -197,9 +202,9 @@ class Api:
             self.access.check_origin(request)
         if not route.parameters:
             read_no_parameters(request)
-        levels = read_levels(request.headers.getlist, writes=route.writes)
-        request.state.levels = levels
-        await self.calls.wait_for_position(levels)
+        ack_headers = read_ack_headers(request.headers.getlist, writes=route.writes)
+        request.state.ack_headers = ack_headers
+        await self.calls.wait_for_position(ack_headers)
         return await route.run(self, request)
 
 
