@@ -20,30 +20,30 @@ _BLOCK_MS: Final = 10_000  # between two signs of life
 _COUNT: Final = 500
 
 
-class News(NamedTuple):
+class Changes(NamedTuple):
     """position: what to go on after, "" within a first copy; events: what was told with it."""
 
     position: str
     events: list[Event]
 
 
-async def news(
+async def read_changes(
     calls: Calls, call: Call, prefix: bytes, after: str, *, snapshot: bool
-) -> AsyncIterator[News]:
+) -> AsyncIterator[Changes]:
     """Changes after a position, "" for from now on; until the server stops.
 
     snapshot: begin with all there is, where there is no position or the log does not go on from it.
     Raises Refused.
     """
-    onward = after.encode() if after or snapshot else b"$"
+    cursor = after.encode() if after or snapshot else b"$"
     options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT]
     if snapshot:
         options.append(b"SNAPSHOT")
     block: list[bytes] = []  # (F1)
     while not calls.is_stopping:
-        (reply,) = await call.execute([b"CHANGES", onward, *options, *block])
+        (reply,) = await call.execute([b"CHANGES", cursor, *options, *block])
         await calls.wait_committed(call, reply)
-        onward, flat = reply
+        cursor, flat = reply
         block = [b"BLOCK", b"%d" % _BLOCK_MS]
-        place = "" if onward.startswith(b"copy") else onward.decode()
-        yield News(place, from_fields(flat))
+        position = "" if cursor.startswith(b"copy") else cursor.decode()
+        yield Changes(position, from_fields(flat))

@@ -42,7 +42,7 @@ from marram.server.config import ServerConfig
 from marram.server.listeners import operations
 from marram.server.listeners.ack_headers import read_ack_headers, read_position
 from marram.server.listeners.calls import Call, Calls
-from marram.server.listeners.feed import news
+from marram.server.listeners.feed import read_changes
 from marram.server.listeners.refused import Refused, bad_request
 from marram.server.tls import Tls
 from marram.storage.store.store import Store
@@ -152,7 +152,9 @@ class KeyValues(KVServicer):
             with _as_refusal():
                 if request.after:
                     read_feed_position(request.after)
-            told = news(self._calls, call, request.prefix, request.after, snapshot=request.snapshot)
+            told = read_changes(
+                self._calls, call, request.prefix, request.after, snapshot=request.snapshot
+            )
             has_begun = False
             async for answer in told:
                 if not has_begun:

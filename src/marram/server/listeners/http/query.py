@@ -70,7 +70,7 @@ class Range:
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
 
-class Watched(NamedTuple):
+class WatchQuery(NamedTuple):
     """What GET /v1/watch asks for. after: a position, or ""; snapshot: begin with all there is."""
 
     prefix: bytes
@@ -79,12 +79,12 @@ class Watched(NamedTuple):
     encoding: str
 
 
-def read_watched(request: Request) -> Watched:
+def read_watch_query(request: Request) -> WatchQuery:
     """The parameters of GET /v1/watch. Raises Refused."""
     given = _parameters(request, WATCH_PARAMETERS)
     after = given.get("after", b"").decode("latin-1")
     prefix = _bytes(given, "prefix") or b""
-    return Watched(prefix, after, _switch(given, "snapshot"), _encoding(given))
+    return WatchQuery(prefix, after, _switch(given, "snapshot"), _encoding(given))
 
 
 def read_key(request: Request, limits: Limits) -> bytes:

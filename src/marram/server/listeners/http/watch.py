@@ -21,9 +21,9 @@ from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from marram.foundation.coding.event import Event, read_feed_position
-from marram.server.listeners.feed import News, news
+from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.bodies import key_members, value_members
-from marram.server.listeners.http.query import Watched, read_watched
+from marram.server.listeners.http.query import WatchQuery, read_watch_query
 from marram.server.listeners.refused import Refused, bad_request
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ _RETRY_MS: Final = 1000
 
 async def get_watch(api: Api, request: Request) -> Response:
     """Changes as they are committed."""
-    wanted = read_watched(request)
+    wanted = read_watch_query(request)
     after = request.headers.get("last-event-id") or wanted.after
     if after:
         try:
@@ -73,15 +73,15 @@ async def _all(first: str, stream: AsyncIterator[str]) -> AsyncIterator[str]:
 
 
 async def _stream(
-    api: Api, request: Request, wanted: Watched, after: str
+    api: Api, request: Request, wanted: WatchQuery, after: str
 ) -> AsyncGenerator[str, None]:
     """The text, a piece for each answer. Raises Refused before the first."""
     has_begun = False
     with api.open(request) as call:
-        told = news(api.calls, call, wanted.prefix, after, snapshot=wanted.snapshot)
+        feed = read_changes(api.calls, call, wanted.prefix, after, snapshot=wanted.snapshot)
         try:
-            async for answer in told:
-                text = _text_of(answer, wanted.encoding)
+            async for changes in feed:
+                text = _text_of(changes, wanted.encoding)
                 yield text if has_begun else f"retry: {_RETRY_MS}\n\n{text}"
                 has_begun = True
         except Refused as error:
@@ -91,13 +91,13 @@ async def _stream(
             yield f"event: error\ndata: {json.dumps(body)}\n\n"
 
 
-def _text_of(answer: News, encoding: str) -> str:
+def _text_of(changes: Changes, encoding: str) -> str:
     parts = []
-    for event in answer.events:
-        place = f"id: {event.position}\n" if event.position else ""
-        parts.append(f"{place}data: {json.dumps(_members(event, encoding))}\n\n")
-    if answer.position and (not answer.events or answer.events[-1].position != answer.position):
-        parts.append(f"id: {answer.position}\n\n")
+    for event in changes.events:
+        id_line = f"id: {event.position}\n" if event.position else ""
+        parts.append(f"{id_line}data: {json.dumps(_members(event, encoding))}\n\n")
+    if changes.position and (not changes.events or changes.events[-1].position != changes.position):
+        parts.append(f"id: {changes.position}\n\n")
     return "".join(parts) or ":\n\n"
 
 
