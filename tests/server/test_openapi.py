@@ -2,20 +2,36 @@
 
 from __future__ import annotations
 
+import http.client
+import json
 import re
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
-from marram.server.listeners.ack_headers import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
-from marram.server.listeners.http.app import ROUTES
-from marram.server.listeners.http.bodies import Limits
-from marram.server.listeners.http.openapi import _DETAILS, document
-from marram.server.listeners.http.query import RANGE_PARAMETERS
+import pytest
+from starlette.requests import Request
+from starlette.responses import Response
 
-DOCUMENT = document(ROUTES, Limits(65536, 1 << 29))
+from marram.server.listeners.ack_headers import ACK_LEVEL, ACKS, CONSISTENCY, MIN_POSITION, WAIT_MS
+from marram.server.listeners.http import app
+from marram.server.listeners.http.app import ROUTES
+from marram.server.listeners.http.openapi import document
+from marram.server.listeners.http.query import read_query
+from marram.server.listeners.http.replies import json_response
+from marram.server.listeners.http.route import NamedSchema, Routes, closed_object, query_parameter
+from tests.server.serving import Running, serving
+
+DOCUMENT = document(ROUTES)
+
+
+def get(running: Running, target: str) -> Any:
+    with closing(http.client.HTTPConnection(*running.address("http"), timeout=20)) as web:
+        web.request("GET", target)
+        return json.load(web.getresponse())
 
 
 def test_every_route_is_described_and_nothing_else() -> None:
-    assert sorted(_DETAILS) == sorted(route.name for route in ROUTES)
     described = {
         (method.upper(), path) for path, methods in DOCUMENT["paths"].items() for method in methods
     }
@@ -42,10 +58,36 @@ def test_operations_are_complete() -> None:
     assert len(seen) == len(ROUTES)
 
 
-def test_the_parameters_of_a_scan_are_those_that_are_read() -> None:
+def test_one_declaration_is_served_checked_and_described(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    routes = Routes()
+    echo = NamedSchema("Echo", closed_object({"text": {"type": "string"}}))
+
+    @routes.add(
+        "GET", "/v1/echo", name="echo", summary="Echoes.",
+        parameters=[query_parameter("text", "What to echo.")],
+        responses={200: ("The text.", echo)},
+    )  # fmt: skip
+    async def get_echo(api: app.Api, request: Request) -> Response:
+        return json_response({"text": read_query(request)["text"].decode()})
+
+    monkeypatch.setattr(app, "ROUTES", (*ROUTES, *routes))
+    with serving(tmp_path, http_port=0) as running:
+        assert get(running, "/v1/echo?text=a") == {"text": "a"}
+        refusal = get(running, "/v1/echo?other=a")["error"]["message"]
+        served = get(running, "/openapi.json")
+    assert refusal == "unknown parameter 'other' (known: text)"
+    assert served["paths"]["/v1/echo"]["get"]["parameters"][0]["name"] == "text"
+    assert served["components"]["schemas"]["Echo"] == echo.schema
+
+
+def test_the_parameters_of_a_scan_are_those_that_are_read(tmp_path: Path) -> None:
     scan = DOCUMENT["paths"]["/v1/kv"]["get"]
     in_query = [p["name"] for p in scan["parameters"] if p["in"] == "query"]
-    assert tuple(in_query) == RANGE_PARAMETERS
+    with serving(tmp_path, http_port=0) as running:
+        refusal = get(running, "/v1/kv?other=a")["error"]["message"]
+    assert refusal == f"unknown parameter 'other' (known: {', '.join(in_query)})"
 
 
 def test_reads_and_writes_name_the_headers_about_replicas() -> None:

@@ -1,10 +1,17 @@
-"""Requests of HTTP and gRPC at work: a session for each, and what its answer waits for.
+"""Runs the commands of an HTTP or gRPC request, and holds its response until they are committed.
 
-Owns how a request runs commands; not what is asked (levels.py), nor what an answer looks like.
+Unlike a RESP client, a request has no session that lasts. It gets one for its own duration:
 
-C1  what a command replied is told only after wait_committed(): it may show what is not committed yet.
+    user = calls.log_in(authorization_header)
+    await calls.wait_for_position(ack_headers)
+    with calls.open(client, peer_address, local_address, ack_headers, user) as call:
+        (reply,) = await call.execute([b"GET", key])
+    await calls.wait_committed(call, reply)
 
-Threading: the event loop's; a request is a coroutine.
+A reply may show uncommitted data, so none may reach the client before wait_committed() returns.
+
+Not here: parsing headers (ack_headers.py), and the form of a response (http/, listeners/grpc.py).
+Threading: the event loop's thread. A request is a coroutine.
 """
 
 from __future__ import annotations
@@ -29,12 +36,12 @@ from marram.server.node.rights import User
 from marram.server.node.session import AckWish, Session
 from marram.server.node.users import no_permission
 
-# What an error's first word becomes. Anything else is the caller's mistake.
+# HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
 _STATUS: Final = {
     "NOAUTH": (401, "unauthorized"),
     "NOPERM": (403, "forbidden"),
     "WRONGTYPE": (409, "wrong_type"),
-    "READONLY": (503, "read_only"),  # 421 where it is known who takes writes
+    "READONLY": (503, "read_only"),  # 421 if the primary's address is known
     "NOREPLICAS": (503, "no_replicas"),
     "MASTERDOWN": (503, "not_ready"),
     "MOVED": (421, "not_leader"),
@@ -52,7 +59,7 @@ _STATUS: Final = {
 
 
 class Call:
-    """One request. position: what its answer waits for."""
+    """One request's session. position: what must be committed before the response is sent."""
 
     def __init__(
         self,
@@ -62,26 +69,28 @@ class Call:
         client: object,
         acks: AckWish | None,
     ) -> None:
-        """client: one object a connection. acks: of every write."""
+        """client: identifies the request's connection. acks: applies to each of its writes."""
         self.position: int = 0
-        self.has_waited: bool = False  # for a reply, so that others came between its commands
+        self.has_waited: bool = False  # a command was deferred, so other clients ran in between
         self._node = node
         self._committer = committer
         self._session = session
         self._client = client
         self._acks = acks
         self._is_ended = False
-        self._awaited: asyncio.Future[Any] | None = None  # a reply that comes later
+        self._awaited: asyncio.Future[Any] | None = None  # the reply of a deferred command
 
     def end(self) -> None:
-        """Run no more, and wait for nothing: somebody ended the session, or removed its user."""
+        """Stop running and waiting: the session was killed, or its user was removed."""
         self._is_ended = True
         if self._awaited is not None and not self._awaited.done():
             self._awaited.set_exception(_ended())
 
     async def execute(self, *commands: list[bytes]) -> list[Any]:
-        """Run commands; gives their replies (C1). Nothing comes between them, but where one has to
-        wait: then the next one runs once it was answered. Raises Refused after end().
+        """Run commands and return their replies, which may show uncommitted data.
+
+        No other client runs between them, unless one is deferred: then the next one runs once that
+        has its reply. Raises Refused after end().
         """
         node, session = self._node, self._session
         self._committer.note(self._client)
@@ -110,7 +119,10 @@ class Call:
 
 
 class Calls:
-    """What all requests of a door share. door: its name, by which a primary tells its address."""
+    """What all requests of one listener share.
+
+    protocol: "http" or "grpc"; selects the other server's address when a client is redirected.
+    """
 
     def __init__(self, protocol: str, node: Node, committer: Committer) -> None:
         self._protocol = protocol
@@ -119,33 +131,35 @@ class Calls:
 
     @property
     def is_stopping(self) -> bool:
-        """Whether requests that would go on for ever have to end."""
+        """Whether the server is stopping, so that streaming requests have to end."""
         return self._node.feeds.is_stopping
 
     @contextmanager
     def open(
         self,
         client: object,
-        where: str,
-        at: str,
+        peer_address: str,
+        local_address: str,
         ack_headers: AckHeaders,
         user: User,
         is_connected: Callable[[], bool] | None = None,
     ) -> Iterator[Call]:
-        """A request that has passed the door's checks. where, at: the two ends, "host:port".
+        """Open a session for a request that has passed its listener's checks.
 
-        user: who asked; it may have waited since. is_connected: whether the client still is; None:
-        not known. Raises Refused: there is no such user any more.
+        peer_address, local_address: the two ends of the connection, "host:port".
+        user: from log_in(). It is looked up again, because the request may have waited since.
+        is_connected: returns whether the client is still connected; None if that can't be known.
+        Raises Refused if the user was removed or disabled.
         """
         node = self._node
-        now = node.users.get(user.name)
-        if now is None or not now.is_on:
+        current = node.users.get(user.name)
+        if current is None or not current.is_on:
             raise _unauthorized("the user was removed or turned off")
-        session = node.open_session(where, at, _no_push, lambda: None)
+        session = node.open_session(peer_address, local_address, _no_push, lambda: None)
         call = Call(node, self._committer, session, client, ack_headers.acks)
         session.close = call.end
         session.is_connected = is_connected or session.is_connected
-        node.logins.accept(session, now)
+        node.logins.accept(session, current)
         session.lib_name = OWN_CLIENT
         session.protocol = 3  # replies keep their types
         session.is_readonly = ack_headers.is_local
@@ -155,7 +169,7 @@ class Calls:
             node.close_session(session)
 
     def log_in(self, header: str | None) -> User:
-        """Who asks, by the header Authorization (Basic or Bearer). Raises Refused."""
+        """Return the user that an Authorization header (Basic or Bearer) names. Raises Refused."""
         logins = self._node.logins
         login = _login_in(header)
         if login is None:
@@ -164,13 +178,14 @@ class Calls:
             return self._node.users.default
         user = logins.find(*login)
         if user is None and not self._node.users.has(login[0]):
-            user = logins.find(b"default", login[1])  # Basic needs a name, a password does not
+            # Basic forces a client to send some name, even if it has only a password.
+            user = logins.find(b"default", login[1])
         if user is None:
             raise _unauthorized(WRONG)
         return user
 
     def check_permission(self, user: User, command: bytes) -> None:
-        """Refuse what a user may not ask, by the command that tells the same. Raises Refused."""
+        """Raise Refused unless `user` may run `command`."""
         row = self._node.rows.lookup(command)
         assert row is not None
         denied = user.denies(row, [command])
@@ -178,7 +193,10 @@ class Calls:
             raise Refused(403, "forbidden", no_permission(denied).partition(" ")[2])
 
     async def wait_committed(self, call: Call, reply: Any) -> None:
-        """Return once the reply may be told (C1). Raises Refused: it is an error, or in doubt."""
+        """Wait until everything that the call wrote or read is committed.
+
+        Raises Refused if the outcome is unknown, or if `reply` is an error.
+        """
         try:
             await self._committer.wait(call.position)
         except OutcomeUnknown as error:
@@ -186,7 +204,7 @@ class Calls:
         self.raise_for(reply)
 
     async def wait_for_position(self, ack_headers: AckHeaders) -> None:
-        """Return once the store holds the position that is asked for. Raises Refused."""
+        """Wait until the store has reached X-Marram-Min-Position, if given. Raises Refused."""
         if ack_headers.position is None:
             return
         epoch, sequence = ack_headers.position
@@ -203,18 +221,18 @@ class Calls:
             raise Refused(504, "behind", message)
 
     def raise_for(self, reply: Any) -> None:
-        """Raises Refused if a command was."""
+        """Raise Refused if `reply` is an error."""
         if isinstance(reply, ErrorReply):
             raise self.refusal_of(reply)
 
     def refusal_of(self, reply: ErrorReply) -> Refused:
-        """What a command's error is to HTTP and gRPC."""
+        """Translate a command's error for HTTP and gRPC."""
         word = "OOM" if reply.is_full else reply.code
         status, code = _STATUS.get(word, (400, "bad_request"))
         fields: dict[str, Any] = {}
         headers: dict[str, str] = {}
         primary = self._leader_for(reply)
-        known = reply.code == "ERR" or reply.code in _STATUS  # it is told by another word
+        known = reply.code == "ERR" or reply.code in _STATUS  # `code` replaces the first word
         message = reply.text.partition(" ")[2] if known else reply.text
         if reply.code in ("READONLY", "MOVED") and primary:
             status, fields, headers = 421, {"primary": primary}, {PRIMARY: primary}
@@ -228,13 +246,13 @@ class Calls:
         return row is not None and "readonly" in row.flags
 
     def keys_of(self, args: list[bytes]) -> list[bytes]:
-        """The keys a command names."""
+        """Return the keys among a command's arguments; none if the command is invalid."""
         row = self._node.rows.lookup(args[0])
         fits = row is not None and row.accepts(len(args))
         return [args[at] for at in row.key_indexes(args)] if row is not None and fits else []
 
     def _leader_for(self, reply: ErrorReply) -> str | None:
-        """Where the server is that would have done it, by this door's protocol."""
+        """Return the address, for this protocol, of the server to redirect to; None if unknown."""
         replication = self._node.replication
         if reply.code == "MOVED" and replication.membership is not None:
             shard, slot = replication.membership.shard, int(reply.text.split(" ")[1])
@@ -249,7 +267,7 @@ def _unauthorized(message: str) -> Refused:
 
 
 def _login_in(header: str | None) -> tuple[bytes, bytes] | None:
-    """(name, password) in an Authorization header, or None. A password alone is default's."""
+    """Return (name, password) of an Authorization header, or None. No name means "default"."""
     if header is None:
         return None
     scheme, _, text = header.partition(" ")
@@ -274,7 +292,7 @@ def _ended() -> Refused:
 
 
 def _reply_of(deferred: Deferred) -> asyncio.Future[Any]:
-    """The reply of a deferred command, once it is there."""
+    """Return a future for the reply of a deferred command."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
     def done(reply: object) -> None:

@@ -1,14 +1,13 @@
-"""The page in the browser: the files of server/console, as they are.
+"""Serves the web console: the files of server/console, unchanged.
 
-Owns which files there are, and with what headers they leave; everything that the page shows it asks
-of the API (http.py), as anybody may.
+The console has no routes of its own for data. It uses the HTTP API like any other client.
 
-G1  only what the folder held when it was read is served: a name is looked up among those, and never
-    becomes a path.
-G2  the browser runs no script and no style but these files, sends nothing elsewhere, and makes no
-    markup of text.
+* The folder is read once, and a request's file name is only looked up among those files. It never
+  becomes a path.
+* The Content-Security-Policy lets the browser run no script or style but these files, connect to
+  no other server, and turn no text into markup.
 
-Threading: the event loop's.
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -22,14 +21,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from starlette.requests import Request
 from starlette.responses import Response
 
+from marram.server.listeners.http.route import ERROR, Routes
 from marram.server.listeners.refused import Refused
 
 if TYPE_CHECKING:
     from marram.server.listeners.http.app import Api
 
+routes: Final = Routes()
+
 START: Final = "index.html"
 
-_KINDS: Final = {
+_MEDIA_TYPES: Final = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
     "js": "text/javascript; charset=utf-8",
@@ -47,49 +49,57 @@ _HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
     "Vary": "Accept-Encoding",
-    # Ask each time whether it is still the same: files of two versions would not fit together.
+    # Revalidate on every use: files of two versions of marram would not work together.
     "Cache-Control": "no-cache",
 }
 
 
 class _File(NamedTuple):
-    kind: str
-    tag: str
+    media_type: str
+    etag: str
     plain: bytes
-    packed: bytes
+    gzipped: bytes
 
 
-async def get_page(api: Api, request: Request) -> Response:
-    """The page."""
+@routes.add(
+    "GET", "/", name="page", summary="Returns the web console.", is_public=True,
+    responses={200: ("The console's page.", "text/html")},
+)  # fmt: skip
+async def _get_page(api: Api, request: Request) -> Response:
     return _answer(request, START)
 
 
-async def get_page_file(api: Api, request: Request) -> Response:
-    """A file of the page."""
+@routes.add(
+    "GET", "/page/{file}", name="page_file", summary="Returns a file of the web console.",
+    is_public=True,
+    parameters=[{"name": "file", "in": "path", "required": True, "schema": {"type": "string"}}],
+    responses={200: ("The file.", "text/*"), 404: ("There is no such file.", ERROR)},
+)  # fmt: skip
+async def _get_page_file(api: Api, request: Request) -> Response:
     return _answer(request, request.path_params["file"])
 
 
 def _answer(request: Request, name: str) -> Response:
     file = _files().get(name)
     if file is None:
-        raise Refused(404, "no_such_route", "the page has no such file")
-    headers = {**_HEADERS, "ETag": file.tag}
-    if file.tag in request.headers.get("if-none-match", ""):
+        raise Refused(404, "no_such_route", "the web console has no such file")
+    headers = {**_HEADERS, "ETag": file.etag}
+    if file.etag in request.headers.get("if-none-match", ""):
         return Response(status_code=304, headers=headers)
     if "gzip" not in request.headers.get("accept-encoding", ""):
-        return Response(file.plain, headers=headers, media_type=file.kind)
+        return Response(file.plain, headers=headers, media_type=file.media_type)
     headers["Content-Encoding"] = "gzip"
-    return Response(file.packed, headers=headers, media_type=file.kind)
+    return Response(file.gzipped, headers=headers, media_type=file.media_type)
 
 
 @cache
 def _files() -> dict[str, _File]:
-    """All files by name (G1); read when the first one is asked for."""
+    """Return all files by name. They are read at the first request for one."""
     found = {}
     for entry in files("marram.server").joinpath("console").iterdir():
-        kind = _KINDS.get(entry.name.rpartition(".")[2])
-        if kind is not None and entry.is_file():
+        media_type = _MEDIA_TYPES.get(entry.name.rpartition(".")[2])
+        if media_type is not None and entry.is_file():
             data = entry.read_bytes()
-            tag = f'"{hashlib.sha256(data).hexdigest()[:20]}"'
-            found[entry.name] = _File(kind, tag, data, gzip.compress(data, mtime=0))
+            etag = f'"{hashlib.sha256(data).hexdigest()[:20]}"'
+            found[entry.name] = _File(media_type, etag, data, gzip.compress(data, mtime=0))
     return found

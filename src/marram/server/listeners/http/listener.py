@@ -39,7 +39,7 @@ from marram.server.tls import Tls
 
 _logger = logging.getLogger("marram.server")
 
-SILENT: Final = "marram.silent"
+CLIENT_EOF: Final = "marram.client_eof"
 """In a request's scope: an event, set once the client sends no more."""
 
 CONNECTED: Final = "marram.connected"
@@ -109,7 +109,7 @@ class _Connection(HttpToolsProtocol):
         super().connection_made(transport)
         self.parser = _Parser(self)
         self._refusal = (400, "bad_request", "this is not an HTTP request")
-        self._silent = asyncio.Event()  # the client sends no more: it left, or only waits
+        self._eof = asyncio.Event()  # the client sends no more: it left, or only waits
         self._is_connected = partial(is_connected, transport)
         self._waited_s = 0
         self._untaken = 0  # bytes of answers that the client had not taken a second ago
@@ -135,12 +135,12 @@ class _Connection(HttpToolsProtocol):
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """The client sends no more. One that waits for its answer still gets it."""
-        self._silent.set()
+        self._eof.set()
         return self.cycle is not None and not (self.cycle.response_complete or self._is_ending)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """It is over, for all requests that are not answered: uvicorn tells the newest one only."""
-        self._silent.set()
+        self._eof.set()
         for cycle in self._asked:
             cycle.disconnected = not cycle.response_complete
             cycle.message_event.set()
@@ -152,7 +152,7 @@ class _Connection(HttpToolsProtocol):
         self._headers_seen = self._header_bytes = 0
         self._is_whole = False
         super().on_message_begin()
-        self.scope[SILENT] = self._silent  # type: ignore[typeddict-unknown-key]
+        self.scope[CLIENT_EOF] = self._eof  # type: ignore[typeddict-unknown-key]
         self.scope[CONNECTED] = self._is_connected  # type: ignore[typeddict-unknown-key]
 
     def on_url(self, url: bytes) -> None:
@@ -207,7 +207,7 @@ class _Connection(HttpToolsProtocol):
         else:
             super().on_response_complete()
             is_answered = self.cycle is None or self.cycle.response_complete
-            if self._silent.is_set() and is_answered and not self.transport.is_closing():
+            if self._eof.is_set() and is_answered and not self.transport.is_closing():
                 self.transport.close()
 
     def end(self) -> None:

@@ -1,11 +1,13 @@
-"""What a request's target says: the key in its path, the parameters in its query.
+"""Parses a request's URL: the key in its path, and its query parameters.
 
-Owns decoding: once, strictly, to bytes; not bodies (http_json.py), not routes (http.py).
+Both are percent-decoded exactly once, strictly, to bytes.
 
-Y1  a key is the one path segment after /v1/kv/; %2F, %00 and .. in it are bytes like others.
-Y2  an unknown or repeated parameter is refused; nothing is ignored.
-Y3  a cursor is opaque to clients, and checked like any other input.
+* A key is the one path segment after /v1/kv/. It may contain any bytes: %2F, %00 and .. are not
+  special.
+* A parameter that the route does not declare, or that is repeated, is refused. None is ignored.
+* A cursor is opaque to clients, and is validated like any other input.
 
+Not here: request bodies (bodies.py).
 Threading: pure functions.
 """
 
@@ -24,6 +26,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key
 from marram.foundation.coding.prefix import prefix_range
 from marram.server.listeners.http.bodies import ENCODINGS, Limits, decode_base64
+from marram.server.listeners.http.route import query_parameter
 from marram.server.listeners.refused import bad_request
 from marram.server.logs import shown
 
@@ -31,12 +34,19 @@ KV_PREFIX: Final = b"/v1/kv/"
 DEFAULT_LIMIT: Final = 100
 MAX_LIMIT: Final = 1000
 
-RANGE_PARAMETERS: Final = (
-    "prefix", "start", "end", "prefix_base64", "start_base64", "end_base64",
-    "limit", "reverse", "cursor", "encoding",
-)  # fmt: skip
+KEY_PARAMETER: Final = {
+    "name": "key",
+    "in": "path",
+    "required": True,
+    "description": "The key: one path segment, percent-decoded once to bytes.",
+    "schema": {"type": "string", "minLength": 1},
+}
+"""Declares what read_key() parses."""
 
-WATCH_PARAMETERS: Final = ("prefix", "prefix_base64", "after", "snapshot", "encoding")
+ENCODING_PARAMETER: Final = query_parameter(
+    "encoding", "How values are encoded in the response.", enum=list(ENCODINGS), default="base64"
+)
+"""Declares what read_encoding() parses."""
 
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _FORWARD: Final = b"f"
@@ -45,7 +55,7 @@ _BACKWARD: Final = b"b"
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """A page of GET /v1/kv: keys of [start, stop), stop None for no bound; at most `limit`."""
+    """A page of GET /v1/kv: at most `limit` keys of [start, stop). stop: None for no bound."""
 
     start: bytes
     stop: bytes | None
@@ -59,19 +69,22 @@ class Range:
         return self.stop is not None and self.stop <= self.start
 
     def after(self, last: bytes) -> Range:
-        """What is left once `last` was the last key given."""
+        """Return the rest of the range, after a page that ended with the key `last`."""
         if self.reverse:
             return replace(self, stop=last)
         return replace(self, start=last + b"\0")
 
     def cursor(self) -> str:
-        """Names this rest of a range, for the request of the next page."""
+        """Return the cursor with which a client requests this range as its next page."""
         raw = _BACKWARD + (self.stop or b"") if self.reverse else _FORWARD + self.start
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
 
 class WatchQuery(NamedTuple):
-    """What GET /v1/watch asks for. after: a position, or ""; snapshot: begin with all there is."""
+    """The parameters of GET /v1/watch.
+
+    after: the position to resume after, or "". snapshot: begin with a copy of the existing keys.
+    """
 
     prefix: bytes
     after: str
@@ -79,67 +92,12 @@ class WatchQuery(NamedTuple):
     encoding: str
 
 
-def read_watch_query(request: Request) -> WatchQuery:
-    """The parameters of GET /v1/watch. Raises Refused."""
-    given = _parameters(request, WATCH_PARAMETERS)
-    after = given.get("after", b"").decode("latin-1")
-    prefix = _bytes(given, "prefix") or b""
-    return WatchQuery(prefix, after, _switch(given, "snapshot"), _encoding(given))
+def read_query(request: Request) -> dict[str, bytes]:
+    """Return the query parameters by name, decoded.
 
-
-def read_key(request: Request, limits: Limits) -> bytes:
-    """The key in the path of /v1/kv/{key} (Y1). Raises Refused."""
-    path: bytes = request.scope["raw_path"]
-    segment = path[len(KV_PREFIX) :]
-    if b"/" in segment:
-        raise bad_request("a key is one path segment; write / in a key as %2F")
-    try:
-        return check_key(_decode(segment), limits.max_key_bytes)
-    except InvalidArgument as error:
-        raise bad_request(str(error)) from None
-
-
-def read_encoding(request: Request) -> str:
-    """The parameter of GET /v1/kv/{key}: how to give the value. Raises Refused."""
-    return _encoding(_parameters(request, ("encoding",)))
-
-
-def read_after(request: Request) -> int:
-    """The parameter of GET /v1/recent: a time, milliseconds since 1970. Raises Refused."""
-    text = _parameters(request, ("after",)).get("after", b"0")
-    if not text.isdigit() or len(text) > 18:
-        raise bad_request("'after' must be a time, in milliseconds since 1970")
-    return int(text)
-
-
-def read_no_parameters(request: Request) -> None:
-    """Refuse parameters where there are none (Y2). Raises Refused."""
-    _parameters(request, ())
-
-
-def read_range(request: Request) -> Range:
-    """The parameters of GET /v1/kv. Raises Refused."""
-    given = _parameters(request, RANGE_PARAMETERS)
-    reverse = _switch(given, "reverse")
-    prefix = _bytes(given, "prefix") or b""
-    start, stop = prefix_range(prefix, _bytes(given, "start"), _bytes(given, "end") or None)
-    wanted = Range(start, stop, _limit(given), reverse, _encoding(given))
-    cursor = given.get("cursor")
-    if not cursor:
-        return wanted
-    place = _cursor_place(cursor, reverse)
-    if reverse:
-        if stop is None or place < stop:
-            wanted = replace(wanted, stop=place)
-    elif place > start:
-        wanted = replace(wanted, start=place)
-    return wanted
-
-
-# -- private ---------------------------------------------------------------------------------------
-
-
-def _parameters(request: Request, known: tuple[str, ...]) -> dict[str, bytes]:
+    Raises Refused if one is repeated, or is not declared by the request's route.
+    """
+    known: list[str] = request.state.query_names
     query: bytes = request.scope["query_string"]
     given: dict[str, bytes] = {}
     for pair in query.split(b"&") if query else ():
@@ -154,6 +112,61 @@ def _parameters(request: Request, known: tuple[str, ...]) -> dict[str, bytes]:
     return given
 
 
+def read_watch_query(request: Request) -> WatchQuery:
+    """Parse the parameters of GET /v1/watch. Raises Refused."""
+    given = read_query(request)
+    after = given.get("after", b"").decode("latin-1")
+    prefix = _bytes(given, "prefix") or b""
+    return WatchQuery(prefix, after, _switch(given, "snapshot"), _encoding(given))
+
+
+def read_key(request: Request, limits: Limits) -> bytes:
+    """Return the key in the path /v1/kv/{key}. Raises Refused."""
+    path: bytes = request.scope["raw_path"]
+    segment = path[len(KV_PREFIX) :]
+    if b"/" in segment:
+        raise bad_request("a key is one path segment; write / in a key as %2F")
+    try:
+        return check_key(_decode(segment), limits.max_key_bytes)
+    except InvalidArgument as error:
+        raise bad_request(str(error)) from None
+
+
+def read_encoding(request: Request) -> str:
+    """Return the parameter `encoding`, which applies to the response's values. Raises Refused."""
+    return _encoding(read_query(request))
+
+
+def read_after(request: Request) -> int:
+    """Return `after` of GET /v1/recent: a time in milliseconds since 1970. Raises Refused."""
+    text = read_query(request).get("after", b"0")
+    if not text.isdigit() or len(text) > 18:
+        raise bad_request("'after' must be a time, in milliseconds since 1970")
+    return int(text)
+
+
+def read_range(request: Request) -> Range:
+    """Parse the parameters of GET /v1/kv. Raises Refused."""
+    given = read_query(request)
+    reverse = _switch(given, "reverse")
+    prefix = _bytes(given, "prefix") or b""
+    start, stop = prefix_range(prefix, _bytes(given, "start"), _bytes(given, "end") or None)
+    page = Range(start, stop, _limit(given), reverse, _encoding(given))
+    cursor = given.get("cursor")
+    if not cursor:
+        return page
+    bound = _cursor_bound(cursor, reverse)
+    if reverse:
+        if stop is None or bound < stop:
+            page = replace(page, stop=bound)
+    elif bound > start:
+        page = replace(page, start=bound)
+    return page
+
+
+# -- private ---------------------------------------------------------------------------------------
+
+
 def _decode(raw: bytes) -> bytes:
     if _BAD_ESCAPE.search(raw):
         raise bad_request("a % in a URL is followed by two hexadecimal digits; write %25 for %")
@@ -161,7 +174,7 @@ def _decode(raw: bytes) -> bytes:
 
 
 def _bytes(given: dict[str, bytes], name: str) -> bytes | None:
-    """A bound, as it is or by its _base64 name; None where neither is there."""
+    """Return the parameter `name`, or `name`_base64 decoded; None if neither is given."""
     encoded = given.get(name + "_base64")
     if encoded is None:
         return given.get(name)
@@ -191,7 +204,7 @@ def _encoding(given: dict[str, bytes]) -> str:
     return encoding
 
 
-def _cursor_place(cursor: bytes, reverse: bool) -> bytes:
+def _cursor_bound(cursor: bytes, reverse: bool) -> bytes:
     try:
         raw = base64.b64decode(cursor + b"=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError):

@@ -1,10 +1,13 @@
-"""Replies of commands as JSON that keeps their types (POST /v1/command).
+"""JSON responses, and command replies as JSON that keeps their types (for POST /v1/command).
 
-    text            a string, if it is UTF-8, else {"base64": "..."}
-    numbers, null, true, false, arrays   themselves; {"double": "inf"} where JSON has no such number
-    {"map": [[key, value], ...]}   {"set": [...]}   {"error": {"code": "...", "message": "..."}}
+    bytes                          a string if they are UTF-8, else {"base64": "..."}
+    null, true, false, an array    itself
+    a number                       itself, or {"double": "inf"} if JSON has no such number
+    a map                          {"map": [[key, value], ...]}
+    a set                          {"set": [...]}
+    an error                       {"error": {"code": "...", "message": "..."}}
 
-An object therefore has one member, and that says what it is.
+So every object has exactly one member, whose name is the reply's type.
 
 Threading: pure functions.
 """
@@ -12,9 +15,12 @@ Threading: pure functions.
 from __future__ import annotations
 
 import base64
+import json
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
+
+from starlette.responses import Response
 
 from marram.foundation.native.bulks import Bulks
 from marram.foundation.protocol.replies import (
@@ -32,9 +38,30 @@ from marram.foundation.protocol.replies import (
 )
 from marram.server.listeners.refused import Refused
 
+JSON: Final = "application/json"
+POSITION_HEADER: Final = "X-Marram-Position"
+SAFE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
+"""Keep a response out of caches, and browsers from guessing its type."""
+
+
+def json_response(
+    body: dict[str, Any], status: int = 200, headers: dict[str, str] | None = None
+) -> Response:
+    """Return a response with `body` as JSON."""
+    headers = {**SAFE_HEADERS, **(headers or {})}
+    return Response(json.dumps(body).encode(), status, headers=headers, media_type=JSON)
+
+
+def error_response(error: Refused) -> Response:
+    """Return the response to a refused request."""
+    return json_response(error_members(error), error.status, error.headers)
+
 
 def json_of(reply: Any, explain: Callable[[ErrorReply], Refused]) -> Any:
-    """A reply (protocol/replies.py) as values for json.dumps(). explain: what an error is here."""
+    """Return a reply (protocol/replies.py) as values for json.dumps().
+
+    explain: translates a command's error into HTTP's code and message.
+    """
 
     def all_of(items: Any) -> list[Any]:
         return [json_of(item, explain) for item in items]
@@ -72,7 +99,7 @@ def json_of(reply: Any, explain: Callable[[ErrorReply], Refused]) -> Any:
 
 
 def error_members(error: Refused) -> dict[str, Any]:
-    """The member "error" of an answer."""
+    """Return the JSON object that describes an error."""
     return {"error": {"code": error.code, "message": error.message, **error.fields}}
 
 

@@ -3,10 +3,11 @@
     id: 1-42
     data: {"kind": "put", "key": "k", "value": "dg==", "encoding": "base64", "deadline_ms": 0}
 
-Owns how an event is written. A client that comes back names the last id it had (Last-Event-ID), and
-goes on behind it; an id without data moves it on where nothing was to be told.
+A client that reconnects sends the last id that it received (Last-Event-ID), and resumes after it.
+An id without data advances the client's position when there was no event for it.
 
-Threading: the event loop's.
+Not here: reading the changes (listeners/feed.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -23,45 +24,63 @@ from starlette.types import Receive, Scope, Send
 from marram.foundation.coding.event import Event, read_feed_position
 from marram.server.listeners.feed import Changes, read_changes
 from marram.server.listeners.http.bodies import key_members, value_members
-from marram.server.listeners.http.query import WatchQuery, read_watch_query
+from marram.server.listeners.http.query import ENCODING_PARAMETER, WatchQuery, read_watch_query
+from marram.server.listeners.http.replies import SAFE_HEADERS, error_members
+from marram.server.listeners.http.route import ERROR, Routes, header_parameter, query_parameter
 from marram.server.listeners.refused import Refused, bad_request
 
 if TYPE_CHECKING:
     from marram.server.listeners.http.app import Api
 
-_HEADERS: Final = {
-    "Cache-Control": "no-store",
-    "X-Content-Type-Options": "nosniff",
-    "X-Accel-Buffering": "no",  # of nginx, which would hold events back
-}
+routes: Final = Routes()
+
+_HEADERS: Final = {**SAFE_HEADERS, "X-Accel-Buffering": "no"}  # nginx would buffer the events
 _RETRY_MS: Final = 1000
 
 
-async def get_watch(api: Api, request: Request) -> Response:
-    """Changes as they are committed."""
-    wanted = read_watch_query(request)
-    after = request.headers.get("last-event-id") or wanted.after
+@routes.add(
+    "GET", "/v1/watch", name="watch",
+    summary="Streams changes as they are committed, as server-sent events.",
+    parameters=[
+        query_parameter("prefix", "Only keys that begin with this."),
+        query_parameter("prefix_base64", "Like prefix, for any bytes.", contentEncoding="base64"),
+        query_parameter("after", "The position to resume after; without it, from now on."),
+        query_parameter(
+            "snapshot", "Begin with all existing keys, if there is no position to resume after.",
+            type="boolean", default=False,
+        ),
+        ENCODING_PARAMETER,
+        header_parameter("Last-Event-ID", "Like after, which it overrides."),
+    ],
+    responses={
+        200: ("Events; their ids are positions.", "text/event-stream"),
+        410: ("The log does not continue from that position.", ERROR),
+    },
+)  # fmt: skip
+async def _get_watch(api: Api, request: Request) -> Response:
+    query = read_watch_query(request)
+    after = request.headers.get("last-event-id") or query.after
     if after:
         try:
             read_feed_position(after)
         except ValueError as error:
             raise bad_request(str(error)) from None
-    stream = _stream(api, request, wanted, after)
-    first = await anext(stream)  # what is refused gets its status
+    stream = _stream(api, request, query, after)
+    first = await anext(stream)  # before the headers are sent, an error can still get its status
     if request.method == "HEAD":
-        await stream.aclose()  # nothing would be sent, and so nobody notice that the client left
+        await stream.aclose()  # nothing would be sent, so a disconnect would never be noticed
     return _Events(first, stream)
 
 
 class _Events(StreamingResponse):
-    """An answer that goes on. Its session ends with it, not when Python finds the stream."""
+    """A streaming response that closes its session when it ends, not at garbage collection."""
 
     def __init__(self, first: str, stream: AsyncGenerator[str, None]) -> None:
         super().__init__(_all(first, stream), media_type="text/event-stream", headers=_HEADERS)
         self._stream = stream
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """starlette's."""
+        """Send the response (ASGI)."""
         async with aclosing(self._stream):
             await super().__call__(scope, receive, send)
 
@@ -73,22 +92,21 @@ async def _all(first: str, stream: AsyncIterator[str]) -> AsyncIterator[str]:
 
 
 async def _stream(
-    api: Api, request: Request, wanted: WatchQuery, after: str
+    api: Api, request: Request, query: WatchQuery, after: str
 ) -> AsyncGenerator[str, None]:
-    """The text, a piece for each answer. Raises Refused before the first."""
+    """Yield the response's text, one piece for each Changes. Raises Refused before the first."""
     has_begun = False
     with api.open(request) as call:
-        feed = read_changes(api.calls, call, wanted.prefix, after, snapshot=wanted.snapshot)
+        feed = read_changes(api.calls, call, query.prefix, after, snapshot=query.snapshot)
         try:
             async for changes in feed:
-                text = _text_of(changes, wanted.encoding)
+                text = _text_of(changes, query.encoding)
                 yield text if has_begun else f"retry: {_RETRY_MS}\n\n{text}"
                 has_begun = True
         except Refused as error:
             if not has_begun:
                 raise
-            body = {"error": {"code": error.code, "message": error.message, **error.fields}}
-            yield f"event: error\ndata: {json.dumps(body)}\n\n"
+            yield f"event: error\ndata: {json.dumps(error_members(error))}\n\n"
 
 
 def _text_of(changes: Changes, encoding: str) -> str:
@@ -102,7 +120,7 @@ def _text_of(changes: Changes, encoding: str) -> str:
 
 
 def _members(event: Event, encoding: str) -> dict[str, Any]:
-    """An event as JSON has it."""
+    """Return an event as a JSON object."""
     kind, key, value, number, _, type_ = event
     members: dict[str, Any] = {"kind": kind}
     if kind == "delete_range":

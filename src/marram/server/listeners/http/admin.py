@@ -1,0 +1,159 @@
+"""The routes for operators: health checks, statistics, maintenance, and the OpenAPI document.
+
+Not here: collecting the statistics (server/app.py, metrics.py, server/recent.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from marram.server.listeners.http.openapi import document
+from marram.server.listeners.http.query import read_after
+from marram.server.listeners.http.replies import SAFE_HEADERS, json_response
+from marram.server.listeners.http.route import (
+    DONE,
+    ERROR,
+    OK,
+    Body,
+    NamedSchema,
+    Routes,
+    closed_object,
+    query_parameter,
+)
+from marram.server.listeners.refused import Refused
+from marram.server.recent import COLUMNS, EVERY_S
+
+if TYPE_CHECKING:
+    from marram.server.listeners.http.app import Api
+
+routes: Final = Routes()
+
+
+# -- health checks ---------------------------------------------------------------------------------
+
+
+@routes.add(
+    "GET", "/livez", name="livez", summary="Checks that the process is alive.", is_public=True,
+    responses={200: ("It is.", OK)},
+)  # fmt: skip
+@routes.add(
+    "GET", "/v1/health", name="health", summary="Checks that the server is alive.", is_public=True,
+    responses={200: ("It is.", OK)},
+)  # fmt: skip
+async def _get_health(api: Api, request: Request) -> Response:
+    return json_response({"ok": True})
+
+
+@routes.add(
+    "GET", "/readyz", name="readyz", summary="Checks that the server accepts requests.",
+    is_public=True,
+    responses={200: ("It does.", OK), 503: ("It does not; the message says why.", ERROR)},
+)  # fmt: skip
+async def _get_ready(api: Api, request: Request) -> Response:
+    why_not = api.ready()
+    if why_not is not None:
+        raise Refused(503, "not_ready", why_not)
+    return json_response({"ok": True})
+
+
+# -- statistics ------------------------------------------------------------------------------------
+
+
+@routes.add(
+    "GET", "/v1/stats", name="stats", summary="Returns statistics of the store and the server.",
+    permission=b"info", lists_ack_headers=False,
+    responses={200: ("Statistics.", {"type": "object"})},
+)  # fmt: skip
+async def _get_stats(api: Api, request: Request) -> Response:
+    return json_response(api.figures())
+
+
+_SAMPLES: Final = {
+    name: {"type": "array", "items": {"type": ["number", "null"]}, "description": meaning}
+    for name, meaning in COLUMNS.items()
+}
+_RECENT: Final = closed_object(
+    {"every_s": {"const": EVERY_S}, "samples": closed_object(_SAMPLES, *COLUMNS)},
+    "every_s",
+    "samples",
+)
+
+
+@routes.add(
+    "GET", "/v1/recent", name="recent",
+    summary="Returns rates, latencies and sizes of the last half hour.",
+    permission=b"info", lists_ack_headers=False,
+    parameters=[
+        query_parameter("after", "Only samples after this time, ms since 1970.", type="integer"),
+    ],
+    responses={200: ("Samples, the oldest first.", NamedSchema("Recent", _RECENT))},
+)  # fmt: skip
+async def _get_recent(api: Api, request: Request) -> Response:
+    return json_response({"every_s": EVERY_S, "samples": api.recent.since(read_after(request))})
+
+
+@routes.add(
+    "GET", "/metrics", name="metrics", summary="Returns metrics in Prometheus's text format.",
+    permission=b"info", lists_ack_headers=False,
+    responses={200: ("Metrics.", "text/plain")},
+)  # fmt: skip
+async def _get_metrics(api: Api, request: Request) -> Response:
+    media_type = "text/plain; version=0.0.4; charset=utf-8"
+    return Response(api.metrics(), headers=SAFE_HEADERS, media_type=media_type)
+
+
+# -- maintenance -----------------------------------------------------------------------------------
+
+_NO_ARGUMENTS: Final = Body({"type": "object", "maxProperties": 0}, is_required=False)
+
+
+@routes.add(
+    "POST", "/v1/checkpoint", name="checkpoint",
+    summary="Writes a checkpoint and drops the log before it.", writes=True,
+    body=_NO_ARGUMENTS,
+    responses={200: DONE},
+)  # fmt: skip
+async def _post_checkpoint(api: Api, request: Request) -> Response:
+    await api.read_no_body(request)
+    await api.run(request, b"CHECKPOINT")
+    return json_response({"ok": True})
+
+
+_COMPACTED: Final = closed_object(
+    {
+        "ok": {"const": True},
+        "engine": {"type": "string"},
+        "message": {"type": "string", "description": "What was done, for people."},
+    },
+    "ok",
+    "engine",
+)
+
+
+@routes.add(
+    "POST", "/v1/compact", name="compact",
+    summary="Compacts the store: drops deleted and overwritten data from its tables. A store "
+    "without tables writes a checkpoint.",
+    writes=True,
+    body=_NO_ARGUMENTS,
+    responses={200: ("Done.", NamedSchema("Compacted", _COMPACTED))},
+)  # fmt: skip
+async def _post_compact(api: Api, request: Request) -> Response:
+    await api.read_no_body(request)
+    reply, _ = await api.run(request, b"COMPACT")
+    return json_response({"ok": True, "engine": api.store.engine.name, "message": reply.text})
+
+
+# -- the API's description -------------------------------------------------------------------------
+
+
+@routes.add(
+    "GET", "/openapi.json", name="openapi", summary="Describes this API.", lists_ack_headers=False,
+    responses={200: ("This document.", {"type": "object"})},
+)  # fmt: skip
+async def _get_openapi(api: Api, request: Request) -> Response:
+    return json_response(document(api.routes))

@@ -1,0 +1,143 @@
+"""POST /v1/command: runs any Redis command, or several in a row.
+
+With "checks", the commands are an optimistic transaction: they run only if some read-only commands
+still reply what the client saw before.
+
+Not here: parsing the body (bodies.py), and replies as JSON (replies.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import TYPE_CHECKING, Any, Final
+
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+
+from marram.foundation.protocol.replies import NULL_ARRAY
+from marram.server.listeners.calls import Call, Calls
+from marram.server.listeners.http.bodies import Commands, read_commands
+from marram.server.listeners.http.listener import CLIENT_EOF
+from marram.server.listeners.http.replies import json_of, json_response
+from marram.server.listeners.http.route import CHECK_FAILED, Body, NamedSchema, Routes
+from marram.server.listeners.refused import Refused, bad_request
+
+if TYPE_CHECKING:
+    from marram.server.listeners.http.app import Api
+
+routes: Final = Routes()
+
+_STREAMING: Final = {b"subscribe", b"psubscribe", b"ssubscribe", b"monitor", b"sync", b"psync"}
+_ENDS_TRANSACTION: Final = {b"exec", b"discard", b"reset", b"quit"}
+
+_COMMAND: Final = {
+    "type": "array",
+    "minItems": 1,
+    "items": {
+        "oneOf": [
+            {"type": "string"},
+            {"type": "integer"},
+            {"type": "object", "properties": {"base64": {"type": "string"}}},
+        ]
+    },
+    "description": "A command's name and its arguments.",
+}
+_REPLY: Final = {
+    "description": "A command's reply: text, a number, null, true, false or an array; or an "
+    "object whose only member names the type: base64, map, set, double or error."
+}
+_COMMANDS: Final = {
+    "type": "object",
+    "properties": {
+        "command": _COMMAND,
+        "commands": {"type": "array", "items": _COMMAND},
+        "checks": {
+            "type": "array",
+            "description": "Read-only commands, with the replies they must give for any to run.",
+            "items": {
+                "type": "object",
+                "required": ["command", "reply"],
+                "properties": {"command": _COMMAND, "reply": _REPLY},
+            },
+        },
+        "database": {"type": "integer", "minimum": 0, "default": 0},
+    },
+    "oneOf": [{"required": ["command"]}, {"required": ["commands"]}],
+}
+_REPLIES: Final = {
+    "type": "object",
+    "properties": {"reply": _REPLY, "replies": {"type": "array", "items": _REPLY}},
+}
+
+
+@routes.add(
+    "POST", "/v1/command", name="command", summary="Runs any Redis command, or several in a row.",
+    writes=True,
+    body=Body(NamedSchema("Commands", _COMMANDS)),
+    responses={200: ("The replies.", NamedSchema("Replies", _REPLIES)), 409: CHECK_FAILED},
+)  # fmt: skip
+async def _post_command(api: Api, request: Request) -> Response:
+    calls = api.calls
+    body = read_commands(await api.read_body(request), api.limits)
+    for args in [*body.commands, *[check.command for check in body.checks]]:
+        if args[0].lower() in _STREAMING:
+            name = args[0].decode().upper()
+            raise bad_request(f"{name} streams its replies: use GET /v1/watch, or Redis's protocol")
+    with api.open(request) as call:
+        if body.database:
+            (selected,) = await call.execute([b"SELECT", b"%d" % body.database])
+            calls.raise_for(selected)
+        work = _run_checked(calls, call, body) if body.checks else call.execute(*body.commands)
+        replies = await _until_disconnect(request, work)
+    await calls.wait_committed(call, replies[0] if body.is_one else None)
+    values = [json_of(reply, calls.refusal_of) for reply in replies]
+    members = {"reply": values[0]} if body.is_one else {"replies": values}
+    return json_response(members, headers=api.position_header(call.position or api.store.committed))
+
+
+async def _run_checked(calls: Calls, call: Call, body: Commands) -> list[Any]:
+    """Run the commands as one transaction if all checks pass; return their replies.
+
+    Raises Refused.
+    """
+    reads = [check.command for check in body.checks]
+    for at, args in enumerate(reads):
+        if not calls.is_read_only(args):
+            raise bad_request(f"checks[{at}]: a check is a command that only reads")
+    for at, args in enumerate(body.commands):
+        if args[0].lower() in _ENDS_TRANSACTION:
+            raise bad_request(f"commands[{at}]: with 'checks' the commands are one transaction")
+    keys = list(dict.fromkeys(key for args in reads for key in calls.keys_of(args)))
+    watched, *found = await call.execute([b"WATCH", *keys] if keys else [b"PING"], *reads)
+    calls.raise_for(watched)
+    for at, (check, reply) in enumerate(zip(body.checks, found, strict=True)):
+        calls.raise_for(reply)
+        if json_of(reply, calls.refusal_of) != check.reply:
+            await calls.wait_committed(call, reply)  # the error reveals something about the data
+            message = f"checks[{at}] does not hold; nothing was changed"
+            raise Refused(409, "check_failed", message, fields={"op": at})
+    _, *queued, replies = await call.execute([b"MULTI"], *body.commands, [b"EXEC"])
+    for reply in queued:
+        calls.raise_for(reply)
+    calls.raise_for(replies)
+    if replies is NULL_ARRAY:
+        raise Refused(409, "check_failed", "a key was changed meanwhile; nothing was changed")
+    return list(replies)
+
+
+async def _until_disconnect(request: Request, work: Coroutine[Any, Any, list[Any]]) -> list[Any]:
+    """Return the result of `work`, or cancel it if the client closes its end while it blocks.
+
+    Otherwise BLPOP would pop an element for a client that has left. Raises ClientDisconnect.
+    """
+    tasks = [asyncio.ensure_future(each) for each in (work, request.scope[CLIENT_EOF].wait())]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        if not tasks[0].done():
+            raise ClientDisconnect
+        return await tasks[0]
+    finally:
+        for task in tasks:
+            task.cancel()

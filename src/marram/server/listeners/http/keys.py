@@ -1,0 +1,218 @@
+"""The routes that read and write keys: /v1/kv and /v1/batch.
+
+Each one becomes a command that the node runs: GET, SET, DEL, SCANRANGE or COMMITIF.
+
+Not here: parsing the path and the query (query.py), or the bodies (bodies.py).
+Threading: the event loop's thread.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import TYPE_CHECKING, Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from marram.server.listeners.http.bodies import (
+    ENCODINGS,
+    key_members,
+    read_batch,
+    read_put,
+    text_of,
+    value_members,
+)
+from marram.server.listeners.http.query import (
+    DEFAULT_LIMIT,
+    ENCODING_PARAMETER,
+    KEY_PARAMETER,
+    MAX_LIMIT,
+    Range,
+    read_encoding,
+    read_key,
+    read_range,
+)
+from marram.server.listeners.http.replies import JSON, SAFE_HEADERS, json_response
+from marram.server.listeners.http.route import (
+    CHECK_FAILED,
+    DONE,
+    ERROR,
+    Body,
+    NamedSchema,
+    Routes,
+    closed_object,
+    query_parameter,
+)
+from marram.server.listeners.operations import OPS_MAX, Check, commitif
+from marram.server.listeners.refused import Refused
+
+if TYPE_CHECKING:
+    from marram.server.listeners.http.app import Api
+
+routes: Final = Routes()
+
+# Parts of the schemas below.
+_KEY: Final = {
+    "key": {"type": "string", "description": "The key, if it is UTF-8."},
+    "key_base64": {"type": "string", "contentEncoding": "base64"},
+}
+_EITHER_KEY: Final = {"oneOf": [{"required": ["key"]}, {"required": ["key_base64"]}]}
+_VALUE: Final = {
+    "value": {"type": "string", "description": "In the encoding that `encoding` names."},
+    "encoding": {"type": "string", "enum": list(ENCODINGS), "default": "base64"},
+}
+_TTL: Final = {"type": ["number", "null"], "exclusiveMinimum": 0, "description": "Seconds to live."}
+_ITEM: Final = NamedSchema("Item", closed_object(_KEY | _VALUE, "value", "encoding") | _EITHER_KEY)
+
+
+# -- one key ---------------------------------------------------------------------------------------
+
+
+@routes.add(
+    "GET", "/v1/kv/{key:path}", name="get", summary="Returns the value of a key.",
+    parameters=[KEY_PARAMETER, ENCODING_PARAMETER],
+    responses={200: ("The value.", _ITEM), 404: ("The key does not exist.", ERROR)},
+)  # fmt: skip
+async def _get_key(api: Api, request: Request) -> Response:
+    key = read_key(request, api.limits)
+    encoding = read_encoding(request)
+    value, _ = await api.run(request, b"GET", key)
+    if value is None:
+        raise Refused(404, "not_found", "the key is not in the store")
+    # The JSON is put together by hand: a value may be large, and base64 needs no escaping.
+    head = json.dumps(key_members(key)).encode()[:-1]
+    if encoding == "utf-8":
+        text = json.dumps(text_of(value)).encode()
+    else:
+        text = b'"' + base64.b64encode(value) + b'"'
+    body = head + b', "value": ' + text + b', "encoding": "' + encoding.encode() + b'"}'
+    return Response(body, media_type=JSON, headers=SAFE_HEADERS)
+
+
+@routes.add(
+    "PUT", "/v1/kv/{key:path}", name="put", summary="Stores a value.", writes=True,
+    parameters=[KEY_PARAMETER],
+    body=Body(NamedSchema("Put", closed_object({**_VALUE, "ttl": _TTL}, "value"))),
+    responses={200: DONE},
+)  # fmt: skip
+async def _put_key(api: Api, request: Request) -> Response:
+    key = read_key(request, api.limits)
+    put = read_put(await api.read_body(request), key, api.limits)
+    ttl = () if put.ttl_ms is None else (b"PX", b"%d" % put.ttl_ms)
+    _, position = await api.run(request, b"SET", key, put.value, *ttl)
+    return json_response({"ok": True}, headers=api.position_header(position))
+
+
+@routes.add(
+    "DELETE", "/v1/kv/{key:path}", name="delete", summary="Deletes a key, if it exists.",
+    writes=True,
+    parameters=[KEY_PARAMETER],
+    responses={200: DONE},
+)  # fmt: skip
+async def _delete_key(api: Api, request: Request) -> Response:
+    key = read_key(request, api.limits)
+    await api.read_no_body(request)
+    _, position = await api.run(request, b"DEL", key)
+    # If the key did not exist, nothing was written: name the newest committed position.
+    return json_response({"ok": True}, headers=api.position_header(position or api.store.committed))
+
+
+# -- a range of keys -------------------------------------------------------------------------------
+
+_PAGE: Final = closed_object(
+    {
+        "items": {"type": "array", "items": _ITEM, "maxItems": MAX_LIMIT},
+        "cursor": {"type": ["string", "null"], "description": "null on the last page."},
+    },
+    "items",
+    "cursor",
+)
+
+
+@routes.add(
+    "GET", "/v1/kv", name="scan", summary="Returns the keys and values of a range, page by page.",
+    parameters=[
+        query_parameter("prefix", "Only keys that begin with this."),
+        query_parameter("start", "Only keys from this one on."),
+        query_parameter("end", "Only keys before this one."),
+        query_parameter("prefix_base64", "Like prefix, for any bytes.", contentEncoding="base64"),
+        query_parameter("start_base64", "Like start, for any bytes.", contentEncoding="base64"),
+        query_parameter("end_base64", "Like end, for any bytes.", contentEncoding="base64"),
+        query_parameter(
+            "limit", "The most keys in a page.",
+            type="integer", minimum=1, maximum=MAX_LIMIT, default=DEFAULT_LIMIT,
+        ),
+        query_parameter("reverse", "The last key first.", type="boolean", default=False),
+        query_parameter("cursor", "From the previous page; the other parameters must not change."),
+        ENCODING_PARAMETER,
+    ],
+    responses={200: ("One page.", NamedSchema("Page", _PAGE))},
+)  # fmt: skip
+async def _get_range(api: Api, request: Request) -> Response:
+    page = read_range(request)
+    if page.empty:
+        return json_response({"items": [], "cursor": None})
+    cursor = None
+    with api.open(request) as call:
+        (flat,) = await call.execute(_scanrange(page, page.limit))
+        if isinstance(flat, list) and flat:
+            # A short page need not be the last one, so look for one more key right away.
+            rest = page.after(flat[-2])
+            more = [] if rest.empty else await call.execute(_scanrange(rest, 1))
+            cursor = rest.cursor() if more and more[0] else None
+    await api.calls.wait_committed(call, flat)
+    items = [
+        {**key_members(key), **value_members(value, page.encoding)}
+        for key, value in zip(flat[::2], flat[1::2], strict=True)
+    ]
+    return json_response({"items": items, "cursor": cursor})
+
+
+def _scanrange(page: Range, limit: int) -> list[bytes]:
+    args = [b"SCANRANGE", page.start, page.stop or b"", b"LIMIT", b"%d" % limit]
+    return [*args, b"REV"] if page.reverse else args
+
+
+# -- a batch ---------------------------------------------------------------------------------------
+
+_PUT: Final = closed_object({"op": {"const": "put"}, **_KEY, **_VALUE, "ttl": _TTL}, "op", "value")
+_DELETE: Final = closed_object({"op": {"const": "delete"}, **_KEY}, "op")
+_CHECK: Final = closed_object(
+    {"op": {"const": "check"}, **_KEY, **_VALUE, "exists": {"type": "boolean"}}, "op"
+)
+_OPERATION: Final = NamedSchema(
+    "Operation", {"oneOf": [each | _EITHER_KEY for each in (_PUT, _DELETE, _CHECK)]}
+)
+_OPS: Final = {"type": "array", "maxItems": OPS_MAX, "items": _OPERATION}
+
+
+@routes.add(
+    "POST", "/v1/batch", name="batch", summary="Checks and changes several keys atomically.",
+    writes=True,
+    body=Body(NamedSchema("Batch", closed_object({"ops": _OPS}, "ops"))),
+    responses={200: DONE, 409: CHECK_FAILED},
+)  # fmt: skip
+async def _post_batch(api: Api, request: Request) -> Response:
+    ops = read_batch(await api.read_body(request), api.limits)
+    if not ops:
+        return json_response({"ok": True}, headers=api.position_header(api.store.committed))
+    failed: int | None = None
+    with api.open(request) as call:
+        commit = commitif(ops, api.store.clock.wall_ms())
+        (reply,) = await call.execute(commit)
+        checks = [(at, op) for at, op in enumerate(ops) if isinstance(op, Check)]
+        while reply == 0 and failed is None:
+            # Run the checks one by one, to say which one failed. If they had to wait, other
+            # clients ran in between, and all checks may pass by now: then retry the batch.
+            verdicts = await call.execute(*[commitif([op], 0) for _, op in checks])
+            if 0 in verdicts:
+                failed = checks[verdicts.index(0)][0]
+            else:
+                (reply,) = await call.execute(commit)
+    await api.calls.wait_committed(call, reply)
+    if failed is not None:
+        message = f"ops[{failed}] does not hold; nothing was changed"
+        raise Refused(409, "check_failed", message, fields={"op": failed})
+    position = call.position or api.store.committed
+    return json_response({"ok": True}, headers=api.position_header(position))
