@@ -4,8 +4,10 @@
     kv = KVStub(channel)
     kv.Put(PutRequest(key=b"k", value=b"v"))
 
-marram_pb2*.py are generated: see CONTRIBUTING.md. The server's end is server/listeners/grpc.py. So
-is etcd_pb2.py, the messages that client/foreign/etcd.py exchanges with etcd.
+    marram.proto    the service's definition; server/listeners/grpc.py implements it
+    etcd.proto      the messages that api/client/foreign/etcd.py exchanges with etcd
+
+marram_pb2.py, marram_pb2_grpc.py and etcd_pb2.py are generated from these: see CONTRIBUTING.md.
 """
 
 from marram.grpc.marram_pb2 import (

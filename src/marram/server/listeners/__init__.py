@@ -1,11 +1,21 @@
-"""The protocols a server speaks: sockets around the one pipeline (server/node).
+"""The listeners: the sockets and protocols around the node (server/node), which runs all commands.
 
-resp.py is the way of nearly all requests, from socket to socket. connection.py is what it shares
-with frames (frames.py): replies that wait, limits, timeouts. presence.py asks the system whether a
-client is still connected. bystanders.py answers clients while a script takes long.
+RESP and the framed protocol have clients that stay connected:
 
-HTTP and gRPC have requests instead of clients: calls.py runs them, by what levels.py reads and
-operations.py names, and refused.py is how they are refused; feed.py is for those that do not end.
-http.py is the HTTP app, with http_*.py beside it, and openapi.py describes it; grpc.py is the
-service of marram.proto.
+    resp.py         RESP: the path of nearly all requests, from socket to socket
+    connection.py   what both protocols share: reply order, back-pressure, limits, timeouts
+    frames.py       the framed protocol; replicas and cluster nodes also connect through it
+    local.py        RESP on a Unix socket, for the owner of a shared directory
+    while_busy.py   answers other clients while a script blocks the event loop
+    presence.py     asks the kernel whether a client is still connected
+
+HTTP and gRPC have independent requests:
+
+    calls.py        runs a request's commands in a session of its own, and waits for the commit
+    refused.py      the exception that refuses a request
+    ack_headers.py  the headers that ask for replica acks or for fresh reads
+    operations.py   the checks, puts and deletes of a batch
+    feed.py         the change feed, for streaming responses
+    http/           the HTTP API and the web console
+    grpc.py         the service of marram.proto
 """

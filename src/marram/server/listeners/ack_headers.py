@@ -1,14 +1,14 @@
-"""What a request's headers ask of replicas: how fresh a read is, how many must have a write. With
-gRPC they are metadata.
+"""Parses the request headers about replicas: how fresh a read must be, and how safe a write.
 
-    X-Marram-Min-Position: 1-42      read a state that holds this position (a write's answer)
-    X-Marram-Acks: 2                 answer, and show anybody, only once so many replicas have it
-    X-Marram-Ack-Level: received     ... have applied it; disk, which is the default: durably
-    X-Marram-Consistency: local      read what this member of a group has, which may be old
-    X-Marram-Wait-Ms: 500            how long to wait for either; else the server's --ack-timeout-s
+In gRPC the same names are metadata.
 
-Owns the headers' syntax; what they mean is the node's (server/replication).
+    X-Marram-Min-Position: 1-42    wait until this server has this position (from a write's reply)
+    X-Marram-Acks: 2               acknowledge and show the write only once 2 replicas have it
+    X-Marram-Ack-Level: received   they must have applied it; or disk (the default): durably
+    X-Marram-Consistency: local    read from this node even if it is not the leader; may be stale
+    X-Marram-Wait-Ms: 500          how long to wait for position or acks; default: --ack-timeout-s
 
+Not here: the waiting itself (server/cluster).
 Threading: pure functions.
 """
 
@@ -29,7 +29,7 @@ CONSISTENCY: Final = "X-Marram-Consistency"
 PRIMARY: Final = "X-Marram-Primary"
 
 HeaderValues = Callable[[str], list[str]]
-"""All values of a header."""
+"""Returns all values that a request has for a header."""
 
 WAIT_MS_MAX: Final = 3_600_000
 _REPLICAS_MAX: Final = 1000
@@ -37,9 +37,10 @@ _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})", re.ASCII)
 
 
 class AckHeaders(NamedTuple):
-    """What the headers say. position: (epoch, sequence); wait_ms: 0 for the server's own limit.
+    """The parsed headers of one request.
 
-    is_local: a member of a group may answer though it does not lead.
+    position: (epoch, sequence) to wait for, or None. wait_ms: 0 for the server's own timeout.
+    is_local: a node that is not its shard's leader may answer.
     """
 
     position: tuple[int, int] | None
@@ -49,7 +50,7 @@ class AckHeaders(NamedTuple):
 
 
 def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
-    """The headers of a request; writes: whether it is one. Raises Refused."""
+    """Parse a request's headers. writes: whether it may change data. Raises Refused."""
     wait_ms = _number(values_of, WAIT_MS, WAIT_MS_MAX)
     replicas = _number(values_of, ACKS, _REPLICAS_MAX)
     level = _once(values_of, ACK_LEVEL)
@@ -58,8 +59,7 @@ def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
     if (replicas or level) and not writes:
         raise bad_request(f"{ACKS} is for writes; a read takes {MIN_POSITION}")
     if level and not replicas:
-        raise bad_request(f"{ACK_LEVEL} says what {ACKS} replicas have to have done, and there is "
-                          "none of the latter")  # fmt: skip
+        raise bad_request(f"{ACK_LEVEL} needs {ACKS}: it says what those replicas must have done")
     acks = AckWish(replicas, level != "received", wait_ms) if replicas else None
     text = _once(values_of, MIN_POSITION)
     position = None if text is None else read_position(text, MIN_POSITION)
@@ -70,7 +70,7 @@ def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
 
 
 def read_position(text: str, what: str) -> tuple[int, int]:
-    """(epoch, sequence). Raises Refused."""
+    """Parse "epoch-sequence". what: the field's name, for the error. Raises Refused."""
     match = _POSITION.fullmatch(text)
     if match is None:
         raise bad_request(f"{what} must be epoch-sequence, for instance 1-42")

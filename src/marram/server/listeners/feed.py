@@ -1,11 +1,11 @@
-"""The change feed for requests that do not end: HTTP's /v1/watch and gRPC's Watch.
+"""Reads the change feed for streaming responses: HTTP's /v1/watch and gRPC's Watch.
 
-Owns asking for the next changes; not how they are written.
+It runs CHANGES in a loop. The first CHANGES does not block, so that an invalid request is refused
+before anything was sent. Each further one runs only when the caller has consumed the previous
+reply, so a slow client costs the memory of one reply.
 
-F1  the first answer comes at once: what is refused is refused before anything was sent.
-F2  the next changes are asked for when the last ones were taken: a slow client costs one answer.
-
-Threading: the event loop's.
+Not here: the format of events on the wire (http/watch.py, listeners/grpc.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import Final, NamedTuple
 from marram.foundation.coding.event import Event, from_fields
 from marram.server.listeners.calls import Call, Calls
 
-_BLOCK_MS: Final = 10_000  # between two signs of life
+_BLOCK_MS: Final = 10_000  # an idle feed yields this often, as a keep-alive
 _COUNT: Final = 500
 
 
 class Changes(NamedTuple):
-    """position: what to go on after, "" within a first copy; events: what was told with it."""
+    """One reply of CHANGES. position: where to resume after it; "" during the initial snapshot."""
 
     position: str
     events: list[Event]
@@ -30,16 +30,17 @@ class Changes(NamedTuple):
 async def read_changes(
     calls: Calls, call: Call, prefix: bytes, after: str, *, snapshot: bool
 ) -> AsyncIterator[Changes]:
-    """Changes after a position, "" for from now on; until the server stops.
+    """Yield the changes after the position `after` ("" for from now on) until the server stops.
 
-    snapshot: begin with all there is, where there is no position or the log does not go on from it.
+    snapshot: begin with all existing keys if there is no position, or if the log does not continue
+    from it.
     Raises Refused.
     """
     cursor = after.encode() if after or snapshot else b"$"
     options = [b"PREFIX", prefix, b"COUNT", b"%d" % _COUNT]
     if snapshot:
         options.append(b"SNAPSHOT")
-    block: list[bytes] = []  # (F1)
+    block: list[bytes] = []  # the first CHANGES does not block
     while not calls.is_stopping:
         (reply,) = await call.execute([b"CHANGES", cursor, *options, *block])
         await calls.wait_committed(call, reply)

@@ -1,16 +1,18 @@
-"""gRPC: marram.proto's service over the same node that RESP uses, with health and reflection.
+"""The gRPC listener: marram.proto's service over the same node that RESP uses.
 
-Owns its methods, what status a refusal has, and the listener; not how a request runs (calls.py).
+It also serves gRPC's standard health and reflection services.
 
-K1  a request that is refused has changed nothing. Its status has `x-marram-error` beside it, the
-    same word as HTTP's, and `x-marram-primary` where another server is to be asked.
-K2  a scan shows one moment. What its client does not take is not read from the store.
-K3  metadata are HTTP's headers (levels.py), and `authorization`.
-K4  a feed's first metadata come once it has begun, and name the position: what is written from then
-    on will be told.
+* A refused request has changed nothing, unless its error is outcome_unknown. The trailing metadata
+  have `x-marram-error`, the same code as in HTTP, and `x-marram-primary` if the client should ask
+  another server.
+* A request's metadata are HTTP's headers (ack_headers.py), and `authorization`.
+* Scan reads from a consistent snapshot, and only as fast as the client receives.
+* Watch sends its initial metadata, with the position, once the feed has begun. Every write from
+  then on will be delivered.
 
-Threading: the event loop's; a request is a coroutine, and ends with its deadline, or if its client
-cancels it.
+Not here: running a request's commands (calls.py).
+Threading: the event loop's thread. A request is a coroutine, which is cancelled at its deadline or
+by its client.
 """
 
 from __future__ import annotations
@@ -59,18 +61,18 @@ _STATUS: Final = {
     "log_gone": StatusCode.OUT_OF_RANGE,
     "behind": StatusCode.DEADLINE_EXCEEDED,
     "store_full": StatusCode.RESOURCE_EXHAUSTED,
-    "outcome_unknown": StatusCode.UNKNOWN,  # no client tries that again by itself
+    "outcome_unknown": StatusCode.UNKNOWN,  # no client retries this status by itself
     "corruption": StatusCode.DATA_LOSS,
     "io_error": StatusCode.INTERNAL,
 }
-"""By Refused.code; anything else: nothing was changed, and may be tried again (UNAVAILABLE)."""
+"""By Refused.code. Any other code is UNAVAILABLE: nothing changed, and the client may retry."""
 
 Context = Any
 """grpc.aio.ServicerContext."""
 
 
 class KeyValues(KVServicer):
-    """The service."""
+    """The service KV of marram.proto."""
 
     def __init__(self, calls: Calls, store: Store, config: ServerConfig, address: str) -> None:
         self._calls = calls
@@ -80,16 +82,16 @@ class KeyValues(KVServicer):
         self._address = address
 
     async def Get(self, request: Any, context: Context) -> Any:
-        """The value of a key, and its deadline."""
+        """Return the value of a key, and its deadline."""
         async with self._call(context, at_least=request.at_least) as call:
             key = self._key(request.key)
             found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
-            while call.has_waited:  # the deadline may be another value's
+            while call.has_waited:  # a write may have come between the two commands
                 call.has_waited = False
                 found = await call.execute([b"GET", key], [b"PEXPIRETIME", key])
             value, deadline_ms = found
             await self._calls.wait_committed(call, value)
-            self._calls.raise_for(deadline_ms)  # some may run GET alone
+            self._calls.raise_for(deadline_ms)  # the user may be allowed GET, and not this
         return messages.GetReply(
             found=value is not None, value=value or b"", deadline_ms=max(0, deadline_ms),
             position=self._position(max(call.position, self._store.committed)),
@@ -105,7 +107,7 @@ class KeyValues(KVServicer):
         return messages.WriteReply(position=self._position(call.position))
 
     async def Delete(self, request: Any, context: Context) -> Any:
-        """Remove a key, if it is there."""
+        """Delete a key, if it exists."""
         async with self._call(context, writes=True) as call:
             (count,) = await call.execute([b"DEL", self._key(request.key)])
             await self._calls.wait_committed(call, count)
@@ -113,30 +115,30 @@ class KeyValues(KVServicer):
         return messages.WriteReply(position=position, existed=bool(count))
 
     async def Scan(self, request: Any, context: Context) -> AsyncIterator[Any]:
-        """Keys and values of a range, of one moment (K2)."""
+        """Stream the keys and values of a range, from a consistent snapshot."""
         start, stop = prefix_range(request.prefix, request.start or None, request.stop or None)
         async with self._call(context) as call:
             (opened,) = await call.execute([b"SNAPSHOT", b"OPEN"])
             await self._calls.wait_committed(call, opened)
             left = request.limit or sys.maxsize
             while left and (stop is None or start < stop):
-                words = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]
-                words += [b"LIMIT", b"%d" % min(left, _CHUNK), b"DEADLINES"]
-                (reply,) = await call.execute([*words, b"REV"] if request.reverse else words)
+                args = [b"SNAPSHOT", b"SCAN", b"%d" % opened[0], start, stop or b""]
+                args += [b"LIMIT", b"%d" % min(left, _CHUNK), b"DEADLINES"]
+                (reply,) = await call.execute([*args, b"REV"] if request.reverse else args)
                 if isinstance(reply, ErrorReply) and reply.text == NO_SNAPSHOT:
                     raise Refused(503, "ended", "the scan took longer than a snapshot is kept")
                 await self._calls.wait_committed(call, reply)
-                onward, rows = reply
+                cursor, rows = reply
                 for at in range(0, len(rows), 3):
                     key, value, deadline_ms = rows[at : at + 3]
                     yield messages.Entry(key=key, value=value, deadline_ms=deadline_ms)
-                if onward is None:
+                if cursor is None:
                     break
                 left -= len(rows) // 3
-                start, stop = (start, onward) if request.reverse else (onward, stop)
+                start, stop = (start, cursor) if request.reverse else (cursor, stop)
 
     async def Batch(self, request: Any, context: Context) -> Any:
-        """Check and change several keys: all of it, or nothing."""
+        """Check and change several keys atomically."""
         async with self._call(context, writes=True) as call:
             ops = list(self._operations(request))
             reply: Any = 1
@@ -147,24 +149,24 @@ class KeyValues(KVServicer):
         return messages.BatchReply(committed=bool(reply), position=position)
 
     async def Watch(self, request: Any, context: Context) -> AsyncIterator[Any]:
-        """Changes as they are committed (K4)."""
+        """Stream changes as they are committed."""
         async with self._call(context) as call:
             with _as_refusal():
                 if request.after:
                     read_feed_position(request.after)
-            told = read_changes(
+            feed = read_changes(
                 self._calls, call, request.prefix, request.after, snapshot=request.snapshot
             )
             has_begun = False
-            async for answer in told:
+            async for changes in feed:
                 if not has_begun:
-                    await context.send_initial_metadata((("x-marram-position", answer.position),))
+                    await context.send_initial_metadata((("x-marram-position", changes.position),))
                     has_begun = True
-                for event in answer.events:
+                for event in changes.events:
                     yield _event(event)
             raise Refused(503, "stopping", "the server is stopping")
 
-    # -- what a request holds ----------------------------------------------------------------------
+    # -- validating requests -----------------------------------------------------------------------
 
     def _key(self, key: bytes) -> bytes:
         with _as_refusal():
@@ -196,13 +198,13 @@ class KeyValues(KVServicer):
                 else operations.Delete(self._key(change.delete.key))
             )
 
-    # -- how it is answered ------------------------------------------------------------------------
+    # -- sessions and replies ----------------------------------------------------------------------
 
     @asynccontextmanager
     async def _call(
         self, context: Context, *, writes: bool = False, at_least: str = ""
     ) -> AsyncIterator[Call]:
-        """A request that passed the checks; what is refused within ends it (K1)."""
+        """Log in and open the request's session. Refused, raised here or within, aborts the RPC."""
         given: dict[str, list[str]] = {}
         for name, value in context.invocation_metadata() or ():
             given.setdefault(name, []).append(value)
@@ -213,14 +215,14 @@ class KeyValues(KVServicer):
             if at_least:
                 ack_headers = ack_headers._replace(position=read_position(at_least, "at_least"))
             await self._calls.wait_for_position(ack_headers)
-            where = client.partition(":")[2]
-            with self._calls.open(client, where, self._address, ack_headers, user) as call:
+            peer_address = client.partition(":")[2]
+            with self._calls.open(client, peer_address, self._address, ack_headers, user) as call:
                 yield call
         except Refused as error:
-            about = {"x-marram-error": error.code}
-            about |= {name.lower(): value for name, value in error.headers.items()}
+            metadata = {"x-marram-error": error.code}
+            metadata |= {name.lower(): value for name, value in error.headers.items()}
             status = _STATUS.get(error.code, StatusCode.UNAVAILABLE)
-            await context.abort(status, error.message, tuple(about.items()))
+            await context.abort(status, error.message, tuple(metadata.items()))
 
     def _position(self, sequence: int) -> str:
         return str(self._store.position_at(sequence))
@@ -228,47 +230,47 @@ class KeyValues(KVServicer):
 
 def _event(event: Event) -> Any:
     kind, key, value, number, position, type_ = event
-    told = messages.Event(
+    message = messages.Event(
         position=position, kind=messages.Event.Kind.Value(kind.upper()), key=key,
         deadline_ms=event.deadline_ms, expired=event.is_expired,
     )  # fmt: skip
     if kind == "delete_range":
-        told.stop = value or b""
+        message.stop = value or b""
     else:
-        told.value = value or b""
+        message.value = value or b""
     if kind == "patch":
-        told.offset = number
+        message.offset = number
     elif kind in ("put", "edit", "delete_range"):
-        told.type = type_
-    return told
+        message.type = type_
+    return message
 
 
 @contextmanager
 def _as_refusal() -> Iterator[None]:
     try:
         yield
-    except ValueError as error:  # InvalidArgument among them
+    except ValueError as error:  # InvalidArgument is one
         raise bad_request(str(error)) from None
 
 
 def _credentials(tls: Tls) -> Any:
-    """As they are for each connection."""
+    """Return credentials that use the current certificates for each new connection."""
 
     def current() -> Any:
         return ssl_server_certificate_configuration(*tls.pairs())
 
-    is_asked = tls.pairs()[1] is not None
-    return dynamic_ssl_server_credentials(current(), current, is_asked)
+    needs_client_certificate = tls.pairs()[1] is not None
+    return dynamic_ssl_server_credentials(current(), current, needs_client_certificate)
 
 
 class _Counter(aio.ServerInterceptor):  # type: ignore[misc]
-    """Counts requests by method: of those that are there."""
+    """Counts requests by method. Methods that don't exist are not counted."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
-        """aio's interface."""
+        """Count the request (grpc.aio calls this)."""
         handler = await continuation(details)
         if handler is not None:
             method = details.method.lstrip("/")
@@ -277,7 +279,10 @@ class _Counter(aio.ServerInterceptor):  # type: ignore[misc]
 
 
 class GrpcListener:
-    """Accepts connections from start() to stop(). ready: why requests are not taken, or None."""
+    """Accepts connections from start() to stop().
+
+    ready: returns why the server accepts no requests, or None if it does.
+    """
 
     def __init__(
         self, config: ServerConfig, ready: Callable[[], str | None], tls: Tls | None = None
@@ -286,23 +291,23 @@ class GrpcListener:
         self._config = config
         self._ready = ready
         self._health = health.aio.HealthServicer()
-        self._told: int | None = None  # what the health service says
-        self._telling: asyncio.Task[None] | None = None
+        self._health_status: int | None = None  # what the health service says
+        self._health_update: asyncio.Task[None] | None = None
         options: Sequence[tuple[str, int]] = (
-            ("grpc.so_reuseport", 0),  # else two servers share a port, and nobody notices
+            ("grpc.so_reuseport", 0),  # else two servers could share a port unnoticed
             ("grpc.max_receive_message_length", config.http_max_body_bytes),
             ("grpc.max_send_message_length", -1),
             ("grpc.max_concurrent_streams", config.http_max_connections),  # of one connection
         )
         counter = _Counter()
         self.requests: dict[str, int] = counter.counts
-        """Taken so far, by method."""
+        """The number of requests so far, by method."""
         self._server = aio.server(
             options=options, maximum_concurrent_rpcs=config.maxclients, interceptors=[counter]
         )
 
     async def start(self, calls: Calls, store: Store, address: str) -> None:
-        """Accept connections at a free address. Raises RuntimeError: it is taken."""
+        """Accept connections at `address`. Raises RuntimeError if it is in use."""
         service = KeyValues(calls, store, self._config, address)
         add_KVServicer_to_server(service, self._server)
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
@@ -316,18 +321,18 @@ class GrpcListener:
         await self._server.start()
 
     def tick(self) -> None:
-        """Every second: tell the health service how things are."""
+        """Update the health service's status. Called every second."""
         statuses = health_pb2.HealthCheckResponse
         status = statuses.SERVING if self._ready() is None else statuses.NOT_SERVING
-        if status != self._told:
-            self._told = status
-            self._telling = asyncio.ensure_future(self._tell(status))
+        if status != self._health_status:
+            self._health_status = status
+            self._health_update = asyncio.ensure_future(self._set_health(status))
 
     async def stop(self) -> None:
-        """Accept no more; return once running requests are answered, or took too long."""
+        """Stop accepting; return once running requests are answered, or have timed out."""
         await self._health.enter_graceful_shutdown()
         await self._server.stop(self._config.shutdown_timeout_s)
 
-    async def _tell(self, status: int) -> None:
+    async def _set_health(self, status: int) -> None:
         for service in (health.OVERALL_HEALTH, SERVICE):
             await self._health.set(service, status)

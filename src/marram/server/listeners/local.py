@@ -1,14 +1,14 @@
-"""RESP on a Unix socket, for the processes of one user.
+"""RESP on a Unix socket, for the processes that share a directory (marram.shared).
 
-Owns who may come: the user that the server runs as, and root; and how it ends, for what is said is
-resp.py's.
+Only the user that the server runs as, and root, may connect. If root runs the server in another
+user's directory, the first connection of that user shuts the server down, and that process starts
+the next owner. So that user's requests never run with root's rights.
 
-L1  a server that is told to end answers all that it was sent. Who sends later is told at once that
-    nobody has the other end: so no write is in doubt because the owner of a directory changes.
-L2  where root runs the server, and the directory is another user's, the first process of that user
-    ends it, and starts the next owner: requests of that user are never run with root's rights.
+At shutdown the server answers every request that was already sent. A later send fails at once,
+because the socket's reading side is shut down. So a change of owner leaves no write in doubt.
 
-Threading: the event loop's.
+Not here: the protocol (resp.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ class LocalConnection(RespConnection):
         self._store_node = clients.node
 
     def connection_made(self, transport: Any) -> None:
-        """A client came; it may be another user's."""
+        """Accept a client, unless it runs as another user."""
         super().connection_made(transport)
         self._socket = transport.get_extra_info("socket")
         uid = uid_of(self._socket)
         if uid not in (0, os.geteuid()):
             node = self._store_node
             if not os.geteuid() and node.on_shutdown and uid == owner_of(node.store.directory):
-                node.on_shutdown(False)  # keeps L2
+                node.on_shutdown(False)  # make way for an owner that runs as that user
             self.abort(f"user {uid} may not use this directory")
 
     def finish(self) -> None:
-        """The server is closing: answer what was sent, and take the client to have left (L1)."""
-        with suppress(OSError):  # it has left
+        """Shut down reading. What was sent is still answered; then the connection closes."""
+        with suppress(OSError):  # it has already disconnected
             self._socket.shutdown(socket.SHUT_RD)
 
     def _too_many(self) -> bytes:
-        """Nothing: the client shall come again, maybe to the next owner of the directory."""
+        """Send no error, so that the client reconnects, maybe to the directory's next owner."""
         return b""

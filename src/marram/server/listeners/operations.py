@@ -1,4 +1,4 @@
-"""What a batch is made of, whichever door it came by.
+"""The operations of a batch from HTTP or gRPC, and the COMMITIF command that they become.
 
 Threading: frozen values, pure functions.
 """
@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from typing import Final
 
 OPS_MAX: Final = 100_000
-"""Checks and changes of a batch."""
+"""The most checks and changes in one batch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Store `value`, for ttl_ms milliseconds or, where that is None, for good."""
+    """Store `value`. ttl_ms: its time to live; None for no expiry."""
 
     key: bytes
     value: bytes
@@ -24,14 +24,14 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Remove the key."""
+    """Delete the key."""
 
     key: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """The key must hold `value`; where that is None: it must exist, or must be missing."""
+    """The key must have `value`. If that is None, it must exist or not, as `exists` says."""
 
     key: bytes
     value: bytes | None
@@ -42,9 +42,9 @@ Operation = Put | Delete | Check
 
 
 def commitif(ops: Sequence[Operation], now_ms: int) -> list[bytes]:
-    """COMMITIF's arguments: checks first, whatever their places, then the writes in order.
+    """Return the COMMITIF command for a batch: all checks first, then the writes in their order.
 
-    now_ms: of the clock by which clients tell deadlines.
+    now_ms: the wall clock's time, from which deadlines are computed.
     """
     checks: list[list[bytes]] = []
     writes: list[list[bytes]] = []
@@ -60,9 +60,9 @@ def commitif(ops: Sequence[Operation], now_ms: int) -> list[bytes]:
         else:
             writes.append([b"DEL", op.key])
     flat = [b"COMMITIF", b"%d" % len(checks)]
-    for words in checks:
-        flat += words
+    for args in checks:
+        flat += args
     flat.append(b"%d" % len(writes))
-    for words in writes:
-        flat += words
+    for args in writes:
+        flat += args
     return flat

@@ -1,9 +1,9 @@
-"""Whether a client is still connected, as the system knows it.
+"""Asks the kernel whether a client is still connected.
 
-The event loop reports the end of a connection in a later callback, or after other clients' sockets
-that became ready in the same turn. Until then a client that has ended looks like one that waits.
+The event loop reports a disconnect only in a later callback, or after other sockets that became
+ready in the same turn. Until then, a client that has left looks like one that waits for its reply.
 
-Threading: the event loop's.
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _ENDED: Final = _HALF_CLOSED | select.POLLHUP | select.POLLERR | select.POLLNVAL
 def is_connected(transport: Any) -> bool:
     """Whether the peer may still send: it has not closed its end, nor was the connection reset.
 
-    transport: an asyncio.Transport or what stands for one. Costs a system call.
+    transport: an asyncio.Transport, or an object that works like one. Costs a system call.
     """
     sock = transport.get_extra_info("socket")
     if sock is None or transport.is_closing():

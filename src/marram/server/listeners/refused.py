@@ -1,6 +1,6 @@
-"""A request that is refused: what HTTP and gRPC say about it, each in its own way.
+"""The exception that refuses an HTTP or gRPC request. Each listener turns it into its own error.
 
-Threading: values.
+Threading: no shared state.
 """
 
 from __future__ import annotations
@@ -11,8 +11,11 @@ from marram.errors import Error
 
 
 class Refused(Error):
-    """status: HTTP's; code: ours, a constant word; fields: further members of the error object;
-    headers: of the response."""
+    """A request is refused.
+
+    status: the HTTP status. code: our error code, a constant word such as "not_found".
+    fields: further members of the JSON error object. headers: further headers of the response.
+    """
 
     def __init__(
         self,
@@ -32,5 +35,5 @@ class Refused(Error):
 
 
 def bad_request(message: str) -> Refused:
-    """400, for whatever the caller got wrong."""
+    """Return a 400, for any mistake of the client."""
     return Refused(400, "bad_request", message)

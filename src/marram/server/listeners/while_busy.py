@@ -1,14 +1,17 @@
-"""Answers other clients while a script is busy: the event loop stands still then.
+"""Answers other clients while a long script blocks the event loop.
 
-Owns how their bytes come and go meanwhile; what they are told is the node's (BUSY, mostly).
+The script calls serve() from time to time. That polls the clients' sockets with a selector of its
+own, and passes their requests to their connections as usual. The node decides the replies: mostly
+BUSY. Meanwhile each connection has a temporary transport, which writes straight to the socket.
+end() gives the connections back to the loop.
 
-Y1  a connection's requests go through it as ever, and its replies in their order: what the socket
-    does not take is left to its transport, and all that follows.
-Y2  who comes meanwhile is a client like any other once the loop goes on.
+* Replies keep their order. Once the socket refuses some bytes, these and all later ones are left
+  for the loop's transport.
+* A client that connects meanwhile becomes a client like any other when the loop continues.
 
-Clients under TLS, and those of HTTP and gRPC, wait: only their loops can read them.
+TLS, HTTP and gRPC clients have to wait, because only their own event loop code can read them.
 
-Threading: the event loop's, from within the script.
+Threading: the event loop's thread, called from within the script.
 """
 
 from __future__ import annotations
@@ -27,42 +30,42 @@ _READ_BYTES: Final = 64 << 10
 
 
 class Listener(Protocol):
-    """Where clients come from: an asyncio.Server, or Wires."""
+    """Accepts clients: an asyncio.Server, or the epoll listener of resp.py."""
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        """Those that listen."""
+        """Its listening sockets."""
         ...
 
     def close(self) -> None:
-        """Accept nobody more."""
+        """Stop accepting clients."""
         ...
 
 
 class Bystanders:
-    """Serves the connections of these listeners."""
+    """Serves RESP and frame connections in place of the blocked event loop."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
         self._listeners: list[tuple[socket.socket, Factory]] = []
         self._selector: selectors.BaseSelector | None = None
-        self._guests: list[tuple[Connection, _Direct]] = []
+        self._served: list[tuple[Connection, _DirectTransport]] = []
 
     def add_listener(self, listener: Listener, factory: Factory) -> None:
-        """Accept who comes there, too."""
+        """Also accept the clients that connect to `listener` while a script runs."""
         sock = listener.sockets[0]
         own = socket.socket(sock.family, sock.type, fileno=os.dup(sock.fileno()))
         own.setblocking(False)
         self._listeners.append((own, factory))
 
     def close(self) -> None:
-        """Let the listeners go."""
+        """Close the duplicates of the listening sockets."""
         for sock, _ in self._listeners:
             sock.close()
         self._listeners.clear()
 
     def serve(self) -> None:
-        """Answer who has asked since the last time."""
+        """Answer the requests that arrived since the last call."""
         if self._selector is None:
             self._begin(self._clients.node.scripts.caller)
         assert self._selector is not None
@@ -70,13 +73,13 @@ class Bystanders:
             key.data()
 
     def end(self) -> None:
-        """The loop goes on: leave them to it."""
+        """Give the connections back to the event loop, which continues."""
         if self._selector is None:
             return
         self._selector.close()
         self._selector = None
-        guests, self._guests = self._guests, []
-        for connection, direct in guests:
+        served, self._served = self._served, []
+        for connection, direct in served:
             direct.hand_over(connection, self._clients.loop)
 
     # -- private -----------------------------------------------------------------------------------
@@ -91,17 +94,17 @@ class Bystanders:
                 connection.speak_through(transport)
                 continue
             own = socket.socket(sock.family, sock.type, fileno=os.dup(sock.fileno()))
-            self._add(connection, _Direct(own, transport))
-            connection.flush()  # a reply may wait for the end of this turn (resp.py W2)
+            self._add(connection, _DirectTransport(own, transport))
+            connection.flush()  # a reply may be waiting for the end of this turn
         for listener, factory in self._listeners:
             accept = _bound(self._accept, listener, factory)
             self._selector.register(listener, selectors.EVENT_READ, accept)
 
-    def _add(self, connection: Connection, direct: _Direct) -> None:
+    def _add(self, connection: Connection, direct: _DirectTransport) -> None:
         assert self._selector is not None
         direct.sock.setblocking(False)
         connection.speak_through(direct)
-        self._guests.append((connection, direct))
+        self._served.append((connection, direct))
         self._selector.register(
             direct.sock, selectors.EVENT_READ, _bound(self._read, connection, direct.sock)
         )
@@ -112,7 +115,7 @@ class Bystanders:
         except OSError:
             return
         connection = factory()
-        direct = _Direct(sock, None)
+        direct = _DirectTransport(sock, None)
         self._add(connection, direct)
         connection.connection_made(direct)  # type: ignore[arg-type]
 
@@ -124,12 +127,13 @@ class Bystanders:
         if data:
             connection.data_received(data)
         elif self._selector is not None:
-            self._selector.unregister(sock)  # the loop will see that it has ended
+            self._selector.unregister(sock)  # the loop will notice the disconnect
 
 
-class _Direct:
-    """A transport that writes to the socket at once. transport: the loop's; None: it has none
-    yet.
+class _DirectTransport:
+    """A temporary transport that writes straight to the socket.
+
+    transport: the event loop's; None for a client that connected while the script ran.
     """
 
     def __init__(self, sock: socket.socket, transport: asyncio.Transport | None) -> None:
@@ -139,24 +143,24 @@ class _Direct:
         self._is_closing = False
 
     def write(self, data: bytes) -> None:
-        """Send it now, or what there is room for."""
+        """Send as much as the socket takes now, and keep the rest for the loop's transport."""
         if not self._rest and (
             self._transport is None or not self._transport.get_write_buffer_size()
         ):
-            with suppress(OSError):  # no room; or it is over, as the loop will see
+            with suppress(OSError):  # it is full; or it is broken, as the loop will notice
                 data = data[self.sock.send(data) :]
         self._rest += data
 
     def writelines(self, pieces: list[bytes]) -> None:
-        """Likewise."""
+        """Write several pieces."""
         self.write(b"".join(pieces))
 
     def get_write_buffer_size(self) -> int:
-        """What waits, bytes."""
+        """Return the number of unsent bytes."""
         return len(self._rest)
 
     def get_extra_info(self, name: str) -> Any:
-        """As asyncio's."""
+        """See asyncio.Transport."""
         if self._transport is not None:
             return self._transport.get_extra_info(name)
         facts: dict[str, Callable[[], Any]] = {
@@ -174,21 +178,21 @@ class _Direct:
         return self._is_closing
 
     def close(self) -> None:
-        """End it once the loop goes on."""
+        """Close the connection when the loop continues."""
         self._is_closing = True
 
     abort = close
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """The loop's transport has its own."""
+        """Do nothing: the loop's transport has its own limits."""
 
     def pause_reading(self) -> None:
-        """Nothing more is read here than a script's time allows."""
+        """Do nothing: the script's run time bounds what is read here."""
 
     resume_reading = pause_reading
 
     def hand_over(self, connection: Connection, loop: asyncio.AbstractEventLoop) -> None:
-        """Give the connection the loop's transport."""
+        """Give the connection back its transport, or have the loop make one for a new client."""
         if self._transport is not None:
             self.sock.close()
             self.adopted(connection, self._transport)
@@ -203,7 +207,7 @@ class _Direct:
             adoption.add_done_callback(_adoptions.discard)
 
     def adopted(self, connection: Connection, transport: asyncio.Transport) -> None:
-        """The loop has it."""
+        """Switch to the loop's transport, and pass on the unsent bytes and a pending close."""
         connection.speak_through(transport)
         if self._rest:
             transport.write(bytes(self._rest))
@@ -212,9 +216,9 @@ class _Direct:
 
 
 class _Adoption(asyncio.Protocol):
-    """Stands for a connection until its transport is there."""
+    """A placeholder protocol, until the loop has made a transport for a new client."""
 
-    def __init__(self, connection: Connection, direct: _Direct) -> None:
+    def __init__(self, connection: Connection, direct: _DirectTransport) -> None:
         self._connection = connection
         self._direct = direct
 
@@ -223,7 +227,7 @@ class _Adoption(asyncio.Protocol):
         self._direct.adopted(self._connection, transport)
 
 
-_adoptions: set[asyncio.Task[Any]] = set()  # a task lives as long as somebody holds it
+_adoptions: set[asyncio.Task[Any]] = set()  # the loop refers to its tasks only weakly
 
 
 def _bound(call: Callable[..., None], *args: Any) -> Callable[[], None]:

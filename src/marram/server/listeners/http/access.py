@@ -1,12 +1,12 @@
-"""Which web pages may talk to the HTTP API: the Host and Origin of a request.
+"""Checks a request's Host and Origin, to defend against web pages that a local user visits.
 
-Owns these two checks; not passwords (calls.py), nor what a request does. They defend against pages
-that a user of this machine visits (DNS rebinding, cross-site requests).
+* DNS rebinding: a foreign page can make the browser connect to this server, but the browser still
+  sends that page's host name. So a request is refused unless its Host is an IP address, a name of
+  this machine, or an allowed name.
+* Cross-site requests: a write is refused if the browser says that another site caused it.
 
-A1  a request whose Host names neither this machine nor an allowed name is refused: a foreign page
-    can make a browser connect here, but not make it lie about the name it was given.
-
-Threading: the event loop's.
+Not here: passwords (calls.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _HOST: Final = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^:\[\]/@\s]+)(?::\d{1,5})?")
 
 
 class Access:
-    """The checks, with what they know."""
+    """The two checks, and the host names that the configuration allows."""
 
     def __init__(self, config: ServerConfig) -> None:
         names = {name.lower() for name in config.allowed_hosts}
@@ -32,10 +32,10 @@ class Access:
         self._hosts = names | {"localhost", config.host.lower().strip("[]")}
 
     def check_host(self, request: Request) -> None:
-        """Keeps A1. Raises Refused."""
+        """Raise Refused unless the Host header is an address or an allowed name."""
         given = request.headers.getlist("host")
         if not given and request.scope["http_version"] == "1.0":
-            return  # no browser speaks it
+            return  # no browser speaks HTTP/1.0
         match = _HOST.fullmatch(given[0]) if len(given) == 1 else None
         if match is None:
             raise bad_request("a request names its host in one Host header")
@@ -49,7 +49,7 @@ class Access:
         )
 
     def check_origin(self, request: Request) -> None:
-        """Refuse a write that a page from elsewhere asked for. Raises Refused."""
+        """Raise Refused if a page of another site caused the request."""
         origin = request.headers.get("origin")
         site = request.headers.get("sec-fetch-site", "none")
         foreign = origin is not None and origin.partition("://")[2] != request.headers.get("host")

@@ -1,12 +1,13 @@
-"""The JSON of the HTTP API: bodies in, checked values out, or a precise refusal; and how keys and
-values are written.
+"""Parses and validates JSON request bodies, and writes keys and values as JSON.
 
-Owns strictness: UTF-8 alone, no NaN, no duplicate or unknown members, strict base64; not what
-a request then does (http.py).
+Parsing is strict: only UTF-8, no NaN, no duplicate or unknown members, and only standard base64.
 
-J1  a body either becomes a value of the documented shape or raises Refused; nothing else.
-J2  depth, digits and size cost bounded time and memory; nothing in a body is ever evaluated.
+* A body either becomes a value of the documented shape, or raises Refused with a precise message.
+  No other exception escapes.
+* Deep nesting, long numbers and large bodies cost bounded time and memory. Nothing in a body is
+  ever evaluated.
 
+Not here: reading a body from the connection (app.py), and what the request then does.
 Threading: pure functions.
 """
 
@@ -29,7 +30,7 @@ ENCODINGS: Final = ("base64", "utf-8")
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What bodies may hold, bytes; and how many operations a batch."""
+    """The largest key and value in a request, and the most operations in a batch."""
 
     max_key_bytes: int
     max_value_bytes: int
@@ -37,14 +38,14 @@ class Limits:
 
 
 def read_put(body: bytes, key: bytes, limits: Limits) -> Put:
-    """The body of PUT /v1/kv/{key}. Raises Refused."""
+    """Parse the body of PUT /v1/kv/{key}. Raises Refused."""
     fields = _object(_parse(body), "the body")
     _only(fields, ("value", "encoding", "ttl"), "the body")
     return _put(fields, key, limits, "")
 
 
 def read_batch(body: bytes, limits: Limits) -> list[Operation]:
-    """The body of POST /v1/batch. Raises Refused."""
+    """Parse the body of POST /v1/batch. Raises Refused."""
     fields = _object(_parse(body), "the body")
     _only(fields, ("ops",), "the body")
     ops = fields.get("ops")
@@ -59,7 +60,7 @@ def read_batch(body: bytes, limits: Limits) -> list[Operation]:
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """What a reading command has to reply, as JSON has it."""
+    """A check: a read-only command, and the reply that it must give, in its JSON form."""
 
     command: list[bytes]
     reply: Any
@@ -67,9 +68,10 @@ class Expected:
 
 @dataclass(frozen=True, slots=True)
 class Commands:
-    """What POST /v1/command asks for. is_one: by "command", and is answered alike.
+    """The body of POST /v1/command.
 
-    database: its number, as SELECT takes it.
+    is_one: it had "command" instead of "commands", so the response has "reply", not "replies".
+    database: the number for SELECT.
     """
 
     commands: list[list[bytes]]
@@ -79,7 +81,7 @@ class Commands:
 
 
 def read_commands(body: bytes, limits: Limits) -> Commands:
-    """The body of POST /v1/command. Raises Refused."""
+    """Parse the body of POST /v1/command. Raises Refused."""
     fields = _object(_parse(body), "the body")
     _only(fields, ("command", "commands", "checks", "database"), "the body")
     if ("command" in fields) == ("commands" in fields):
@@ -100,33 +102,33 @@ def read_commands(body: bytes, limits: Limits) -> Commands:
         _only(_object(check, where), ("command", "reply"), where)
         if "reply" not in check:
             raise bad_request(f"{where}: 'reply' is missing")
-        expected.append(Expected(_words(check.get("command"), where), check["reply"]))
+        expected.append(Expected(_command(check.get("command"), where), check["reply"]))
     commands = [
-        _words(words, "'command'" if is_one else f"commands[{at}]")
-        for at, words in enumerate(given)
+        _command(args, "'command'" if is_one else f"commands[{at}]")
+        for at, args in enumerate(given)
     ]
     return Commands(commands, expected, is_one, database)
 
 
 def read_nothing(body: bytes) -> None:
-    """The body of a request that has no arguments: empty, or an empty object."""
+    """Raise Refused unless the body is empty, or is an empty object."""
     if body.strip():
         _only(_object(_parse(body), "the body"), (), "the body")
 
 
 def decode_base64(text: str, what: str) -> bytes:
-    """Strict base64: the standard alphabet, padded, nothing else. Raises Refused."""
+    """Decode strict base64: the standard alphabet, padded, nothing else. Raises Refused."""
     try:
         return base64.b64decode(text.encode("ascii"), validate=True)
     except (binascii.Error, UnicodeEncodeError):
         raise bad_request(f"{what} is not base64") from None
 
 
-# -- written ---------------------------------------------------------------------------------------
+# -- keys and values in responses ------------------------------------------------------------------
 
 
 def key_members(key: bytes, name: str = "key") -> dict[str, str]:
-    """A key as members of an object: by its name if it is UTF-8, else by name_base64."""
+    """Return {name: key} if the key is UTF-8, else {name_base64: key in base64}."""
     try:
         return {name: key.decode("utf-8")}
     except UnicodeDecodeError:
@@ -134,8 +136,9 @@ def key_members(key: bytes, name: str = "key") -> dict[str, str]:
 
 
 def value_members(value: bytes, encoding: str, *, strict: bool = True) -> dict[str, str]:
-    """A value and its encoding. strict: refuse what is not UTF-8 where that is asked for; else it
-    is base64. Raises Refused.
+    """Return the members "value" and "encoding".
+
+    If utf-8 is asked for and the value is not UTF-8: raise Refused if `strict`, else use base64.
     """
     if encoding == "utf-8":
         try:
@@ -147,7 +150,7 @@ def value_members(value: bytes, encoding: str, *, strict: bool = True) -> dict[s
 
 
 def text_of(value: bytes) -> str:
-    """A value as text. Raises Refused."""
+    """Decode a value as UTF-8. Raises Refused."""
     try:
         return value.decode("utf-8")
     except UnicodeDecodeError:
@@ -268,22 +271,22 @@ def _value(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
         raise Refused(413, "value_too_large", f"{where}{error}") from None
 
 
-def _words(given: Any, what: str) -> list[bytes]:
-    """A command's name and arguments: text, integers, and {"base64": ...} for other bytes."""
+def _command(given: Any, what: str) -> list[bytes]:
+    """Parse a command's name and arguments: text, integers, or {"base64": ...} for other bytes."""
     if not isinstance(given, list) or not given:
         raise bad_request(f"{what} must be an array: a command's name and its arguments")
-    words = []
-    for at, word in enumerate(given):
+    args = []
+    for at, arg in enumerate(given):
         where = f"{what}: argument {at}"
-        if isinstance(word, str):
-            words.append(_utf8(word, where))
-        elif isinstance(word, int) and not isinstance(word, bool):
-            words.append(b"%d" % word)
-        elif isinstance(word, dict) and list(word) == ["base64"]:
-            words.append(decode_base64(_text(word["base64"], where), where))
+        if isinstance(arg, str):
+            args.append(_utf8(arg, where))
+        elif isinstance(arg, int) and not isinstance(arg, bool):
+            args.append(b"%d" % arg)
+        elif isinstance(arg, dict) and list(arg) == ["base64"]:
+            args.append(decode_base64(_text(arg["base64"], where), where))
         else:
             raise bad_request(f'{where} must be a string, an integer or {{"base64": "..."}}')
-    return words
+    return args
 
 
 def _text(value: Any, what: str) -> str:
@@ -295,5 +298,5 @@ def _text(value: Any, what: str) -> str:
 def _utf8(text: str, what: str) -> bytes:
     try:
         return text.encode("utf-8")
-    except UnicodeEncodeError:  # "\\ud800" is JSON, but no text
+    except UnicodeEncodeError:  # "\\ud800" is valid JSON, but not valid Unicode
         raise bad_request(f"{what} has an unpaired surrogate") from None

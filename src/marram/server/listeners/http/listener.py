@@ -1,18 +1,19 @@
-"""The socket side of HTTP: uvicorn inside our event loop, with limits it does not have.
+"""The socket side of HTTP: uvicorn on our event loop, with limits that uvicorn lacks.
 
-Owns connections, header limits and timeouts; not requests (http.py). The parser is llhttp (by
-httptools), which refuses a request with both framings, odd lengths and bare line ends.
+The parser is llhttp (through httptools). It refuses a request that has both Content-Length and
+Transfer-Encoding, a malformed length, or a line that ends without CR. This module adds:
 
-L1  a connection holds at most one request's headers, of bounded size and number.
-L2  a request that does not arrive whole in time ends its connection, whatever its pace; so does an
-    answer that the client does not take.
-L3  whoever is refused can read why, also while sending: what still comes of the request is dropped
-    until the client closes, or request_timeout_s are over. (Closing a socket with bytes unread
-    makes the system take back what was sent.)
-L4  a client that would rather speak another protocol (Java's offers HTTP/2 with each request) is
-    answered in this one.
+* A connection holds the headers of at most one request, bounded in size and number.
+* A request that does not arrive completely in time ends its connection, even if it trickles in.
+  So does a response that the client does not read.
+* A refused client can read why, even while it is still sending. The rest of its request is
+  discarded until it closes, or for request_timeout_s. (Closing a socket with unread bytes resets
+  the connection, which can destroy the response.)
+* A client that offers an upgrade to another protocol gets its response in HTTP/1.1. Java's client
+  offers HTTP/2 with every request.
 
-Threading: the event loop's.
+Not here: handling requests (http/app.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -40,15 +41,15 @@ from marram.server.tls import Tls
 _logger = logging.getLogger("marram.server")
 
 CLIENT_EOF: Final = "marram.client_eof"
-"""In a request's scope: an event, set once the client sends no more."""
+"""Key in a request's scope: an asyncio.Event that is set once the client sends no more."""
 
 CONNECTED: Final = "marram.connected"
-"""In a request's scope: is_connected() of its client."""
+"""Key in a request's scope: a function that returns whether the client is still connected."""
 
 MAX_HEADERS: Final = 100
 MAX_HEADER_BYTES: Final = 32 << 10
-_PARSED_URL_BYTES: Final = 65_535  # httptools takes no longer ones apart
-_PACE_BYTES: Final = 16 << 10  # this much progress earns a request its time anew
+_PARSED_URL_BYTES: Final = 65_535  # httptools cannot parse longer URLs
+_PACE_BYTES: Final = 16 << 10  # this much progress restarts a request's timeout
 
 
 class HttpListener(uvicorn.Server):
@@ -76,7 +77,7 @@ class HttpListener(uvicorn.Server):
 
     async def start(self, sock: socket.socket) -> None:
         """Accept connections on a listening socket."""
-        # What uvicorn's serve() does, without its hold on signals: those are app.py's.
+        # Like uvicorn's serve(), but without its signal handlers: server/app.py has its own.
         self._sock = sock
         self.config.load()
         self.config.ssl = None if self._tls is None else self._tls.listener
@@ -85,39 +86,39 @@ class HttpListener(uvicorn.Server):
         self._running = asyncio.create_task(self.main_loop())
 
     async def stop(self) -> None:
-        """Accept no more; return once running requests are answered, or took too long."""
+        """Stop accepting; return once running requests are answered, or have timed out."""
         self.should_exit = True
         await self._running
         await self.shutdown(sockets=[self._sock])
 
     def tick(self) -> None:
-        """Every second: the requests that do not arrive."""
+        """Check all connections for timeouts. Called every second."""
         for connection in list(self.server_state.connections):
             if isinstance(connection, _Connection):
                 connection.tick()
 
 
 class _Connection(HttpToolsProtocol):
-    """uvicorn's connection, with L1 and L2. Subclassed with the limits of a configuration."""
+    """uvicorn's connection, with our limits. _protocol_class() sets them in a subclass."""
 
     max_connections = 1000
     max_url_bytes = 256 << 10
     request_timeout_s = 30
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """A client came; it may be one too many."""
+        """Accept a client, or refuse it if there are too many."""
         super().connection_made(transport)
         self.parser = _Parser(self)
         self._refusal = (400, "bad_request", "this is not an HTTP request")
-        self._eof = asyncio.Event()  # the client sends no more: it left, or only waits
+        self._eof = asyncio.Event()  # the client has left, or has only closed its sending side
         self._is_connected = partial(is_connected, transport)
         self._waited_s = 0
-        self._untaken = 0  # bytes of answers that the client had not taken a second ago
+        self._unsent_before = 0  # bytes of responses that were unsent a second ago
         self._received = 0
-        self._is_whole = True  # no request is arriving
+        self._is_complete = True  # no request is arriving
         self._is_ending = False
-        self._answers = _Answers(self)
-        self._asked: list[RequestResponseCycle] = []  # requests that are not answered yet
+        self._response_transport = _ResponseTransport(self)
+        self._unanswered: list[RequestResponseCycle] = []  # requests that are not answered yet
         self._headers_seen = 0
         self._header_bytes = 0
         if len(self.connections) > self.max_connections:
@@ -125,7 +126,7 @@ class _Connection(HttpToolsProtocol):
             self.send_400_response("")
 
     def data_received(self, data: bytes) -> None:
-        """Bytes, parsed by uvicorn, which calls the methods below."""
+        """Pass bytes to uvicorn's parser, which calls the on_...() methods below."""
         if self.transport.is_closing() or self._is_ending:
             return
         self._received += len(data)
@@ -134,23 +135,23 @@ class _Connection(HttpToolsProtocol):
         super().data_received(data)
 
     def eof_received(self) -> bool:  # type: ignore[override]
-        """The client sends no more. One that waits for its answer still gets it."""
+        """The client sends no more. Stay open if a response is still due."""
         self._eof.set()
         return self.cycle is not None and not (self.cycle.response_complete or self._is_ending)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is over, for all requests that are not answered: uvicorn tells the newest one only."""
+        """Notify all unanswered requests; uvicorn itself notifies only the newest one."""
         self._eof.set()
-        for cycle in self._asked:
+        for cycle in self._unanswered:
             cycle.disconnected = not cycle.response_complete
             cycle.message_event.set()
         super().connection_lost(exc)
-        self._unset_keepalive_if_required()  # uvicorn may leave it, and it keeps all this
+        self._unset_keepalive_if_required()  # uvicorn may leave the timer, which keeps us in memory
 
     def on_message_begin(self) -> None:
         """A request begins."""
         self._headers_seen = self._header_bytes = 0
-        self._is_whole = False
+        self._is_complete = False
         super().on_message_begin()
         self.scope[CLIENT_EOF] = self._eof  # type: ignore[typeddict-unknown-key]
         self.scope[CONNECTED] = self._is_connected  # type: ignore[typeddict-unknown-key]
@@ -171,7 +172,7 @@ class _Connection(HttpToolsProtocol):
         super().on_header(name, value)
 
     def head(self) -> bytes:
-        """The request's head, without the offer of another protocol (L4)."""
+        """Return the request line and the headers again, without the Upgrade header."""
         kept = [b"%b: %b\r\n" % header for header in self.headers if header[0] != b"upgrade"]
         return b"%b %b HTTP/1.1\r\n%b\r\n" % (self.parser.get_method(), self.url, b"".join(kept))
 
@@ -180,28 +181,28 @@ class _Connection(HttpToolsProtocol):
         if self.parser.should_upgrade():
             if self.parser.get_method() == b"CONNECT":
                 self._refuse(400, "bad_request", "this server is no proxy")
-            return  # it comes again (_Parser)
+            return  # _Parser feeds the request again, without the offer
         url = self.url
         if len(url) > _PARSED_URL_BYTES:
             self.url = b"/"
         super().on_headers_complete()
-        if self.url is not url:  # the request's task has not begun: it sees what is put here
+        if self.url is not url:  # the request's task has not started yet, so it sees this
             path, _, query = url.partition(b"?")
             self.scope |= {"raw_path": path, "query_string": query}
-        self.cycle.transport = self._answers  # type: ignore[assignment]
-        self._asked = [each for each in self._asked if not each.response_complete]
-        self._asked.append(self.cycle)
+        self.cycle.transport = self._response_transport  # type: ignore[assignment]
+        self._unanswered = [each for each in self._unanswered if not each.response_complete]
+        self._unanswered.append(self.cycle)
 
     def on_message_complete(self) -> None:
-        """The request is here, whole."""
+        """The request has arrived completely."""
         if self.parser.should_upgrade():
             return
         self._waited_s = self._received = 0
-        self._is_whole = True
+        self._is_complete = True
         super().on_message_complete()
 
     def on_response_complete(self) -> None:
-        """It was answered; the next may run."""
+        """The response is sent; the next request may run."""
         if self._is_ending:
             self.flow.resume_reading()
         else:
@@ -211,8 +212,8 @@ class _Connection(HttpToolsProtocol):
                 self.transport.close()
 
     def end(self) -> None:
-        """Close, with time for a client that still sends to read its answer (L3)."""
-        if self._is_whole or not self.transport.can_write_eof():
+        """Close, but give a client that is still sending the time to read its response."""
+        if self._is_complete or not self.transport.can_write_eof():
             self.transport.close()
         elif not self._is_ending:
             self._is_ending = True
@@ -224,7 +225,7 @@ class _Connection(HttpToolsProtocol):
         cycle = self.cycle
         answering = cycle is not None and not cycle.response_complete
         if answering and (cycle.response_started or not cycle.more_body):
-            # A whole request is being answered; bytes of ours would pass for its answer.
+            # An earlier request is being answered; the client would take this for its response.
             cycle.keep_alive = False
             self.transport.pause_reading()
             return
@@ -236,14 +237,14 @@ class _Connection(HttpToolsProtocol):
         )
         self.transport.write(STATUS_LINE[status] + head + body)
         if answering:
-            cycle.disconnected = True  # whoever waits for the rest of it
+            cycle.disconnected = True  # wakes the handler that waits for the rest of the body
             cycle.message_event.set()
         self.end()
 
     def tick(self) -> None:
-        """Every second: does a request not get here, or an answer not get taken? (L2)"""
-        before, self._untaken = self._untaken, self.transport.get_write_buffer_size()
-        is_stuck = 0 < before <= self._untaken
+        """Every second: time out a request that does not arrive, or a response that is not read."""
+        before, self._unsent_before = self._unsent_before, self.transport.get_write_buffer_size()
+        is_stuck = 0 < before <= self._unsent_before
         if self._is_ending or is_stuck:
             waits = True
         elif self.cycle is not None and self.cycle.response_complete:
@@ -256,7 +257,7 @@ class _Connection(HttpToolsProtocol):
         if is_stuck:
             event(
                 _logger, logging.WARNING, "client cut off",
-                reason="it does not take its answer", client=self.client,
+                reason="it does not read its response", client=self.client,
             )  # fmt: skip
             self.transport.abort()
         elif self._is_refused():
@@ -267,9 +268,9 @@ class _Connection(HttpToolsProtocol):
             self.transport.close()
 
     def _is_refused(self) -> bool:
-        """Whether a request was answered before it was here."""
+        """Whether a request was answered before it had arrived completely."""
         answered = self.cycle is not None and self.cycle.response_complete
-        return self._is_ending or (answered and not self._is_whole)
+        return self._is_ending or (answered and not self._is_complete)
 
     def _refuse(self, status: int, code: str, message: str) -> None:
         self._refusal = (status, code, message)
@@ -277,8 +278,10 @@ class _Connection(HttpToolsProtocol):
 
 
 class _Parser(HttpRequestParser):
-    """httptools's parser, which takes what follows an offer of another protocol for that one's, and
-    not for the request's body (L4)."""
+    """httptools's parser, but it ignores offers to upgrade the protocol.
+
+    httptools itself takes the bytes after such an offer for the new protocol's, not for the body.
+    """
 
     def __init__(self, connection: _Connection) -> None:
         super().__init__(connection)
@@ -286,7 +289,7 @@ class _Parser(HttpRequestParser):
         self._connection = connection
 
     def feed_data(self, data: Any) -> None:
-        """Parse on; the connection's methods are called."""
+        """Parse more bytes, and call the connection's on_...() methods."""
         while True:
             try:
                 return super().feed_data(data)
@@ -294,8 +297,8 @@ class _Parser(HttpRequestParser):
                 data = self._connection.head() + data[offer.args[0] :]
 
 
-class _Answers:
-    """What uvicorn's requests take for the transport; they close it by _Connection.end()."""
+class _ResponseTransport:
+    """The transport that uvicorn's requests see. Its close() is _Connection.end()."""
 
     __slots__ = ("close", "is_closing", "write")
 
@@ -308,7 +311,7 @@ class _Answers:
 def _protocol_class(config: ServerConfig) -> type[_Connection]:
     limits = {
         "max_connections": config.http_max_connections,
-        # A key's byte takes three in a URL; the rest is path and query.
+        # An escaped byte of a key takes three in a URL; the rest is for path and query.
         "max_url_bytes": 3 * config.max_key_bytes + (64 << 10),
         "request_timeout_s": config.http_request_timeout_s,
     }
