@@ -1,16 +1,21 @@
 """The wire protocols as sans-IO codecs: bytes in, requests out; replies in, bytes out.
 
-Owns what the bytes mean and every limit on them; not sockets, not what a command does, not who may
-run it. Server, client, shell and tests share these codecs.
+They define what the bytes mean, and enforce every limit on them. Server, client, shell and tests
+all use these codecs.
 
-    replies.py      reply values that are not plain Python values
-    resp.py         RESP2/RESP3, the server's side: requests in, replies out
-    resp_client.py  RESP2/RESP3, the client's side: requests out, replies in
+    replies.py      the reply types that are not plain Python values
+    resp.py         RESP2 and RESP3, the server's side: parses requests, encodes replies
+    resp_client.py  RESP2 and RESP3, the client's side: encodes requests, parses replies
     frames.py       the framed protocol (docs/protocols/frames.md), both sides
+    partial.py      collects a string that arrives in several reads
 
-Every parser keeps four promises; the modules number them and the tests quote them:
-the result does not depend on how the bytes were cut; what precedes bad bytes is handed out first;
-nothing is allocated because a peer declared it; a message of n bytes costs O(n), however it comes.
+Every parser guarantees:
 
+* Its results and its final error do not depend on how the bytes were split into reads.
+* Messages that precede invalid bytes are returned first. Nothing follows the error.
+* Its memory grows with the bytes received, never with a length or count that the peer declared.
+* A message of n bytes costs O(n), however it is split.
+
+Not here: sockets, what a command does, and which user may run it.
 Threading: a parser belongs to one connection and is not locked; the encoders are pure functions.
 """

@@ -1,18 +1,16 @@
-"""The framed binary protocol, both sides: docs/protocols/frames.md is the document of these bytes.
+"""The framed binary protocol, both sides. docs/protocols/frames.md specifies it.
 
-Owns the framing and its limits; not what an op does, not which ops need a key. All integers are
-little-endian.
+All integers are little-endian.
 
     request   frameLen u32 (bytes after this field) | op u8 | klen u32 | vlen u32 | key | value
     response  frameLen u32 | status u8 | vlen u32 | value
               status 2: frameLen u32 | status u8 | 0 u32 | msgLen u32 | message, UTF-8
 
-F1  What feed() returns and the final error do not depend on how the bytes were cut.
-F2  Messages that precede bad bytes are handed out; after them `error` is set and nothing follows.
-F3  Memory follows the bytes received, never a declared length; n bytes cost O(n).
-F4  The lengths inside a frame fill it exactly, or the frame is an error.
+The lengths inside a frame must add up to frameLen exactly; otherwise the frame is an error. Both
+parsers also keep the four guarantees that this package's docstring lists.
 
-Threading: one parser, one connection, no lock; the encoders are pure functions.
+Not here: what an op does, and which ops need a key (server/listeners/frames.py).
+Threading: a parser belongs to one connection and has no lock; the encoders are pure functions.
 """
 
 from __future__ import annotations
@@ -53,7 +51,7 @@ class Op(IntEnum):
 
 
 class Status(IntEnum):
-    """How a request went. Numbers are never reused."""
+    """The outcome of a request. Numbers are never reused."""
 
     OK = 0
     NOT_FOUND = 1
@@ -84,7 +82,7 @@ _OPS: Final = {int(op): op for op in Op}
 
 
 def encode_request(op: Op, key: bytes = b"", value: bytes = b"") -> bytes:
-    """A request's bytes. Raises InvalidArgument: key and value do not fit a frame (4 GiB)."""
+    """Encode a request. Raises InvalidArgument if key and value do not fit a frame (4 GiB)."""
     size = _REQUEST_FIXED + len(key) + len(value)
     if size > _U32_MAX:
         raise InvalidArgument(f"a frame cannot hold {size} bytes")
@@ -92,7 +90,7 @@ def encode_request(op: Op, key: bytes = b"", value: bytes = b"") -> bytes:
 
 
 def encode_ok(value: bytes = b"") -> bytes:
-    """Status 0. Raises InvalidArgument: the value does not fit a frame (4 GiB)."""
+    """Encode status 0. Raises InvalidArgument if the value does not fit a frame (4 GiB)."""
     size = _RESPONSE_FIXED + len(value)
     if size > _U32_MAX:
         raise InvalidArgument(f"a frame cannot hold {size} bytes")
@@ -100,12 +98,12 @@ def encode_ok(value: bytes = b"") -> bytes:
 
 
 def encode_not_found() -> bytes:
-    """Status 1."""
+    """Encode status 1."""
     return _RESPONSE.pack(_RESPONSE_FIXED, Status.NOT_FOUND, 0)
 
 
 def encode_error(message: str) -> bytes:
-    """Status 2, with a message for people."""
+    """Encode status 2, with a message for people."""
     text = message.encode("utf-8", "backslashreplace")
     return _ERROR.pack(_ERROR_FIXED + len(text), Status.ERROR, 0, len(text)) + text
 
@@ -118,7 +116,7 @@ class FrameParser:
         if parser.error is not None:
             send(encode_error(parser.error)) and close
 
-    max_frame_bytes: the largest frameLen taken, bytes. See allow().
+    max_frame_bytes: the largest frameLen that is accepted. allow() raises it later.
     """
 
     __slots__ = ("_is_too_large", "_key", "_max_frame_bytes", "_op", "_tail", "_value", "error")
@@ -131,7 +129,7 @@ class FrameParser:
             raise InvalidArgument(f"max_frame_bytes must be at least {_REQUEST_FIXED}")
         self.error = None
         self._max_frame_bytes = max_frame_bytes
-        self._is_too_large = False  # that is the error, and _tail begins with the frame
+        self._is_too_large = False  # `error` is about the size; _tail begins with that frame
         self._tail = b""  # a header cut by the end of a read
         self._op = Op.PING  # of the request whose key and value are still arriving
         self._key: PartialBytes | None = None
@@ -146,9 +144,9 @@ class FrameParser:
         return len(self._tail) + sum(field.received for field in fields)
 
     def allow(self, max_frame_bytes: int) -> None:
-        """Take larger frames from now on, for instance once the connection is authenticated.
+        """Accept larger frames from now on, for instance once the connection is authenticated.
 
-        An error about a frame that is allowed now is taken back: call feed(b"") for what it held.
+        An error about a frame's size is cleared. Call feed(b"") to parse that frame again.
         """
         self._max_frame_bytes = max_frame_bytes
         if self._is_too_large:
@@ -156,7 +154,7 @@ class FrameParser:
             self.error = None
 
     def feed(self, data: bytes) -> list[FrameRequest]:
-        """The requests that `data` completes, in order. Never raises for what `data` holds."""
+        """Return the requests that `data` completes, in order. Invalid bytes only set `error`."""
         requests: list[FrameRequest] = []
         if self.error is not None:
             return requests
@@ -187,13 +185,13 @@ class FrameParser:
             requests.append(FrameRequest(_OPS[op], key, data[value_at:stop]))
             at = stop
         if end - at >= _U32.size:
-            # A length that no frame can have: its sender may wait for an answer before the rest.
+            # Refuse an impossible length at once: its sender may wait before it sends the rest.
             self.error = self._length_complaint(*_U32.unpack_from(data, at))
         self._tail = data[at:]
         return requests
 
     def _fill(self, data: bytes, requests: list[FrameRequest], at: int = 0) -> int:
-        """More bytes of the request that earlier reads left incomplete."""
+        """Continue the request that earlier reads left incomplete; return the next index."""
         if self._key is None or self._value is None:
             return at
         at = self._key.fill(data, at)
@@ -223,13 +221,13 @@ class FrameParser:
 class FrameReplyParser:
     """Turns a connection's bytes into responses, on the client's side.
 
-    max_frame_bytes: the largest frameLen taken, bytes.
+    max_frame_bytes: the largest frameLen that is accepted.
     """
 
     __slots__ = ("_payload", "_status", "_tail", "error", "max_frame_bytes")
 
     error: ProtocolError | None
-    """Why the connection cannot go on, or None. Once set, feed() raises it."""
+    """Why the connection is unusable, or None. Once set, feed() raises it."""
 
     def __init__(self, max_frame_bytes: int = MAX_FRAME_BYTES) -> None:
         self.error = None
@@ -239,10 +237,10 @@ class FrameReplyParser:
         self._payload: PartialBytes | None = None
 
     def feed(self, data: bytes) -> list[FrameReply]:
-        """The responses that `data` completes, in order.
+        """Return the responses that `data` completes, in order.
 
-        Raises ProtocolError: the bytes are not the protocol, or pass the limit. Where responses
-        precede the bad bytes they are returned first: `error` is set, and the next call raises.
+        Raises ProtocolError if the bytes are malformed or exceed the limit. If responses precede
+        the bad bytes, they are returned first: `error` is set, and the next call raises.
         """
         if self.error is not None:
             raise self.error
@@ -286,7 +284,7 @@ class FrameReplyParser:
         return at
 
     def _header(self, data: bytes, at: int, available: int) -> tuple[Status, int, int] | None:
-        """Status, bytes before the payload, bytes of payload; None: the header is not all here."""
+        """Return (status, header bytes, payload bytes); None if the header is incomplete."""
         if available < _RESPONSE.size:
             return None
         size, status, value_size = _RESPONSE.unpack_from(data, at)

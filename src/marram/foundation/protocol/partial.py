@@ -1,20 +1,19 @@
-"""A run of bytes of known length that arrives in pieces.
+"""Collects a byte string of known length that arrives in several reads. All parsers use it.
 
-Owns the pieces; not what they mean. The parsers share it for whatever a read cuts in two.
+Memory grows with the bytes received, not with the declared length, however small the pieces are.
+(With a list of pieces, a peer that sends two bytes at a time could make each byte cost twenty.)
 
-A1  Memory follows the bytes received, not the length declared, whatever the size of the pieces
-    (a list of the pieces would let a peer that sends two bytes at a time make each cost twenty).
-A2  n bytes cost O(n) in all: a piece is copied on arrival and once at the end.
-    512 MiB in pieces of 64 KiB take 0.4 s where memory is warm.
+n bytes cost O(n) in total: each piece is copied on arrival, and once more at the end. 512 MiB in
+pieces of 64 KiB take 0.4 s if the memory is warm.
 
-Threading: owned by one parser.
+Threading: each object belongs to one parser.
 """
 
 from __future__ import annotations
 
 
 class PartialBytes:
-    """`missing` says how many bytes are still to come; at 0, take them."""
+    """An incomplete byte string. Call fill() until `missing` is 0, then take()."""
 
     __slots__ = ("_bytes", "missing")
 
@@ -24,23 +23,23 @@ class PartialBytes:
 
     @property
     def received(self) -> int:
-        """Bytes that arrived."""
+        """The number of bytes that have arrived."""
         return len(self._bytes)
 
     def fill(self, data: bytes, at: int) -> int:
-        """Takes what is still missing from data[at:]; the position behind that."""
+        """Copy the missing bytes from data[at:], as far as they go; return the index after them."""
         stop = min(at + self.missing, len(data))
         self._bytes += memoryview(data)[at:stop]
         self.missing -= stop - at
         return stop
 
     def take(self) -> bytes:
-        """All of the bytes."""
+        """Return the complete string."""
         assert not self.missing
         return bytes(self._bytes)
 
     def take_line(self) -> bytes | None:
-        """As take(), without the CRLF at the end; None where there is none."""
+        """Return the complete string without its final CRLF; None if it does not end in one."""
         if not self._bytes.endswith(b"\r\n"):
             return None
         del self._bytes[-2:]

@@ -1,6 +1,6 @@
-"""Reply values that are not plain Python values.
+"""The types in which commands reply, where a plain Python value is not enough.
 
-Owns the vocabulary in which commands answer; not its bytes (resp.py) and not what is answered.
+Not here: their encoding (resp.py).
 
 A reply is one of
     bytes           bulk string
@@ -10,8 +10,8 @@ A reply is one of
     float           RESP3 double; RESP2 bulk string of the same text
     list, tuple     array of replies
     dict            RESP3 map; RESP2 flat array of keys and values
-    Bulks           many bulk strings, encoded already; loose() gives them as values
-    and the classes of this module. str is not a reply: text becomes bytes where it is made.
+    Bulks           many bulk strings, already encoded; loose() decodes them
+    or a class of this module. str is not a reply: the code that makes a text also encodes it.
 
 Threading: immutable values, shared freely.
 """
@@ -27,9 +27,9 @@ from marram.foundation.native.bulks import MAP, SET, Bulks
 
 
 def text_to_wire(text: str) -> bytes:
-    """Text as bytes: UTF-8, and bytes smuggled in by "surrogateescape" as themselves.
+    """Encode text as UTF-8. Bytes that "surrogateescape" put into it come out unchanged.
 
-    Never fails, because error texts quote what clients sent.
+    It never fails, because error texts quote what clients sent.
     """
     try:
         return text.encode("utf-8", "surrogateescape")
@@ -61,7 +61,7 @@ class Simple:
 class ErrorReply:
     """An error, as a value. text: the code, a space, the message: "ERR syntax error".
 
-    CR and LF are harmless here: the encoder strips them at the ends and blanks them inside.
+    It may contain CR and LF: the encoder strips them at the ends, and makes them blanks inside.
     """
 
     text: str
@@ -73,17 +73,17 @@ class ErrorReply:
 
     @property
     def is_full(self) -> bool:
-        """Whether it says that the disk is full: of all that MISCONF says, this alone passes."""
+        """Whether it says that the disk is full: the only MISCONF error that is temporary."""
         return self.text.startswith("MISCONF no room")
 
 
-# HOT: the next three are not frozen. Nobody changes them; a frozen one takes 0.3 us to make.
+# HOT: the next three are never changed, but are not frozen: a frozen one takes 0.3 us to make.
 
 
 @final
 @dataclass(slots=True)
 class SetReply:
-    """RESP3 set; RESP2 array. The items are sent as given: they are not compared here."""
+    """RESP3 set; RESP2 array. The items are sent as given, without removing duplicates."""
 
     items: Sequence[Any]
 
@@ -91,7 +91,7 @@ class SetReply:
 @final
 @dataclass(slots=True)
 class Pairs:
-    """Members with their scores, fields with their values: RESP3 an array of pairs; RESP2 flat."""
+    """Members with scores, or fields with values. RESP3 array of pairs; RESP2 flat array."""
 
     items: Sequence[tuple[Any, Any]]
 
@@ -99,7 +99,7 @@ class Pairs:
 @final
 @dataclass(slots=True)
 class ByKey:
-    """Streams with their entries, a stream maybe twice: RESP3 a map; RESP2 an array of pairs."""
+    """Streams with their entries; a stream may occur twice. RESP3 map; RESP2 array of pairs."""
 
     items: Sequence[tuple[bytes, Any]]
 
@@ -131,7 +131,7 @@ class Verbatim:
 @final
 @dataclass(frozen=True, slots=True)
 class DoubleText:
-    """A double that is written in its own way: RESP3 double; RESP2 bulk string."""
+    """A double that is already formatted: RESP3 double; RESP2 bulk string."""
 
     digits: bytes
 
@@ -139,7 +139,7 @@ class DoubleText:
 @final
 @dataclass(frozen=True, slots=True)
 class Unframed:
-    """Bytes that go as they are: SYNC sends a file in the midst of replies."""
+    """Bytes that are sent without any framing: SYNC sends a file between replies."""
 
     data: bytes
 
@@ -188,7 +188,7 @@ Reply: TypeAlias = (
 
 
 def loose(reply: Bulks) -> list[bytes] | SetReply | dict[bytes, bytes]:
-    """The same reply as values."""
+    """Return already encoded bulk strings as an ordinary list, set or map reply."""
     items = reply.items
     if reply.kind == MAP:
         return dict(zip(items[::2], items[1::2], strict=True))

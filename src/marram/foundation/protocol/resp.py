@@ -1,21 +1,21 @@
 """RESP2 and RESP3, the server's side: bytes in, commands out; replies in, bytes out.
 
-Owns the request grammar (arrays of bulk strings, inline lines), its limits and error texts, and the
-encoding of replies; not the client's side (resp_client.py), not what a command means.
+A request is an array of bulk strings, or an inline line. There are two ways to parse one. The fast
+path (native/requests.pyx) takes whole, ordinary requests from a read. The walker reads line by
+line, can resume anywhere, and knows every error. The fast path accepts a subset of what the walker
+accepts, with equal results. Every argument is exactly the bytes that were sent, CR and LF included.
+The parser also keeps the four guarantees that this package's docstring lists.
 
-Q1  What feed() returns and the final error do not depend on how the bytes were cut.
-Q2  Commands that precede bad bytes are handed out; after them `error` is set and nothing follows.
-Q3  Memory follows the bytes received, never a declared length; a request of n bytes costs O(n).
-Q4  Every argument is exactly the bytes that were sent, CR and LF included.
-Q5  The fast path accepts a subset of what the walker accepts, with equal results.
+Error texts are those of Redis 7.0. This parser is stricter in four ways, because in Redis a wrong
+length silently truncates a value and runs its rest as commands, or the connection waits for ever:
 
-Error texts are those of Redis 7.0. Where it differs, this is stricter, because there a wrong length
-silently truncates a value and runs the rest of it as commands, or the connection waits for ever:
-the two bytes after a bulk string must be CRLF; a header line ends in CRLF, not in CR and any byte
-or in LF alone; a byte 0 is a byte of its line like any other; and the limit of a line holds also
-where its end arrives in the same read.
+* The two bytes after a bulk string must be CRLF.
+* A header line must end in CRLF, not in CR and any byte, or in LF alone.
+* A zero byte is an ordinary byte of its line.
+* The limit on a line's length also applies if the line's end arrives in the same read.
 
-Threading: one parser, one connection, no lock; the encoders are pure functions.
+Not here: the client's side (resp_client.py), and what a command means.
+Threading: a parser belongs to one connection and has no lock; the encoders are pure functions.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from marram.foundation.protocol.replies import (
 )
 
 MAX_DEPTH: Final = 32
-"""Aggregates within aggregates that a reply may have, the outermost included."""
+"""How deep the aggregates of a reply may nest, the outermost included."""
 
 _COMPILED: Final = compiled.state() == "compiled"
 
@@ -65,7 +65,7 @@ _ARRAY_COUNTS: Final = {line: count for count, line in enumerate(_ARRAY_LINES)}
 _NULL_2: Final = b"$-1\r\n"
 _NULL_3: Final = b"_\r\n"
 
-# A read longer than this is not taken at once: bulk strings that large are better sliced out.
+# A longer read skips the fast path: bulk strings that large are better sliced out.
 _FAST_BYTES: Final = 1 << 20
 
 # What Redis's string2ll takes: no sign but "-", no leading zero, no "-0", no blank.
@@ -78,11 +78,12 @@ _SIZE_MAX: Final = 1 << 62
 
 @dataclass(frozen=True, slots=True)
 class RespLimits:
-    """What one connection may send. All in bytes but for the argument counts.
+    """Limits on what one connection may send.
 
     max_buffer_bytes bounds one whole request, headers included, while it arrives. The before_auth
-    limits hold until the connection is authenticated; max_buffer_bytes_before_auth bounds what is
-    kept behind a request that waits for authentication. Raises InvalidArgument: below the minimum.
+    limits apply until the connection is authenticated; max_buffer_bytes_before_auth bounds the
+    bytes that are kept from a request on that has to wait for authentication.
+    Raises InvalidArgument if a limit is below its minimum.
     """
 
     max_bulk_bytes: int = 512 << 20
@@ -112,9 +113,9 @@ class RequestParser:
         if parser.error is not None:
             send(ErrorReply("ERR " + parser.error)) and close
 
-    AUTH and a large request may arrive in one read, and the parser meets the request before the
-    server has run AUTH. So where a command authenticates the connection, set `authenticated` and
-    call feed(b"") for what was held back, before looking at `error`.
+    AUTH and a large request may arrive in one read, so the parser may refuse the request before the
+    server has run AUTH. Therefore, after a command that authenticates the connection, set
+    `authenticated` and call feed(b"") to parse what was held back. Only then look at `error`.
     """
 
     __slots__ = (
@@ -143,7 +144,7 @@ class RequestParser:
     def __init__(self, limits: RespLimits = DEFAULT_LIMITS, *, authenticated: bool = False) -> None:
         self.error = None
         self._limits = limits
-        # With its LF; positions and limits, compiled, are C's integers.
+        # Including the LF. Limits are capped, because compiled they are C integers.
         self._max_line = min(limits.max_inline_bytes, _SIZE_MAX) + 1
         self._large = False  # the last read had large bulk strings: splitting would not pay
         self._args: list[bytes] = []  # of the request being read
@@ -156,7 +157,7 @@ class RequestParser:
 
     @property
     def authenticated(self) -> bool:
-        """False: the before_auth limits hold. Setting it True takes back an error they raised."""
+        """While False, the before_auth limits apply. Setting it True clears their error."""
         return self._authenticated
 
     @authenticated.setter
@@ -185,9 +186,9 @@ class RequestParser:
         return kept
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """The commands that `data` completes, in order. Never raises for what `data` holds.
+        """Return the commands that `data` completes, in order. Invalid bytes only set `error`.
 
-        data: what was read, of any size; bytes, since the arguments are cut from it.
+        data: what was read, of any size. It must be bytes, because arguments are slices of it.
         """
         if len(data) >= self._fast_below:
             return self._feed_slowly(data)
@@ -199,7 +200,7 @@ class RequestParser:
         return commands
 
     def _choose_path(self) -> None:
-        """Sets the size below which a read may take the fast path; 0 while something is pending."""
+        """Set the size below which a read may take the fast path; 0 while something is pending."""
         limits = self._limits
         if (
             self._missing_args
@@ -211,11 +212,11 @@ class RequestParser:
         ):
             self._fast_below = 0
         else:
-            # A read this small cannot pass the other limits with what it completes.
+            # No request that lies wholly within so small a read can exceed the other limits.
             self._fast_below = min(_FAST_BYTES, limits.max_bulk_bytes, limits.max_buffer_bytes)
 
     def _feed_slowly(self, data: bytes) -> list[list[bytes]]:
-        """feed() where the fast path cannot start, or would not pay."""
+        """Do feed()'s work if the fast path cannot start, or would not pay."""
         commands: list[list[bytes]] = []
         if self.error is not None:
             self._hold(data)
@@ -236,11 +237,11 @@ class RequestParser:
             self._walk(data, at, commands)
         return commands
 
-    # The walker: reads line by line, resumes anywhere, knows every error. Its methods take a
-    # position and return the next one; the end of the data where they kept the rest or failed.
+    # The walker. Its methods take an index into `data` and return the next one. They return
+    # len(data) if they failed, or kept the rest for the next read.
 
     def _walk(self, data: bytes, at: int, commands: list[list[bytes]]) -> None:
-        """Reads data[at:], which starts a request, to its end or the first error."""
+        """Parse data[at:], which starts with a request, to its end or to the first error."""
         self._large = False
         while at < len(data):
             if data[at] == _ASTERISK:
@@ -255,7 +256,7 @@ class RequestParser:
         self._choose_path()
 
     def _read_count(self, data: bytes, at: int) -> int:
-        """The line that opens an array: *COUNT. Counts of 0 and less are skipped, as Redis does."""
+        """Read *COUNT, which opens an array. A count of 0 or less is skipped, as in Redis."""
         stop = data.find(b"\n", at, at + self._max_line) + 1
         if not stop:
             return self._keep_line(data, at, "too big mbulk count string")
@@ -273,7 +274,7 @@ class RequestParser:
         return stop
 
     def _read_args(self, data: bytes, at: int) -> int:
-        """The open request's bulk strings: $SIZE, the bytes, CRLF."""
+        """Read the open request's bulk strings: $SIZE, the bytes, CRLF."""
         if self._bulk is not None:
             at = self._fill_bulk(self._bulk, data, at)
         end = len(data)
@@ -309,7 +310,7 @@ class RequestParser:
         return at
 
     def _fill_bulk(self, bulk: PartialBytes, data: bytes, at: int) -> int:
-        """More bytes of the bulk string that the previous reads left incomplete."""
+        """Continue the bulk string that earlier reads left incomplete."""
         at = bulk.fill(data, at)
         if not bulk.missing:
             arg = bulk.take_line()
@@ -321,7 +322,7 @@ class RequestParser:
         return at
 
     def _read_inline(self, data: bytes, at: int) -> int:
-        """A line for humans and netcat: words, quoted where they hold blanks."""
+        """Read an inline command, as typed into netcat: words, quoted if they contain blanks."""
         stop = data.find(b"\n", at, at + self._max_line) + 1
         if not stop:
             return self._keep_line(data, at, "too big inline request")
@@ -332,21 +333,21 @@ class RequestParser:
         return stop
 
     def _keep_line(self, data: bytes, at: int, too_big: str) -> int:
-        """Keeps an unfinished line for the next read, if it may still become one."""
+        """Keep an unfinished line for the next read, or fail if it is already too long."""
         if len(data) - at >= self._max_line:
             return self._fail(data, too_big)
         self._tail = bytearray(memoryview(data)[at:])
         return len(data)
 
     def _refuse(self, data: bytes, at: int, message: str) -> int:
-        """An error that authentication takes back: what led to it is kept from `at` on."""
+        """Set an error that authentication clears, and keep data[at:] to parse it again then."""
         self.error = "Protocol error: " + message
         self._held = True
         self._hold(memoryview(data)[at:])
         return len(data)
 
     def _hold(self, data: bytes | memoryview) -> None:
-        """Keeps bytes behind a refused request; too many make the refusal final."""
+        """Keep bytes that follow a refused request. Too many of them make the error final."""
         if not self._held:
             return
         if len(self._tail) + len(data) > self._limits.max_buffer_bytes_before_auth:
@@ -360,7 +361,7 @@ class RequestParser:
         return len(data)
 
     def _drop(self) -> None:
-        """Lets go of everything kept: the connection is about to be closed."""
+        """Free all buffers: the connection is about to be closed."""
         self._held = False
         self._args = []
         self._missing_args = 0
@@ -370,7 +371,7 @@ class RequestParser:
 
 
 def _length(line: bytes) -> int | None:
-    """The number in a header line ("*3\\r\\n"), or None where Redis would not read one."""
+    """Return the number in a header line ("*3\\r\\n"), or None if Redis would reject it."""
     match = _LENGTH_LINE.fullmatch(line)
     if match is None:
         return None
@@ -390,10 +391,10 @@ _CONTROL: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\
 
 
 def split_inline(line: bytes) -> list[bytes] | None:
-    r"""The words of an inline command, or None where quotes are unbalanced.
+    r"""Split an inline command into words; return None if its quotes are unbalanced.
 
-    "double quotes" know \n \r \t \b \a \xHH and \ before any other byte; 'single quotes' know \'.
-    A closing quote must end its word. The shell reads its lines with it too.
+    "Double quotes" allow \n \r \t \b \a \xHH, and \ before any other byte; 'single quotes' allow
+    \'. A closing quote must end its word. marram's shell splits its lines with this, too.
     """
     if b'"' not in line and b"'" not in line:
         return _WORDS.findall(line)
@@ -410,7 +411,7 @@ def split_inline(line: bytes) -> list[bytes] | None:
         elif single is not None:
             plain += single.replace(rb"\'", b"'")
         if after and not after.isspace():
-            return None  # an opening quote without its closing one, or a byte behind a closing one
+            return None  # a quote is not closed, or a byte follows the closing quote
         words.append(plain)
         at = _end(_BLANKS, line, at)
     return words
@@ -430,10 +431,10 @@ def _unescape(match: re.Match[bytes]) -> bytes:
 
 
 def encode(reply: Reply, protocol: int) -> bytes:
-    """The bytes of a reply. protocol: 2 or 3.
+    """Encode a reply. protocol: 2 or 3.
 
-    Raises InvalidType: not a reply; InvalidArgument: nested deeper than MAX_DEPTH, or an integer
-    beyond 64 bits.
+    Raises InvalidType if it is not a reply; InvalidArgument if it nests deeper than MAX_DEPTH, or
+    has an integer beyond 64 bits.
     """
     out: list[bytes] = []
     encode_into(out, reply, protocol)
@@ -441,12 +442,12 @@ def encode(reply: Reply, protocol: int) -> bytes:
 
 
 def encode_into(out: list[bytes], reply: Reply, protocol: int) -> int:
-    """Appends the bytes of a reply to `out`, in pieces; returns how many bytes they are.
+    """Append a reply's bytes to `out`, in pieces; return their total size.
 
-    A large bulk string is a piece of its own, uncopied. Raises as encode(); `out` may then hold a
-    part of the reply.
+    A large bulk string is a piece of its own, and is not copied. Raises the same as encode(); `out`
+    may then contain a part of the reply.
     """
-    # HOT: pieces are what C joins fastest; the interpreter, one sum of three.
+    # HOT: compiled, three pieces are fastest, joined later; interpreted, one concatenation is.
     value: Any = reply
     kind = type(value)
     if kind is bytes:
@@ -484,7 +485,7 @@ def encode_into(out: list[bytes], reply: Reply, protocol: int) -> int:
 
 
 def format_double(number: float) -> bytes:
-    """A double's text, as Redis 7.0 writes it: 17 digits, so that it reads back as the same."""
+    """Format a double as Redis 7.0 does: with 17 digits, so that it reads back the same."""
     if -_WHOLE < number < _WHOLE and number:  # HOT: most are counts or times
         whole = int(number)
         if whole == number:
@@ -604,7 +605,7 @@ def _write_pairs(out: list[bytes], reply: Pairs, protocol: int, depth: int) -> N
 
 
 def _write_packed(out: list[bytes], reply: Bulks, protocol: int) -> None:
-    """It has no others within: its depth is no matter."""
+    """Write bulk strings that are already encoded. They don't nest, so depth is not checked."""
     count = reply.count
     if protocol == 2 or reply.kind == ARRAY:
         out.append(_ARRAY_LINES[count] if count < _TABLE_SIZE else b"*%d\r\n" % count)
@@ -633,7 +634,7 @@ def _write_map(out: list[bytes], reply: dict[Any, Any], protocol: int, depth: in
 
 
 def _write_items(out: list[bytes], head: bytes, items: Any, protocol: int, depth: int) -> None:
-    """An aggregate: the line with its count, then its items."""
+    """Write an aggregate: the line with its count, then its items."""
     if depth >= MAX_DEPTH:
         raise InvalidArgument(f"a reply nests at most {MAX_DEPTH} deep")
     out.append(head)
@@ -643,7 +644,7 @@ def _write_items(out: list[bytes], head: bytes, items: Any, protocol: int, depth
         # HOT: small bulk strings are what MGET, LRANGE and HGETALL answer.
         at = write_bulks(out, found, at)
         if at < count and protocol == 2 and type(found[at]) is float:
-            # HOT: scores as text, so that all are written at once.
+            # HOT: format all scores first, so that write_bulks() can take the rest in one call.
             found = [format_double(item) if type(item) is float else item for item in found]
         elif at < count:
             _write(out, found[at], protocol, depth + 1)

@@ -1,15 +1,13 @@
 """RESP2 and RESP3, the client's side: commands out, replies in.
 
-Owns the reply grammar and its limits; not the server's side (resp.py), not who waits for which
-reply. Both protocol versions are read at any time, so that HELLO needs no switch here.
+The parser accepts both protocol versions at any time, so HELLO needs no switch here. It keeps the
+four guarantees that this package's docstring lists.
 
-C1  What feed() returns and the final error do not depend on how the bytes were cut.
-C2  Replies that precede bad bytes are handed out; the error is raised by the call after them.
-C3  Memory follows the bytes received, never a declared length or count; n bytes cost O(n).
-C4  For every reply r of bytes, int, None, bool, finite float, list, dict and the classes of
-    replies.py, parsing encode(r, 3) gives an equal value (tuples as lists; NULL_ARRAY as None).
+Parsing is the inverse of resp.py's encode(reply, 3) for bytes, int, None, bool, finite floats,
+lists, dicts and the classes of replies.py. Tuples come back as lists, and NULL_ARRAY as None.
 
-Threading: one parser, one connection, no lock.
+Not here: the server's side (resp.py), and matching replies to their callers (api/client).
+Threading: a parser belongs to one connection and has no lock.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ from marram.foundation.protocol.replies import (
 
 _CRLF: Final = b"\r\n"
 _OK: Final = b"+OK\r\n"
-_HEADER_BYTES: Final = 16  # more than a short bulk string has around it
+_HEADER_BYTES: Final = 16  # more than the header and the CRLF of a short bulk string
 _ARRAY, _MAP, _SET, _PUSH, _ATTRIBUTE = b"*%~>|"
 _BULK, _BULK_ERROR, _VERBATIM = b"$!="
 _AGGREGATES: Final = frozenset((_ARRAY, _MAP, _SET, _PUSH, _ATTRIBUTE))
@@ -52,9 +50,9 @@ _DOUBLE: Final = re.compile(rb"[+-]?[0-9]+(\.[0-9]*)?([eE][+-]?[0-9]{1,4})?|[+-]
 
 @dataclass(frozen=True, slots=True)
 class ReplyLimits:
-    """What one reply may be: bytes, elements of one aggregate, aggregates within aggregates.
+    """Limits on one reply: its sizes, the elements of one aggregate, and the depth of nesting.
 
-    Raises InvalidArgument: a limit below 1, or lines too short for a header.
+    Raises InvalidArgument if a limit is below 1, or max_line_bytes is too small for a header.
     """
 
     max_bulk_bytes: int = 512 << 20
@@ -74,9 +72,9 @@ DEFAULT_LIMITS: Final = ReplyLimits()
 
 
 def encode_command(args: Sequence[bytes]) -> bytes:
-    """A command's bytes: an array of bulk strings.
+    """Encode a command as an array of bulk strings. args: its name, then its arguments.
 
-    args: the name, then its arguments. Raises InvalidArgument: none; InvalidType: not bytes.
+    Raises InvalidArgument if `args` is empty, InvalidType if one is not bytes.
     """
     if not args:
         raise InvalidArgument("a command has at least a name")
@@ -99,7 +97,7 @@ class _Aggregate:
 
     def __init__(self, kind: int, missing: int) -> None:
         self.kind = kind
-        self.missing = missing  # elements; a map has two a pair
+        self.missing = missing  # elements; a pair of a map counts as two
         self.items: list[Any] = []
 
     def value(self) -> Reply:
@@ -118,9 +116,9 @@ class _Aggregate:
 class ReplyParser:
     """Turns a connection's bytes into replies, as the values that replies.py lists.
 
-    Statuses are Simple, errors ErrorReply (values, never raised), sets SetReply, and pushes Push:
-    they stand among the replies in the order of arrival, and answer no command. Attributes are
-    read and dropped. Null arrays are None. Verbatim strings keep their format.
+    Statuses are Simple, errors ErrorReply (values, never raised), and sets SetReply. A Push answers
+    no command; it stands among the replies in the order of arrival. Attributes are read and
+    dropped. Null arrays are None. Verbatim strings keep their format.
     """
 
     __slots__ = (
@@ -129,7 +127,7 @@ class ReplyParser:
     )  # fmt: skip
 
     error: ProtocolError | None
-    """Why the connection cannot go on, or None. Once set, feed() raises it."""
+    """Why the connection is unusable, or None. Once set, feed() raises it."""
 
     def __init__(self, limits: ReplyLimits = DEFAULT_LIMITS) -> None:
         self.error = None
@@ -142,15 +140,15 @@ class ReplyParser:
         self._tail = b""  # a line cut by the end of a read
 
     def feed(self, data: bytes) -> list[Reply]:
-        """The replies that `data` completes, in order.
+        """Return the replies that `data` completes, in order.
 
-        Raises ProtocolError: the bytes are not RESP, or pass a limit. Where replies precede the bad
-        bytes they are returned first: `error` is set, and the next call raises.
+        Raises ProtocolError if the bytes are not RESP or exceed a limit. If replies precede the bad
+        bytes, they are returned first: `error` is set, and the next call raises.
         """
         if self.error is not None:
             raise self.error
         if self._bulk is None and not self._tail and not self._open:
-            # HOT: one whole reply, as SET and GET mostly bring it. The rest would say the same.
+            # HOT: a shortcut for exactly one whole reply, as is usual for SET and GET.
             if data == _OK:
                 return [OK]
             size = _BULK_SIZES.get(data[1 : data.find(_CRLF)])
@@ -214,7 +212,7 @@ class ReplyParser:
     def _read_bulk(
         self, kind: int, text: bytes, data: bytes, start: int, replies: list[Reply]
     ) -> int:
-        """What follows a bulk header: that many bytes and CRLF. The position behind them."""
+        """Read the bytes and the CRLF that follow a bulk header; return the index after them."""
         size = _BULK_SIZES.get(text)
         if size is None:
             if text == b"-1" and kind == _BULK:
@@ -264,7 +262,7 @@ class ReplyParser:
             self._deliver(aggregate.value(), replies)
 
     def _deliver(self, value: Reply, replies: list[Reply]) -> None:
-        """Puts a complete value where it belongs, and what it completes in turn."""
+        """Add a complete value to the innermost open aggregate, and close those that it fills."""
         while self._open:
             aggregate = self._open[-1]
             aggregate.items.append(value)
