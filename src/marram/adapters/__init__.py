@@ -1,15 +1,17 @@
-"""marram in the places where other libraries keep their data. Each module is one such place.
+"""marram as a storage backend for other libraries, one module for each.
 
-    location.py         what they share: a directory or a server, opened when it is needed
-    django.py           Django's cache; django_tasks.py: its tasks
+    location.py         what they share: a directory or a server, opened on first use
+    django.py           Django's cache
+    django_tasks.py     Django's tasks
     dogpile.py          dogpile.cache
     requests_cache.py   requests-cache
     dbm.py              like dbm: shelve, Scrapy's HTTP cache
-    langchain.py        LangChain's key/value store; langgraph.py: LangGraph's checkpoints
+    langchain.py        LangChain's key/value store
+    langgraph.py        LangGraph's checkpoints
     openai_agents.py    conversations of OpenAI's Agents SDK
     key_value.py        py-key-value, which FastMCP uses
     zarr.py             zarr's arrays
 
-They use what `marram` offers to everybody, and nothing below it. None is imported before its user
-names it, and each needs the library that it is for.
+They use only marram's public API. `import marram` imports none of them, and each one needs the
+library that it is for.
 """

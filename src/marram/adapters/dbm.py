@@ -2,8 +2,8 @@
 
 Scrapy's HTTP cache takes it by name: HTTPCACHE_DBM_MODULE = "marram.adapters.dbm".
 
-A database is a directory, NAME.marram. One process may write to it; any number may have it open
-with flag "r" while nobody does. shelve pickles its values; nothing here does.
+A database is a directory, NAME.marram. Either one process has it open for writing, or any number
+have it open with flag "r". shelve pickles its values; this module does not.
 
 Threading: any thread.
 """
@@ -20,14 +20,14 @@ SUFFIX: Final = ".marram"
 
 
 class error(OSError):
-    """What can go wrong here and nowhere else."""
+    """This module's error, like dbm.error."""
 
 
 class Database(MutableMapping[bytes, bytes]):
     """An open database: bytes to bytes; str is encoded. Use open()."""
 
     def __init__(self, db: marram.DB) -> None:
-        """db: is closed with it."""
+        """db: is closed when this object is."""
         self._db: marram.DB | None = db
 
     def __getitem__(self, key: bytes | str) -> bytes:
@@ -91,10 +91,13 @@ class Database(MutableMapping[bytes, bytes]):
 
 
 def open(file: str | bytes | os.PathLike[str], flag: str = "r", mode: int = 0o666) -> Database:
-    """The database `file`. flag: "r" to read, "w" to write, "c" to make it if missing, "n" anew.
+    """Open the database `file`.
 
-    mode is of no use here: a store is its user's alone. What is written survives the process at
-    once, and a power cut after a second, sync() or close(). Raises error, ValueError.
+    flag: "r" to read, "w" to write, "c" to create it if it is missing, "n" to start empty.
+    mode is ignored: only its user can access a store.
+
+    A write survives a crash of the process at once, and a power cut after a second, or after
+    sync() or close(). Raises error, ValueError.
     """
     if flag not in ("r", "w", "c", "n"):
         raise ValueError("Flag must be one of 'r', 'w', 'c', or 'n'")

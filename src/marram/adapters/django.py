@@ -1,20 +1,20 @@
 """Django's cache: CACHES = {"default": {"BACKEND": "marram.adapters.django.MarramCache", ...}}.
 
     LOCATION    a directory, or marram://host:port
-    OPTIONS     serializer, as Django's own Redis backend has it: the path of a class with dumps()
-                and loads(). MAX_ENTRIES and CULL_FREQUENCY; without the first nothing is culled.
-                All others are those of marram.open(), or of marram.connect().
+    OPTIONS     serializer, as in Django's own Redis backend: the path of a class with dumps() and
+                loads(). MAX_ENTRIES and CULL_FREQUENCY; without MAX_ENTRIES nothing is culled.
+                All others go to marram.open(), or to marram.connect().
 
-Values are pickled unless the serializer does otherwise: Django's applications cache whatever they
-like. So whoever can write to the directory can run code in its readers, as with each of Django's
-own backends. Integers are kept as text, which incr() adds to.
+Values are pickled by default, because Django applications cache arbitrary objects. So write access
+to the directory allows running code in the processes that read it, as with Django's own backends.
+Integers are stored as text, so that incr() can add to them.
 
-G1  add() is atomic, and its deadline comes with it: it may serve as a lock.
-G2  incr() changes a counter in one step, or raises ValueError if the key is missing: one that
-    expires meanwhile is not created again, where it would have no deadline.
+* add() sets the value and its deadline atomically, so it can serve as a lock.
+* incr() is atomic, and raises ValueError if the key is missing. A counter that has just expired is
+  not created again, which would leave it without a deadline.
 
-Threading: any thread. All caches of a process with the same settings share one handle, which
-lives as long as the process: Django makes a cache object for each thread.
+Threading: any thread. Django creates a cache object for each thread, so all caches of a process
+that have the same settings share one handle, which lives as long as the process.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class MarramCache(BaseCache):
     """A cache in a directory that all processes of the site share, or on a server."""
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
-        """Django's: LOCATION, and the rest of the settings."""
+        """Django calls this with LOCATION and the rest of the cache's settings."""
         super().__init__(params)
         options = dict(params.get("OPTIONS", {}))
         limits = {"MAX_ENTRIES", "CULL_FREQUENCY"} & options.keys()
@@ -117,14 +117,14 @@ class MarramCache(BaseCache):
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         name = self._location.view.key(self.make_and_validate_key(key, version=version))
         try:
-            return self._location.db.increment(name, delta, create=False)  # G2
+            return self._location.db.increment(name, delta, create=False)
         except marram.NotFound:
             raise ValueError(f"Key '{key}' not found") from None
         except marram.InvalidArgument as error:
             raise TypeError(f"{key!r} cannot be counted: {error}") from error
 
     async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> int:
-        # Django's own reads and writes back: it loses counts, and gives them the default timeout.
+        # Django's default reads and writes back, which loses increments and resets the timeout.
         return await sync_to_async(self.incr)(key, delta, version)
 
     def delete(self, key: str, version: int | None = None) -> bool:
@@ -144,14 +144,14 @@ class MarramCache(BaseCache):
         return data if isinstance(data, bytes) else str(data).encode()
 
     def get_backend_timeout(self, timeout: Any = DEFAULT_TIMEOUT) -> float | None:
-        """Seconds that a value is kept, 0 for not at all; None for ever."""
+        """Return the seconds that a value is kept: 0 for not at all, None for ever."""
         if timeout == DEFAULT_TIMEOUT:
             timeout = self.default_timeout
         return None if timeout is None else max(0.0, timeout)
 
     def _cull(self) -> None:
-        """Make room, if a limit was set: for whom that is needed, Django's way is one in three."""
-        # The whole store has at least as many, and knows the number.
+        """At MAX_ENTRIES, delete one key in CULL_FREQUENCY (Django's default: one in three)."""
+        # The whole store's count is cheap to get, and is an upper bound on this cache's.
         if self._max_entries == math.inf or len(self._location.db) < self._max_entries:
             return
         keys = list(self._location.view)
@@ -160,7 +160,7 @@ class MarramCache(BaseCache):
 
 
 def _location(place: str, options: dict[str, Any]) -> Location:
-    """The one of this process."""
+    """Return this process's one Location for these settings."""
     name = repr((place, sorted(options.items())))
     found = _locations.get(name)
     if found is None:
@@ -169,7 +169,7 @@ def _location(place: str, options: dict[str, Any]) -> Location:
 
 
 def close_all() -> None:
-    """Close the handles of all caches of this process; whoever needs one again gets another."""
+    """Close the handles of all caches of this process. The next use opens a new one."""
     for location in list(_locations.values()):
         location.close()
 

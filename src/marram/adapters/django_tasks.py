@@ -1,18 +1,22 @@
 """Django's tasks: "marram.adapters.django_tasks.MarramBackend" is the BACKEND for TASKS.
 
-Django 6 has tasks; for earlier ones there is the package django-tasks. Workers are
+Tasks are part of Django 6; earlier versions need the package django-tasks. Start a worker with
 
     DJANGO_SETTINGS_MODULE=site.settings python -m marram.adapters.django_tasks [--queue NAME]
 
-OPTIONS: location, a directory or marram://host:port; keep, seconds that results stay (a week);
-attempts, how many workers may die of a task before it counts as failed (3); lease, seconds until
-another worker gets the task of one that died (30). All others are marram.open()'s.
+OPTIONS, besides those of marram.open():
 
-T1  a task and its result are put in one step, and so are the end of a task and what came of it.
-T2  a task is run until a worker has told its end: again, if that died. One that raises has failed,
-    and is not run again.
+    location   a directory, or marram://host:port
+    keep       seconds that a result is kept (a week)
+    attempts   how many workers may die while running a task before it counts as failed (3)
+    lease      seconds until another worker gets the task of one that died (30)
 
-Threading: any thread; a worker is one.
+* A task is enqueued together with its result record, atomically. It is also finished together with
+  storing its outcome.
+* A task runs again if its worker dies before it has recorded the outcome. A task that raises has
+  failed, and does not run again.
+
+Threading: any thread; a worker is a single thread.
 """
 
 from __future__ import annotations
@@ -61,7 +65,7 @@ class MarramBackend(BaseTaskBackend):
     supports_get_result = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        """Django's: a name, and its settings."""
+        """Django calls this with the backend's name and its settings."""
         super().__init__(alias, params)
         options = dict(self.options)
         self._keep_s = options.pop("keep", _WEEK_S)
@@ -96,8 +100,8 @@ class MarramBackend(BaseTaskBackend):
         return _read(result_id, data)
 
     def queue(self, name: str) -> Any:
-        """The tasks of a queue, as db.queue() has them; their values are at their ids."""
-        # How often is counted here: a task that killed its workers has a result as well.
+        """Return the db.queue() behind a task queue. A job's id is the key of its task's record."""
+        # work() counts the attempts itself, so that a task that kills its workers gets a result.
         return self._location.db.queue(
             f"{PREFIX}{self.alias}/{name}", "json", lease=self._lease_s, attempts=10**6
         )
@@ -113,7 +117,7 @@ class MarramBackend(BaseTaskBackend):
                 if data is None:
                     raise _Missing(job.id)
                 result = _read(job.id, data)
-            except Exception as error:  # its record is gone, or its function has another name now
+            except Exception as error:  # its record is missing, or its function was renamed
                 self._fail(job, error)
                 return True
             worker = f"{socket.gethostname()}/{os.getpid()}"  # noqa: TID251 - for people to find it
@@ -138,7 +142,7 @@ class MarramBackend(BaseTaskBackend):
         return True
 
     def _fail(self, job: Any, error: Exception) -> None:
-        """End a task that cannot be read, whichever worker takes it."""
+        """Mark a task that cannot be loaded as failed, so that no other worker takes it."""
         _logger.error("task %s cannot be run: %s", job.id, error)
 
         def end(transaction: Any) -> None:
@@ -157,7 +161,7 @@ class MarramBackend(BaseTaskBackend):
 
 
 def _run(result: Any) -> None:
-    """Call the task's function, and note what comes of it."""
+    """Call the task's function, and record the outcome in `result`."""
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
     close_old_connections()
     try:
@@ -172,7 +176,7 @@ def _run(result: Any) -> None:
 
 
 def _set(result: Any, **values: Any) -> None:
-    """Results are frozen to everybody but their backend."""
+    """Set fields of a result, which is a frozen dataclass that only its backend may change."""
     for name, value in values.items():
         object.__setattr__(result, name, value)
 
@@ -223,7 +227,7 @@ def main() -> None:
 
     parser = argparse.ArgumentParser(prog="python -m marram.adapters.django_tasks")
     parser.add_argument("--backend", default="default", help="its name in TASKS (%(default)s)")
-    parser.add_argument("--queue", default="default", help="whose tasks to run (%(default)s)")
+    parser.add_argument("--queue", default="default", help="the queue to work on (%(default)s)")
     arguments = parser.parse_args()
     django.setup()
     backend = import_module(_TASKS).task_backends[arguments.backend]

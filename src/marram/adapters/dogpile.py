@@ -1,12 +1,15 @@
 """dogpile.cache: make_region().configure("marram", arguments={"directory": "cache"}).
 
-Arguments: directory, or url for marram://host:port; expiration_time, seconds after which a value is
-removed, None for never (let it be longer than the region's, which is for what is merely old);
-distributed_lock=True, to have one process of all compute a missing value; lock_timeout, seconds
-after which the lock of a process that died is free (30). All others are those of marram.open(), or
-of marram.connect(). The region's serializer makes the bytes: pickle, if it is not told otherwise.
+    directory          or url, for marram://host:port
+    expiration_time    seconds until a value is deleted; None for never. Make it longer than the
+                       region's, after which a value is only stale.
+    distributed_lock   True: only one of all processes computes a missing value
+    lock_timeout       seconds until the lock of a process that died is free (30)
 
-Threading: a backend by any thread, a mutex by one at a time.
+All other arguments go to marram.open(), or to marram.connect(). The region's serializer encodes the
+values; its default is pickle.
+
+Threading: any thread may use a backend; a mutex belongs to one thread at a time.
 """
 
 from __future__ import annotations
@@ -57,7 +60,7 @@ class MarramBackend(BytesBackend):
 
 
 class MarramMutex(CacheMutex):
-    """One holder among all processes; whoever waits hears at once that it is free."""
+    """A lock across processes. A waiter is woken as soon as it is free."""
 
     def __init__(self, location: Location, key: str, ttl: float) -> None:
         """Use get_mutex() of a backend."""
@@ -80,7 +83,7 @@ class MarramMutex(CacheMutex):
     def locked(self) -> bool:
         if self._held is not None:
             return True
-        if not self.acquire(wait=False):  # it is asked by taking it for a moment
+        if not self.acquire(wait=False):  # the only way to find out is to take it briefly
             return True
         self.release()
         return False

@@ -1,6 +1,6 @@
 """py-key-value, and so FastMCP: ResponseCachingMiddleware(cache_storage=MarramStore("data")).
 
-Entries are JSON, in a collection each. They may be listed, and leave at their deadline.
+An entry is JSON and belongs to one collection. Entries can be listed, and expire at their deadline.
 
 Threading: any event loop.
 """
@@ -93,5 +93,5 @@ class MarramStore(
 
 
 def _folder(collection: str) -> str:
-    """How the keys of a collection begin."""
+    """Return the prefix of a collection's keys."""
     return f"{quote(collection, safe='')}/"

@@ -1,6 +1,6 @@
-"""LangChain's key/value store: MarramStore("data"), for CacheBackedEmbeddings and its like.
+"""LangChain's key/value store: MarramStore("data"), for CacheBackedEmbeddings and the like.
 
-Threading: any thread, and any event loop: what is awaited has handles of its own.
+Threading: any thread, and any event loop. The async methods have handles of their own.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from marram.adapters.location import AsyncLocation, Location, Place
 
 
 class MarramStore(BaseStore[str, bytes]):
-    """Bytes by name. namespace: a store in the store; those of other names are not seen."""
+    """Maps str to bytes. namespace: stores with different namespaces don't see each other."""
 
     def __init__(self, place: Place, *, namespace: str = "", **options: Any) -> None:
         """place: a directory, or marram://host:port. options: those of marram.open()."""
@@ -49,9 +49,9 @@ class MarramStore(BaseStore[str, bytes]):
             yield key
 
     def close(self) -> None:
-        """Close what threads have opened."""
+        """Close the handle of the blocking methods."""
         self._location.close()
 
     async def aclose(self) -> None:
-        """Close what the running event loop has opened."""
+        """Close the running event loop's handle."""
         await self._async.close()

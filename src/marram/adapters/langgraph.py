@@ -5,13 +5,13 @@
                                                 checkpoints have it
     w/THREAD/NAMESPACE/CHECKPOINT/TASK/INDEX    what a task wrote, until the next checkpoint has it
 
-Names are quoted as in URLs. Values are what the saver's serde makes: LangGraph's own knows its
-messages, and pickles nothing unless it is told to.
+The parts of a key are quoted as in URLs. The saver's serde encodes the values. LangGraph's default
+serde knows its message types, and uses pickle only if configured to.
 
-K1  a checkpoint and its new values are one batch: there is never one without the other.
-K2  a version belongs to one value: two branches of a thread never give the same one.
-K3  every step is a coroutine, written once. Over a blocking handle it never waits, so that it is
-    run to its end by one step.
+* A checkpoint and its new values are written in one batch, so neither exists without the other.
+* A version identifies one value: two branches of a thread never produce the same version.
+* Each operation is written once, as a coroutine (a "step"). Over a blocking handle it never
+  suspends, so _finished() can run it to its end without an event loop.
 
 Threading: any thread, and any event loop.
 """
@@ -104,7 +104,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
         _finished(self._delete_runs(self._now, run_ids))
 
     def close(self) -> None:
-        """Close what threads have opened."""
+        """Close the handle of the blocking methods."""
         self._now.location.close()
 
     async def aget_tuple(self, config: RunnableConfig) -> CheckpointTuple | None:
@@ -145,11 +145,11 @@ class MarramSaver(BaseCheckpointSaver[str]):
         await self._delete_runs(self._later, run_ids)
 
     async def aclose(self) -> None:
-        """Close what the running event loop has opened."""
+        """Close the running event loop's handle."""
         await self._later.location.close()
 
     def get_next_version(self, current: str | None, channel: None) -> str:
-        """Greater than the one before, and never given twice (K2)."""
+        """Return a version that is greater than `current`, and unique."""
         number = 0 if current is None else int(str(current).partition(".")[0])
         return f"{number + 1:020}.{uuid6().hex}"
 
@@ -175,7 +175,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
         before: RunnableConfig | None = None,
         limit: int | None = None,
     ) -> AsyncIterator[Page]:
-        """What list() gives, some at a time, the newest of a namespace first; no page is empty."""
+        """Yield list()'s results in non-empty pages, each namespace's newest checkpoint first."""
         place = config["configurable"] if config else {}
         folder = _path("c", *([place["thread_id"]] if place else []))
         if "checkpoint_ns" in place:
@@ -243,7 +243,7 @@ class MarramSaver(BaseCheckpointSaver[str]):
             record = task_id, index, channel, self.serde.dumps_typed(value), task_path
             rows[_name("w", *where, task_id, index)] = index, _pack(record)
         there = await store.get_many([*rows])
-        # A task that runs again keeps its results; only what LangGraph marks so is replaced.
+        # A task that runs again keeps its first writes, except special ones (negative index).
         await store.put_many(
             [
                 (key, data)
@@ -300,7 +300,7 @@ def _name(*parts: Any) -> str:
 
 
 def _path(*parts: Any) -> str:
-    """What the keys begin with that have these parts first."""
+    """Return the prefix of the keys that begin with these parts."""
     return _name(*parts) + "/"
 
 
@@ -325,7 +325,7 @@ async def _copy(store: _Store, source: str, target: str) -> None:
     await store.put_many(rows)
 
 
-# -- the same steps for threads and for event loops (K3) -------------------------------------------
+# -- the same steps for threads and for event loops ------------------------------------------------
 
 
 class _Blocking:
@@ -369,7 +369,7 @@ class _Awaited:
 
 
 def _finished(step: Any) -> Any:
-    """What a step over a blocking handle returns."""
+    """Run a step over a blocking handle to its end, and return its result."""
     try:
         next(step.__await__())
     except StopIteration as end:

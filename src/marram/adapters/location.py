@@ -1,17 +1,18 @@
 """Where an adapter's data is: a directory that processes share, or a server's URL.
 
-Owns the handles of the adapters: when they open, and that they are closed.
+It opens and closes the adapters' handles. The host is the library that uses an adapter.
 
     Location        for hosts with threads
     AsyncLocation   for hosts with event loops
 
-A1  nothing is opened before it is needed: hosts make their adapters while they read settings.
-A2  every adapter sees the keys below its own prefix alone, so all of them may share a directory. A
-    prefix ends with "/".
-A3  a location may be used on both sides of fork(); so there is no lock in here that a child could
-    find taken for ever.
+* The store is opened on first use, because hosts create their adapters while they read settings.
+* Each adapter sees only the keys below its own prefix, so all of them can share a directory. A
+  prefix ends with "/".
+* A location may be used on both sides of fork(). So there is no lock here, which a child could
+  inherit locked.
 
-Threading: a Location by any thread. An AsyncLocation by any event loop: each has its own handle.
+Threading: any thread may use a Location. Any event loop may use an AsyncLocation, and gets a handle
+of its own.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from weakref import WeakKeyDictionary
 import marram
 
 Place = str | os.PathLike[str]
-"""A directory, or marram://host[:port][/keyspace] and what else marram.connect() takes."""
+"""A directory; or marram://host[:port][/keyspace], or any other URL for marram.connect()."""
 
 if TYPE_CHECKING:
     Handle = marram.DB | marram.RemoteDB
@@ -36,7 +37,7 @@ class Location:
     """A store's keys below a prefix, as a mapping of str to bytes."""
 
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
-        """options: those of marram.open(), which has shared=True here; of a URL connect()'s."""
+        """options: for marram.open(), where shared defaults to True; or for marram.connect()."""
         self._place = os.fspath(place)
         self._prefix = prefix
         self._options = options
@@ -55,24 +56,24 @@ class Location:
 
     @property
     def view(self) -> marram.TypedDB[str, bytes]:
-        """What is below the prefix."""
+        """The keys below the prefix."""
         return self.db.typed(str, bytes, self._prefix)
 
     def delete_many(self, keys: Iterable[str]) -> None:
-        """Remove keys below the prefix in one step; missing ones are fine."""
+        """Delete keys below the prefix atomically; missing ones are ignored."""
         view = self.view
         with self.db.batch() as batch:
             for key in keys:
                 view.on(batch).delete(key)
 
     def delete_below(self, *folders: str) -> None:
-        """Remove all keys that begin so, in one step. A folder is "", or ends with "/"."""
+        """Delete all keys in these folders atomically. A folder is "", or ends with "/"."""
         with self.db.batch() as batch:
             for folder in folders:
                 batch.delete_range(*_range(self._prefix + folder))
 
     def close(self) -> None:
-        """Close the handle; whoever needs it again opens another one."""
+        """Close the handle. The next use opens a new one."""
         while self._opened:
             self._opened.popitem()[1].close()
 
@@ -83,7 +84,7 @@ class Location:
 
 
 class AsyncLocation:
-    """Location for event loops. It may be pickled; it is opened anew where it arrives."""
+    """A Location for event loops. It can be pickled; the copy opens its own handles."""
 
     def __init__(self, place: Place, prefix: str, **options: Any) -> None:
         """As Location."""
@@ -92,7 +93,7 @@ class AsyncLocation:
 
     @property
     def place(self) -> str:
-        """As it was given."""
+        """The directory or URL, as it was given."""
         return self._made[0]
 
     async def db(self) -> AsyncHandle:
@@ -107,13 +108,13 @@ class AsyncLocation:
         return db
 
     async def view(self) -> marram.AsyncTypedDB[str, bytes]:
-        """What is below the prefix."""
+        """Return the keys below the prefix."""
         return (await self.db()).typed(str, bytes, self._made[1])
 
     async def children(self, folder: str = "", limit: int | None = None) -> AsyncIterator[str]:
-        """What follows `folder` in keys that begin with it, up to the next "/"; each once."""
+        """Yield the distinct names in `folder`: what follows it in a key, up to the next "/"."""
         view, start, count = await self.view(), folder, 0
-        while limit is None or count < limit:  # one look for each of them, not for each key
+        while limit is None or count < limit:  # one lookup for each name, not for each key
             found = [key async for key, _ in view.scan(folder, start=start, limit=1)]
             if not found:
                 return
@@ -123,27 +124,27 @@ class AsyncLocation:
             start = folder + name + (_AFTER_SLASH if slash else "\0")
 
     async def delete_many(self, keys: Iterable[str]) -> None:
-        """Remove keys below the prefix in one step; missing ones are fine."""
+        """Delete keys below the prefix atomically; missing ones are ignored."""
         db, view = await self.db(), await self.view()
         async with db.batch() as batch:
             for key in keys:
                 view.on(batch).delete(key)
 
     async def delete_below(self, *folders: str) -> None:
-        """Remove all keys that begin so, in one step. A folder is "", or ends with "/"."""
+        """Delete all keys in these folders atomically. A folder is "", or ends with "/"."""
         db = await self.db()
         async with db.batch() as batch:
             for folder in folders:
                 batch.delete_range(*_range(self._made[1] + folder))
 
     async def close(self) -> None:
-        """Close the running loop's handle; whoever needs it again opens another one."""
+        """Close the running loop's handle. The next use opens a new one."""
         db = self._opened.pop(get_running_loop(), None)
         if db is not None:
             await db.close()
 
     def close_soon(self) -> None:
-        """Have every loop close its handle: for hosts whose close() is no coroutine."""
+        """Have every loop close its handle; for hosts whose close() is not a coroutine."""
         while self._opened:
             loop, db = self._opened.popitem()
             if loop.is_running():
@@ -173,7 +174,7 @@ _AFTER_SLASH = chr(ord("/") + 1)
 
 
 def _range(folder: str) -> tuple[bytes, bytes]:
-    """The keys that begin so: [start, stop)."""
+    """Return the range [start, stop) of the keys that begin with `folder`."""
     return folder.encode(), (folder[:-1] + _AFTER_SLASH).encode()
 
 

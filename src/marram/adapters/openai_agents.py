@@ -1,9 +1,9 @@
 """OpenAI's Agents SDK: Runner.run(agent, "Hello", session=MarramSession("user-1", "data")).
 
-A conversation is a list, one item of JSON after another; db.list() reads it as well. Items that
-somebody else has damaged are passed over, as the SDK's own sessions do.
+A conversation is a list of JSON items, which db.list() can read as well. Items that are not valid
+JSON are skipped, as in the SDK's own sessions.
 
-S1  what add_items() was given is there whole or not at all, also if its caller is cancelled.
+add_items() stores all of its items or none, even if its caller is cancelled.
 
 Threading: any event loop.
 """
@@ -49,7 +49,7 @@ class MarramSession(SessionABC):
         self._location: AsyncLocation | None = AsyncLocation(place, PREFIX, **options)
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
-        """The newest `limit` items, in order; as many as the settings say, or all."""
+        """Return the newest `limit` items, in order. The default is the settings' limit, or all."""
         limit = resolve_session_limit(limit, self.session_settings)
         history = await self._history()
         if limit is None:
@@ -63,11 +63,11 @@ class MarramSession(SessionABC):
         return found
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
-        """Append items, in one step."""
+        """Append items atomically."""
         history, db = await self._history(), await self._at().db()
         if not items:
             return
-        # First, or a conversation could expire with the new items in it.
+        # Extend the deadline first, or the conversation could expire with the new items in it.
         ttl = self._ttl
         was_there = ttl is not None and await db.expire(self._key, ttl)
         try:
@@ -85,11 +85,11 @@ class MarramSession(SessionABC):
         return None
 
     async def clear_session(self) -> None:
-        """Forget the conversation."""
+        """Delete the conversation."""
         await (await self._at().db()).delete(self._key)
 
     async def close(self) -> None:
-        """Close what it has opened; it is of no use afterwards."""
+        """Close the handle. The session cannot be used afterwards."""
         location, self._location = self._location, None
         if location is not None:
             await location.close()

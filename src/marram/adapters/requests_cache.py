@@ -1,10 +1,10 @@
 """requests-cache: CachedSession(backend=MarramCache("cache")), for all processes of a program.
 
-Responses are kept as the serializer makes them: requests_cache's default pickles, and whoever can
-write to the directory can run code in its readers. serializer="json" does neither.
+The serializer encodes the responses. requests_cache's default is pickle, so write access to the
+directory allows running code in the processes that read it. serializer="json" avoids that.
 
-A response stays until it is deleted, or replaced: an expired one serves stale-if-error, and tells
-the server what is known already. `cache.delete(expired=True)` removes them.
+A response is kept until it is deleted or replaced, because an expired one is still used for
+stale-if-error and for conditional requests. `cache.delete(expired=True)` deletes those.
 
 Threading: any thread.
 """
@@ -36,7 +36,7 @@ class MarramCache(BaseCache):
 
 
 class MarramDict(BaseStorage[str, Any]):
-    """One kind of what a cache has. table_name: what sets it apart from the others."""
+    """One table of a cache: its responses or its redirects. table_name: part of the key prefix."""
 
     def __init__(
         self,

@@ -1,9 +1,9 @@
 """zarr: zarr.open_group(store=MarramStore("data")), chunks and metadata by their names.
 
-A chunk is one value: at most 512 MiB, and read as a whole, also if only a part of it is wanted. So
-leave out shards, whose use it is to have many chunks in one object.
+A chunk is one value. It has at most 512 MiB, and is read whole even if only a part is wanted. So
+don't use zarr's shards, which pack many chunks into one object.
 
-Threading: any event loop; zarr's own functions run on one that it has for itself.
+Threading: any event loop. zarr's blocking functions run on a loop of zarr's own.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class MarramStore(Store):
 
 
 def _folder(prefix: str) -> str:
-    """How the keys below a folder begin; those of the root anyhow."""
+    """Return the prefix of the keys in a folder; "" for the root."""
     prefix = prefix.rstrip("/")
     return f"{prefix}/" if prefix else ""
 
@@ -143,7 +143,7 @@ def _bytes(value: Any) -> bytes:
 def _part(
     data: bytes | None, prototype: BufferPrototype | None, part: ByteRequest | None
 ) -> Buffer | None:
-    """What is wanted of a value."""
+    """Return the requested byte range of a value."""
     if data is None:
         return None
     match part:
