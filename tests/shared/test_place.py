@@ -66,7 +66,7 @@ def test_what_is_wrong_with_a_store_is_raised_as_by_the_embedded_one(tmp_path: P
         shared(tmp_path, create=False)
     with pytest.raises(marram.InvalidArgument, match="did you mean 'durability'"):
         shared(tmp_path, durabilty="none")
-    with pytest.raises(marram.InvalidArgument, match="without it"):
+    with pytest.raises(marram.InvalidArgument, match="leave out shared"):
         shared(tmp_path, read_only=True)
     marram.open(tmp_path / "data").close()
     with pytest.raises(marram.InvalidArgument, match="lsm"):

@@ -1,12 +1,11 @@
 """marram.open() and marram.open_async(): a store for this process alone, or shared with others.
 
-Owns the choice, and that those who share a directory agree on its options; the embedded store is
-embedded/db.py's, the shared one's owner place.py's.
+All processes that share a directory must agree on its options. An option that a caller leaves out
+takes the running owner's value; one that is given and differs is refused. A process that later has
+to start a new owner starts it with the previous owner's options.
 
-H1  an option that is left out is as the owner has it; one that is given and differs is refused.
-H2  who has to start another owner starts it with the options of the last one.
-
-Threading: any.
+Not here: the embedded store (embedded/db.py), and finding or starting the owner (place.py).
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -49,18 +48,21 @@ def open_db(
 def open_db(
     directory: Path, *, durability: str | None = None, shared: bool = False, **options: Any
 ) -> DB | RemoteDB:
-    """Open the store in `directory`, making it where there is none, and return it.
+    """Open the store in `directory` and return it. A missing store is created.
 
-    engine: "memory" or "lsm", of a new store, and what an existing one must have; None for
-    whichever that has, and "memory" for a new one. durability: "sync" (the default), "interval" or
-    "none"; create: make a missing store.
-    shared: any number of this user's processes may open it so at once, and fork() afterwards. The
-    methods are the same. linger_s: how long the process that holds the store for all of them stays
-    after the last one has gone. near_bytes: how much of what this process reads it remembers, to
-    read it again without asking, never later than it changes; 0 for nothing.
-    env: a stand-in for the operating system; the real one by default; not with `shared`.
-    max_bytes, eviction: make it a cache that holds so much at most ("lru", "lfu", "ttl", "none");
-    Options says what counts.
+    engine: "memory" or "lsm". A new store gets it, and an existing one must have it. With None, an
+    existing store keeps its engine, and a new one gets "memory".
+    durability: "sync" (the default), "interval" or "none".
+    create: whether to create a missing store.
+    shared: any number of this user's processes may open the store this way at the same time, and
+    may fork() afterwards. The methods are the same.
+    linger_s: with `shared`, how long the background process that owns the store keeps running after
+    the last client has disconnected.
+    near_bytes: with `shared`, the size of this process's client-side cache; 0 for none. An entry is
+    invalidated before its key changes, so the cache never returns a stale value.
+    env: a replacement for the operating system, by default the real one; not with `shared`.
+    max_bytes, eviction: make the store a cache with this memory limit and this policy ("lru",
+    "lfu", "ttl" or "none"). Options says what counts towards the limit.
     options: these and the other fields of marram.foundation.options.Options, by name.
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
@@ -124,13 +126,13 @@ def _place(
     directory: Path, *, linger_s: float = LINGER_S, near_bytes: int = NEAR_BYTES,
     env: Env | None = None, **options: Any,
 ) -> tuple[Place, dict[str, Any]]:  # fmt: skip
-    """The shared directory, made if it is missing, and the options that were given for it."""
+    """Create the directory if needed; return its connector, and the options that were given."""
     from marram.foundation.env.posix import posix_env
     from marram.shared.place import Place
     from marram.storage.store.directory import prepare_directory
 
     if env is not None:
-        raise InvalidArgument("env does not go with shared=True: its owner is another process")
+        raise InvalidArgument("env cannot be used with shared=True: the owner is another process")
     if isinstance(linger_s, bool) or not isinstance(linger_s, int | float) or not linger_s > 0:
         raise InvalidArgument(f"linger_s must be a positive number, not {linger_s!r}")
     if isinstance(near_bytes, bool) or not isinstance(near_bytes, int) or near_bytes < 0:
@@ -139,8 +141,8 @@ def _place(
     chosen = options_from(given)
     if chosen.read_only:
         raise InvalidArgument(
-            "read_only does not go with shared=True: a directory that nobody writes to can be open "
-            "for reading in any number of processes without it"
+            "read_only cannot be used with shared=True: any number of processes can read a "
+            "directory without sharing it, as long as none writes; leave out shared"
         )
     path = os.path.abspath(os.fspath(directory))
     if isinstance(path, bytes):
@@ -148,7 +150,7 @@ def _place(
     prepare_directory(posix_env(), path, chosen)
     if any(os.path.exists(f"{path}/{name}") for name in (MEMBER, ROLE)):
         raise InvalidArgument(
-            f"{path} belongs to a replica, or to a member of an elected group: serve it, and "
+            f"{path} belongs to a replica or to a node of a cluster: run `marram serve` there, and "
             "connect()"
         )
     given.pop("create", None)
@@ -156,13 +158,13 @@ def _place(
 
 
 def _agree(place: Place, given: dict[str, Any]) -> None:
-    """Keeps H1 and H2. Raises InvalidArgument."""
+    """Raise InvalidArgument if a given option differs from the owner's; else adopt the owner's."""
     running = place.running_options()
     for name, value in given.items():
         present = running.get(name)
         if present is not None and present != value:
             raise InvalidArgument(
                 f"{place.name} is shared with {name}={present!r} now, not {value!r}: leave it out, "
-                "or open it so when all others have gone"
+                "or open it again after all other processes have closed it"
             )
     place.options = {**place.options, **running}

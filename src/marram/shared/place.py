@@ -1,21 +1,24 @@
-"""A shared directory: where its owner listens, and how there comes to be one.
+"""Connects to the owner of a shared directory, and starts one if there is none.
 
-Owns the three files of the owner: owner.sock; owner.lock, whose turn whoever starts or ends an
-owner has, and whose text says with which options and version one runs; owner.log. What an owner
-does is owner.py's.
+The owner has three files in the directory:
 
-    connect: somebody answers -> done
-             nobody does      -> wait for owner.lock, try again -> still nobody: listen on a new
-                                 owner.sock, start an owner with it, wait until it is ready
+    owner.sock   where it listens
+    owner.lock   locked while an owner starts or exits; its text has the owner's options and version
+    owner.log    its log
 
-C1  one owner starts at a time. It is its starter who listens first: all who come from then on wait
-    for the owner's greeting, and nobody is refused.
-C2  what an owner cannot start with is raised by whoever started it, as marram.open() would.
-C3  an owner that was killed leaves a dead socket, which the next one's replaces.
-C4  the newest version owns: whoever finds an older owner has it end, and starts the next one. So an
-    upgrade reaches the owner though some process is always there. The others do not notice.
+connect() first tries the socket. If no owner is there, it waits for owner.lock and tries again. If
+there is still none, it listens on a new owner.sock, starts an owner that inherits this socket, and
+waits until that one is ready. The new socket replaces a dead one that a killed owner left behind.
 
-Threading: any; `options` is replaced, never changed.
+* Only one owner starts at a time. Its starter listens before the owner runs, so other processes are
+  not refused meanwhile: they wait for the owner's greeting.
+* If the owner cannot start, its starter raises the error, as marram.open() would have.
+* The newest version of marram owns the directory. A process that finds an older owner shuts it down
+  and starts the next one, which the other clients do not notice. So an upgrade reaches the owner
+  even if some process is always connected.
+
+Not here: what the owner does (owner.py).
+Threading: any thread; `options` is replaced, never changed in place.
 """
 
 from __future__ import annotations
@@ -55,20 +58,21 @@ from marram.storage.store.eviction import POLICIES
 from marram.version import __version__
 
 READY: Final = b"ready"
-"""What an owner tells its starter; or else told_error()."""
+"""What an owner sends its starter once it serves. If it can't start, it sends encode_error()."""
 
 VERSION: Final = "marram_version"
-"""Beside the options in owner.lock."""
+"""The key of the owner's version in owner.lock, beside its options."""
 
 _TEXT_MAX: Final = 1 << 16
 _NO_SOCKETS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 
 class Place:
-    """The way (client/url.py) to a shared directory's owner, whoever that is by now.
+    """Connects a client to the current owner of a shared directory (see client/url.py).
 
-    options: what an owner is started with, by name. linger_s: how long it stays without clients.
-    near_bytes: how much each process may remember of what it reads; 0 for nothing.
+    options: for an owner that this process starts, by name.
+    linger_s: how long that owner keeps running without clients.
+    near_bytes: the size of this process's client-side cache; 0 for none.
     """
 
     def __init__(
@@ -81,9 +85,9 @@ class Place:
         self._version = _numbers(__version__)
 
     def connect(self) -> socket.socket:
-        """A connection to the owner, which is started if there is none.
+        """Return a connection to the owner; start one if there is none.
 
-        Raises what marram.open() does; ConnectionLost: it ended meanwhile.
+        Raises what marram.open() does, and ConnectionLost if the owner exited meanwhile.
         """
         found = self._reach()
         if found is not None:
@@ -93,13 +97,13 @@ class Place:
         turn = self._turn()
         try:
             turn.wait()
-            found = self._reach()  # somebody may have started one meanwhile
+            found = self._reach()  # another process may have started one meanwhile
             if found is not None and self._is_outdated():
                 self.options = {**self.options, **self.running_options()}
                 found = None if _has_ended(found) else found
             if found is None:
                 self._start()
-                self._version = self._owner_version()  # whatever Python found
+                self._version = self._owner_version()  # the installed version may not be ours
                 found = self._reach()
         finally:
             turn.close()
@@ -108,7 +112,7 @@ class Place:
         return found
 
     def near(self, before: NearCache | None) -> NearCache | None:
-        """What to remember the owner's values in, as url.Way says."""
+        """Return the client-side cache for a new connection: `before` if it is still valid."""
         if not self.near_bytes:
             return None
         try:
@@ -122,20 +126,20 @@ class Place:
         return NearCache(versions, self.near_bytes, tells_uses=tells_uses)
 
     def running_options(self) -> dict[str, Any]:
-        """What the present owner was started with, as far as this version knows it."""
+        """Return the running owner's options, without those that this version doesn't know."""
         known = {field.name for field in fields(Options)}
         return {name: value for name, value in self._told().items() if name in known}
 
     def _is_outdated(self) -> bool:
-        """Whether the owner is of an older version than one that this process starts (C4)."""
+        """Whether the owner is older than one that this process would start."""
         return self._owner_version() < self._version
 
     def _owner_version(self) -> list[int]:
-        """Its numbers, which compare as versions do; until it tells them, it is as new as this."""
+        """Return the owner's version as numbers. Until it has written one, assume ours."""
         return _numbers(self._told().get(VERSION, __version__))
 
     def _told(self) -> dict[str, Any]:
-        """What the present owner says of itself; {} if it cannot be read."""
+        """Return the options and version in owner.lock; {} if they cannot be read."""
         with suppress(OSError, ValueError):
             file = posix_env().open(f"{self.name}/{OWNER_LOCK}")
             try:
@@ -146,9 +150,9 @@ class Place:
         return {}
 
     def _reach(self) -> socket.socket | None:
-        """A connection to the owner; None if there is none.
+        """Return a connection to the owner; None if there is no owner.
 
-        Raises Locked: it is another user's, or stopped.
+        Raises Locked if the owner runs as another user, or is suspended.
         """
         try:
             sock = reach(self.name, OWNER_SOCKET)
@@ -163,7 +167,7 @@ class Place:
             if uid not in (0, os.geteuid(), owner_of(self.name)):
                 sock.close()
                 raise _anothers(self.name, uid)
-            if pid := stopped_owner(self.name):  # it would answer when it is continued
+            if pid := stopped_owner(self.name):  # it would not answer before SIGCONT
                 sock.close()
                 raise stopped(self.name, pid)
         return sock
@@ -180,12 +184,12 @@ class Place:
             if is_anothers or error.errno not in (errno.EROFS, errno.EACCES):
                 raise
             raise ReadOnly(
-                f"{self.name} cannot be written to, and sharing it takes that: open it with "
+                f"{self.name} is not writable, which sharing requires: open it with "
                 "read_only=True instead, which needs no owner"
             ) from error
 
     def _start(self) -> None:
-        """Start an owner and return when it is ready. Keeps C1 and C2."""
+        """Start an owner, and return when it is ready or raise its error. Needs owner.lock."""
         log = f"{self.name}/{OWNER_LOG}"
         with self._listen() as listener, pipe() as (told, tells):
             about = {
@@ -193,7 +197,7 @@ class Place:
                 "linger_s": self.linger_s, "options": self.options,
             }  # fmt: skip
             start_beside("marram.shared.owner", json.dumps(about), (listener.fd, tells.fd), log)
-            # Now the owner alone has them: if it dies, the pipe ends, and the socket is dead.
+            # Close our copies, so that the pipe and the socket are closed if the owner dies.
             tells.close()
             listener.close()
             said = read_all(told.fd)
@@ -209,13 +213,13 @@ class Place:
             if error.errno not in _NO_SOCKETS:
                 raise
             raise Unsupported(
-                f"{self.name} is on a file system without Unix sockets, and sharing it takes one: "
+                f"{self.name} is on a file system without Unix sockets, which sharing requires: "
                 "run `marram serve` there, and connect()"
             ) from error
 
 
 def _has_ended(owner: socket.socket) -> bool:
-    """Have an owner answer what it was asked, and end; False: it refuses to."""
+    """Send SHUTDOWN, and wait until the owner disconnects. Return False if it refuses."""
     with suppress(ConnectionResetError, BrokenPipeError):
         owner.sendall(encode_command([b"SHUTDOWN"]))
         if owner.recv(_TEXT_MAX):
@@ -229,7 +233,7 @@ def _numbers(version: str) -> list[int]:
 
 
 def told_error(error: Exception) -> bytes:
-    """An error as text, for the process that started this one."""
+    """Serialize an owner's error for its starter."""
     args, kind = error.args, type(error).__name__
     if isinstance(error, OSError):
         args, kind = (error.errno, error.strerror, error.filename), "OSError"
@@ -239,12 +243,12 @@ def told_error(error: Exception) -> bytes:
 
 
 def read_error(text: bytes) -> Exception:
-    """The error that told_error() wrote."""
+    """Return the error that encode_error() serialized."""
     found = json.loads(text)
     if found["kind"] == "OSError":
         return OSError(*found["args"])
     kind = getattr(errors, found["kind"], Error)
-    # Not kind(...): some make their message of more than one argument.
+    # Not kind(...): some constructors build the message from several arguments.
     error: Exception = kind.__new__(kind, *found["args"])
     vars(error).update(found["about"])
     return error
