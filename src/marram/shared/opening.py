@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from marram.api.client.sync import RemoteDB
     from marram.api.embedded.aio import AsyncDB
     from marram.api.handles.opening import Opening
-    from marram.shared.place import Place
+    from marram.shared.place import OwnerConnector
 
 LINGER_S = 5.0
 NEAR_BYTES = 64 << 20
@@ -71,11 +71,11 @@ def open_db(
     from marram.api.client.sync import handle
     from marram.api.client.url import Target
 
-    place, given = _place(directory, durability=durability, **options)
-    db = handle(Target(place.name, way=place), None, _CONNECTIONS)
+    connector, given = _connector(directory, durability=durability, **options)
+    db = handle(Target(connector.name, way=connector), None, _CONNECTIONS)
     try:
         db.ping()
-        _agree(place, given)
+        _agree_on_options(connector, given)
     except BaseException:
         db.close()
         raise
@@ -109,11 +109,11 @@ def open_async(
     from marram.api.handles.opening import Opening
 
     async def opened() -> AsyncRemoteDB:
-        place, given = _place(directory, durability=durability, **options)
-        db = over_lines(Target(place.name, way=place), None)
+        connector, given = _connector(directory, durability=durability, **options)
+        db = over_lines(Target(connector.name, way=connector), None)
         try:
             await db.ping()
-            _agree(place, given)
+            _agree_on_options(connector, given)
         except BaseException:
             await db.close()
             raise
@@ -122,13 +122,13 @@ def open_async(
     return Opening(opened)
 
 
-def _place(
+def _connector(
     directory: Path, *, linger_s: float = LINGER_S, near_bytes: int = NEAR_BYTES,
     env: Env | None = None, **options: Any,
-) -> tuple[Place, dict[str, Any]]:  # fmt: skip
+) -> tuple[OwnerConnector, dict[str, Any]]:  # fmt: skip
     """Create the directory if needed; return its connector, and the options that were given."""
     from marram.foundation.env.posix import posix_env
-    from marram.shared.place import Place
+    from marram.shared.place import OwnerConnector
     from marram.storage.store.directory import prepare_directory
 
     if env is not None:
@@ -154,17 +154,17 @@ def _place(
             "connect()"
         )
     given.pop("create", None)
-    return Place(path, given, linger_s, near_bytes), given
+    return OwnerConnector(path, given, linger_s, near_bytes), given
 
 
-def _agree(place: Place, given: dict[str, Any]) -> None:
+def _agree_on_options(connector: OwnerConnector, given: dict[str, Any]) -> None:
     """Raise InvalidArgument if a given option differs from the owner's; else adopt the owner's."""
-    running = place.running_options()
+    running = connector.running_options()
     for name, value in given.items():
         present = running.get(name)
         if present is not None and present != value:
             raise InvalidArgument(
-                f"{place.name} is shared with {name}={present!r} now, not {value!r}: leave it out, "
-                "or open it again after all other processes have closed it"
+                f"{connector.name} is shared with {name}={present!r} now, not {value!r}: "
+                "leave it out, or open the store after all other processes have closed it"
             )
-    place.options = {**place.options, **running}
+    connector.options = {**connector.options, **running}

@@ -67,7 +67,7 @@ _TEXT_MAX: Final = 1 << 16
 _NO_SOCKETS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 
-class Place:
+class OwnerConnector:
     """Connects a client to the current owner of a shared directory (see client/url.py).
 
     options: for an owner that this process starts, by name.
@@ -82,31 +82,31 @@ class Place:
         self.options: dict[str, Any] = options
         self.linger_s = linger_s
         self.near_bytes = near_bytes
-        self._version = _numbers(__version__)
+        self._version = _version_numbers(__version__)
 
     def connect(self) -> socket.socket:
         """Return a connection to the owner; start one if there is none.
 
         Raises what marram.open() does, and ConnectionLost if the owner exited meanwhile.
         """
-        found = self._reach()
+        found = self._try_connect()
         if found is not None:
             if not self._is_outdated():
                 return found
             found.close()
-        turn = self._turn()
+        lock = self._open_lock()
         try:
-            turn.wait()
-            found = self._reach()  # another process may have started one meanwhile
+            lock.wait()
+            found = self._try_connect()  # another process may have started one meanwhile
             if found is not None and self._is_outdated():
                 self.options = {**self.options, **self.running_options()}
-                found = None if _has_ended(found) else found
+                found = None if _shut_down(found) else found
             if found is None:
                 self._start()
                 self._version = self._owner_version()  # the installed version may not be ours
-                found = self._reach()
+                found = self._try_connect()
         finally:
-            turn.close()
+            lock.close()
         if found is None:
             raise ConnectionLost(f"the owner of {self.name} ended at once; see {OWNER_LOG} there")
         return found
@@ -128,7 +128,7 @@ class Place:
     def running_options(self) -> dict[str, Any]:
         """Return the running owner's options, without those that this version doesn't know."""
         known = {field.name for field in fields(Options)}
-        return {name: value for name, value in self._told().items() if name in known}
+        return {name: value for name, value in self._owner_info().items() if name in known}
 
     def _is_outdated(self) -> bool:
         """Whether the owner is older than one that this process would start."""
@@ -136,9 +136,9 @@ class Place:
 
     def _owner_version(self) -> list[int]:
         """Return the owner's version as numbers. Until it has written one, assume ours."""
-        return _numbers(self._told().get(VERSION, __version__))
+        return _version_numbers(self._owner_info().get(VERSION, __version__))
 
-    def _told(self) -> dict[str, Any]:
+    def _owner_info(self) -> dict[str, Any]:
         """Return the options and version in owner.lock; {} if they cannot be read."""
         with suppress(OSError, ValueError):
             file = posix_env().open(f"{self.name}/{OWNER_LOCK}")
@@ -149,7 +149,7 @@ class Place:
             return found if isinstance(found, dict) else {}
         return {}
 
-    def _reach(self) -> socket.socket | None:
+    def _try_connect(self) -> socket.socket | None:
         """Return a connection to the owner; None if there is no owner.
 
         Raises Locked if the owner runs as another user, or is suspended.
@@ -161,18 +161,19 @@ class Place:
                 error, f"{self.name}/{OWNER_SOCKET}"
             ):
                 raise
-            raise _anothers(self.name, os.stat(f"{self.name}/{OWNER_SOCKET}").st_uid) from None
+            uid = os.stat(f"{self.name}/{OWNER_SOCKET}").st_uid
+            raise _owned_by_another_user(self.name, uid) from None
         if sock is not None:
             uid = uid_of(sock)
             if uid not in (0, os.geteuid(), owner_of(self.name)):
                 sock.close()
-                raise _anothers(self.name, uid)
+                raise _owned_by_another_user(self.name, uid)
             if pid := stopped_owner(self.name):  # it would not answer before SIGCONT
                 sock.close()
                 raise stopped(self.name, pid)
         return sock
 
-    def _turn(self) -> Turn:
+    def _open_lock(self) -> Turn:
         path = f"{self.name}/{OWNER_LOCK}"
         try:
             return Turn(path)
@@ -180,8 +181,8 @@ class Place:
             if error.errno == errno.ENOENT:
                 why = "the directory was removed or moved; marram.open() makes a new one"
                 raise FileNotFoundError(errno.ENOENT, why, self.name) from None
-            is_anothers = isinstance(error, PermissionError) and explain(error, path)
-            if is_anothers or error.errno not in (errno.EROFS, errno.EACCES):
+            belongs_to_another_user = isinstance(error, PermissionError) and explain(error, path)
+            if belongs_to_another_user or error.errno not in (errno.EROFS, errno.EACCES):
                 raise
             raise ReadOnly(
                 f"{self.name} is not writable, which sharing requires: open it with "
@@ -191,20 +192,22 @@ class Place:
     def _start(self) -> None:
         """Start an owner, and return when it is ready or raise its error. Needs owner.lock."""
         log = f"{self.name}/{OWNER_LOG}"
-        with self._listen() as listener, pipe() as (told, tells):
-            about = {
-                "directory": self.name, "listener": listener.fd, "tells": tells.fd,
+        with self._listen() as listener, pipe() as (read_end, write_end):
+            # For Owner(). The names are fixed: the owner may be of another version of marram.
+            arguments = {
+                "directory": self.name, "listener": listener.fd, "tells": write_end.fd,
                 "linger_s": self.linger_s, "options": self.options,
             }  # fmt: skip
-            start_beside("marram.shared.owner", json.dumps(about), (listener.fd, tells.fd), log)
+            inherited = (listener.fd, write_end.fd)
+            start_beside("marram.shared.owner", json.dumps(arguments), inherited, log)
             # Close our copies, so that the pipe and the socket are closed if the owner dies.
-            tells.close()
+            write_end.close()
             listener.close()
-            said = read_all(told.fd)
-        if not said:
+            message = read_all(read_end.fd)
+        if not message:
             raise ConnectionLost(f"the owner of {self.name} ended while it started; see {log}")
-        if said != READY:
-            raise read_error(said)
+        if message != READY:
+            raise read_error(message)
 
     def _listen(self) -> Descriptor:
         try:
@@ -218,7 +221,7 @@ class Place:
             ) from error
 
 
-def _has_ended(owner: socket.socket) -> bool:
+def _shut_down(owner: socket.socket) -> bool:
     """Send SHUTDOWN, and wait until the owner disconnects. Return False if it refuses."""
     with suppress(ConnectionResetError, BrokenPipeError):
         owner.sendall(encode_command([b"SHUTDOWN"]))
@@ -228,7 +231,7 @@ def _has_ended(owner: socket.socket) -> bool:
     return True
 
 
-def _numbers(version: str) -> list[int]:
+def _version_numbers(version: str) -> list[int]:
     return [int(part) for part in re.findall("[0-9]+", version)]
 
 
@@ -237,9 +240,9 @@ def told_error(error: Exception) -> bytes:
     args, kind = error.args, type(error).__name__
     if isinstance(error, OSError):
         args, kind = (error.errno, error.strerror, error.filename), "OSError"
-    about = {name: value for name, value in vars(error).items() if _is_plain(value)}
+    attributes = {name: value for name, value in vars(error).items() if _is_plain(value)}
     text = [value if _is_plain(value) else str(value) for value in args]
-    return json.dumps({"kind": kind, "args": text, "about": about}).encode()
+    return json.dumps({"kind": kind, "args": text, "about": attributes}).encode()
 
 
 def read_error(text: bytes) -> Exception:
@@ -258,8 +261,11 @@ def _is_plain(value: object) -> bool:
     return value is None or isinstance(value, str | int | float)
 
 
-def _anothers(directory: str, uid: int) -> Locked:
+def _owned_by_another_user(directory: str, uid: int) -> Locked:
     return Locked(
         f"{directory} is shared by processes of another user (uid {uid}): run `marram serve`, and "
         "connect(), if several users need it"
     )
+
+
+Place = OwnerConnector
