@@ -162,14 +162,14 @@ def test_a_feed_that_cannot_begin_has_its_status(running: Running, client: Clien
             assert stream.response.status == status
     with Stream(running, "?after=1-9&snapshot=true") as stream:
         assert stream.events(1) == [("0-0", {"kind": "delete_range", "start": "", "end": ""})]
-        running.stop()  # which waits for nobody who watches
+        running.stop()  # which does not wait for watchers
         assert stream.response.read().count(b"data") == 0
 
 
 # -- notifications ---------------------------------------------------------------------------------
 
 
-def test_expired_keys_are_told_to_subscribers(running: Running, client: Client):
+def test_expired_keys_are_published_to_subscribers(running: Running, client: Client):
     with running.connect() as listener:
         assert client.ask(b"CONFIG", b"SET", b"notify-keyspace-events", b"Ex").text == "OK"
         listener.ask(b"SUBSCRIBE", b"__keyevent@0__:expired")

@@ -1,4 +1,4 @@
-"""The log fails while clients wait: what each is told, and what goes on (P4)."""
+"""The log fails while clients wait: the reply that each gets, and what still works (P4)."""
 
 from __future__ import annotations
 
@@ -57,13 +57,13 @@ def test_a_read_whose_leader_was_not_confirmed_is_not_answered(
     with running.connect() as client, running.connect() as writer:
         assert client.ask(b"SET", b"k", b"1") == OK
         running.call(lambda server: setattr(server.node.replication.shell.gate, "moment", 1))
-        client.command(b"GET", b"k")  # as where others may have elected somebody else
+        client.command(b"GET", b"k")  # as where others may have elected another leader
         env.add(Fault("sync_data", "*logfile*", times=None))
         assert in_doubt(writer.ask(b"SET", b"k", b"2"))
         assert in_doubt(client.reply())
 
 
-def test_who_asked_for_no_replies_is_told_nothing_of_those(
+def test_a_client_that_asked_for_no_replies_gets_no_errors_for_them(
     failing: tuple[Running, FaultyEnv],
 ) -> None:
     running, env = failing
@@ -75,7 +75,7 @@ def test_who_asked_for_no_replies_is_told_nothing_of_those(
         assert client.ask(b"PING") == Simple("PONG")
 
 
-def test_everybody_who_waits_is_told(tmp_path: Path) -> None:
+def test_every_waiting_client_gets_an_error(tmp_path: Path) -> None:
     gate = GatedEnv()
     env = FaultyEnv(gate)
     with serving(tmp_path, env) as running:

@@ -217,8 +217,8 @@ def test_without_a_password_a_ping_with_a_key_says_so(running: Running) -> None:
         assert "without any password" in frames.ask(Op.PING, b"key").message
 
 
-def test_where_users_are_known_and_no_password_nobody_becomes_a_replica(tmp_path: Path) -> None:
-    # Once: whoever asked was sent the whole store.
+def test_with_users_and_no_password_no_client_becomes_a_replica(tmp_path: Path) -> None:
+    # Otherwise any client could have the whole store sent to it.
     with serving(tmp_path, **ON) as running, running.connect() as client:
         client.ask(b"ACL", b"SETUSER", b"root", b"on", b">pw", b"~*", b"&*", b"+@all")
         client.ask(b"ACL", b"SETUSER", b"default", b"off")

@@ -1,4 +1,4 @@
-"""gRPC: what marram.proto promises, and what a client is told."""
+"""gRPC: what marram.proto promises, and what a client receives."""
 
 from __future__ import annotations
 
@@ -204,22 +204,22 @@ def test_the_generated_code_is_of_this_proto() -> None:
     """Else: see CONTRIBUTING.md."""
     text = Path(marram_pb2.__file__).with_name("marram.proto").read_text()
     text = re.sub(r"//.*", "", text)
-    told = {message: set() for message in re.findall(r"message (\w+)", text)}
+    declared = {message: set() for message in re.findall(r"message (\w+)", text)}
     for message, body in re.findall(
         r"message (\w+) \{(.*?)\n?\}(?=\s*(?:message|$))", text, re.DOTALL
     ):
-        told[message] = {(name, int(n)) for name, n in re.findall(r"(\w+) = (\d+);", body)}
+        declared[message] = {(name, int(n)) for name, n in re.findall(r"(\w+) = (\d+);", body)}
     made = {
         name: {(field.name, field.number) for field in message.fields}
         | {(v.name, v.number) for enum in message.enum_types for v in enum.values}
         for name, message in marram_pb2.DESCRIPTOR.message_types_by_name.items()
     }
-    assert made == told
+    assert made == declared
     methods = marram_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
     assert set(methods) == set(re.findall(r"rpc (\w+)", text))
 
 
-def test_a_scan_that_takes_too_long_is_told_so(running: Running, kv: KVStub) -> None:
+def test_a_scan_that_takes_too_long_gets_an_error(running: Running, kv: KVStub) -> None:
     kv.Batch(BatchRequest(changes=[put(b"k%05d" % at, bytes(2000)) for at in range(5000)]))
     scan = kv.Scan(ScanRequest())
     next(scan)
@@ -254,7 +254,7 @@ def test_noise_ends_only_its_own_connection(running: Running, kv: KVStub) -> Non
         assert not kv.Get(GetRequest(key=b"k")).found
 
 
-def test_a_port_that_is_taken_is_told(tmp_path: Path) -> None:
+def test_a_port_that_is_taken_is_reported(tmp_path: Path) -> None:
     with serving(tmp_path / "a", grpc_port=0) as running:
         port = running.address("grpc")[1]
         with pytest.raises(Exception, match=f"{port} for grpc: Address already in use"):

@@ -1,5 +1,5 @@
-"""The gRPC door against strangers: frames and messages that are wrong, handshakes and streams that
-go nowhere. Nobody else is kept waiting, and nothing grows."""
+"""The gRPC listener against hostile clients: malformed frames and messages, and handshakes and
+streams that go nowhere. No other client is kept waiting, and nothing grows."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_wrong_messages_are_refused(server: ServerProcess, kv: KVStub) -> None:
     kv.Get(GetRequest(key=b"k"), timeout=5)
 
 
-def test_idle_streams_and_half_handshakes_keep_nobody_waiting(
+def test_idle_streams_and_half_handshakes_keep_no_client_waiting(
     server: ServerProcess, kv: KVStub
 ) -> None:
     before = resident_bytes(server)

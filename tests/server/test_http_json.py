@@ -33,7 +33,7 @@ def refusal(call: Any, *args: Any) -> tuple[int, str]:
     return caught.value.status, caught.value.message
 
 
-def test_put_takes_base64_unless_told_otherwise() -> None:
+def test_put_takes_base64_by_default() -> None:
     assert put({"value": "d29ybGQ="}) == Put(b"k", b"world", None)
     assert put({"value": "d29ybGQ=", "encoding": "base64"}) == Put(b"k", b"world", None)
     assert put({"value": "wörld", "encoding": "utf-8"}) == Put(b"k", "wörld".encode(), None)

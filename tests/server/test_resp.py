@@ -480,7 +480,7 @@ def test_a_crowd_of_slow_senders_does_not_stop_a_good_client(running: Running) -
         client.socket.close()
 
 
-def test_before_login_refusals_that_nobody_reads_cost_bounded_memory(tmp_path: Path) -> None:
+def test_before_login_refusals_that_are_not_read_cost_bounded_memory(tmp_path: Path) -> None:
     with (
         serving(tmp_path, password="sesame") as running,
         Client(running.address(), small_buffers=True) as client,
@@ -569,7 +569,7 @@ def test_a_client_that_sends_no_more_still_gets_its_replies(
 
 
 @pytest.mark.parametrize("is_early", [True, False])
-def test_nobody_waits_for_a_client_that_sends_no_more(running: Running, is_early: bool) -> None:
+def test_a_client_that_sends_no_more_stops_blocking(running: Running, is_early: bool) -> None:
     with running.connect() as client:
         client.send(wire(b"SET", b"k", b"v") + wire(b"WAIT", b"1", b"0") + wire(b"GET", b"k"))
         if not is_early:

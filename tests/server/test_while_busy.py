@@ -18,7 +18,7 @@ pytest.importorskip("lupa", reason="lupa is not installed: there are no scripts"
 
 
 def make_busy(caller: Client, known: Client, script: bytes) -> None:
-    """Have the server run a script, until others are told so."""
+    """Have the server run a script, until other clients get BUSY."""
     known.ask(b"CONFIG", b"SET", b"busy-reply-threshold", b"1")
     caller.command(b"EVAL", script + b" while true do end", b"0")
     while not is_busy(known.ask(b"PING")):
@@ -58,7 +58,7 @@ def test_replies_stay_in_order_and_y2_a_newcomer_is_a_client_like_any_other(
                 assert client.ask(b"STRLEN", b"k") == len(value)
 
 
-def test_a_server_told_to_end_meanwhile_keeps_nothing_of_the_script(tmp_path: Path) -> None:
+def test_a_server_shut_down_meanwhile_keeps_nothing_of_the_script(tmp_path: Path) -> None:
     # A process of its own: it ends without a word to anybody.
     with ServerProcess(tmp_path / "data") as server:
         address = ("127.0.0.1", server.ports["resp"])

@@ -43,7 +43,7 @@ class Full(socket.socket):
 def test_a_fault_ends_one_client_alone_and_no_room_for_clients_passes(tmp_path: Path) -> None:
     if not HAVE_EPOLL:
         return  # asyncio's transports are asyncio's to test
-    told: list[BaseException] = []
+    errors: list[BaseException] = []
     with serving(tmp_path) as running:
         sock = Full()
         sock.bind(("127.0.0.1", 0))
@@ -52,7 +52,7 @@ def test_a_fault_ends_one_client_alone_and_no_room_for_clients_passes(tmp_path: 
 
         def listen(server: Server) -> Wires:
             loop = asyncio.get_running_loop()
-            loop.set_exception_handler(lambda _, context: told.append(context["exception"]))
+            loop.set_exception_handler(lambda _, context: errors.append(context["exception"]))
             make = lambda: Faulty(server.clients, RespLimits())  # noqa: E731
             return Wires(sock, make, 10, server._committer, loop)
 
@@ -65,7 +65,7 @@ def test_a_fault_ends_one_client_alone_and_no_room_for_clients_passes(tmp_path: 
             assert other.ask(b"GET", b"k") == b"v"
             running.call(lambda _: wires.close())
             assert other.ask(b"GET", b"k") == b"v"  # who is there goes on
-        assert [type(error) for error in told] == [OSError, ZeroDivisionError]
+        assert [type(error) for error in errors] == [OSError, ZeroDivisionError]
 
 
 def test_a_server_without_epoll(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""Processes that write to one shared directory, and read, until they are told to stop, or killed.
+"""Processes that write to one shared directory, and read, until they are stopped or killed.
 
     python crew.py DIRECTORY NOTES fork|spawn
 
@@ -6,7 +6,7 @@ The file NOTES gets a line for each thing that happened: `p PID` begun, `a KEY` 
 `u KEY` in doubt, `e TEXT` anything else that was raised. They stop when NOTES.stop is there.
 
 Besides, the first of each crew counts up in a key, and notes in the file NOTES.fork or NOTES.spawn
-how far that was acknowledged. Nobody may read less than that, nor less than what he read before.
+how far that was acknowledged. No process may read less than that, or than it read before.
 """
 
 from __future__ import annotations

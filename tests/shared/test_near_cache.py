@@ -1,6 +1,4 @@
-"""Near reads: what a process remembers of a shared directory is never older than what it would be
-told.
-"""
+"""The client-side cache of a shared directory never returns an older value than the owner would."""
 
 from __future__ import annotations
 
@@ -114,14 +112,14 @@ def test_every_road_by_which_a_key_changes_is_seen(both: tuple[Any, Any], road: 
     other.put(b"k", b"1")
     assert db.get(b"k") == b"1"
 
-    def told(handle: Any) -> Any:
+    def observed(handle: Any) -> Any:
         try:
             return handle.get(b"k")
         except marram.Error as error:  # it is not a string any more
             return type(error)
 
     ROADS[road](other)
-    assert told(db) == told(other) != b"1"
+    assert observed(db) == observed(other) != b"1"
     other.delete(b"k")
     assert db.get(b"k") is None
 
@@ -170,7 +168,7 @@ def test_who_has_the_directory_alone_meanwhile_is_seen_too(tmp_path: Path) -> No
         assert db.get(b"k") == b"new"
 
 
-def test_a_directory_that_is_made_anew_has_no_old_values(tmp_path: Path) -> None:
+def test_a_directory_that_is_created_again_has_no_old_values(tmp_path: Path) -> None:
     with open_shared(tmp_path) as db:
         db.put(b"k", b"v")
         assert db.get(b"k") == b"v"

@@ -37,7 +37,7 @@ def until(what: Callable[[], bool]) -> None:
 
 
 def owner_of(directory: Path) -> int:
-    """The process that has the directory; 0 while nobody does."""
+    """The process that has the directory; 0 while none does."""
     try:
         return int(json.loads((directory / "LOCK").read_text()).get("pid", 0))
     except (OSError, ValueError):
@@ -51,14 +51,16 @@ def kill(pid: int, number: int = signal.SIGKILL) -> None:
 
 
 def is_alive(pid: int) -> bool:
-    """Whether a process runs; one that nobody has waited for yet does not."""
+    """Whether a process runs; a zombie does not."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except (FileNotFoundError, ProcessLookupError):
         return False
 
 
-def test_p1_nothing_acknowledged_is_lost_nor_read_too_old_whoever_is_killed(tmp_path: Path) -> None:
+def test_p1_nothing_acknowledged_is_lost_nor_read_too_old_whichever_is_killed(
+    tmp_path: Path,
+) -> None:
     rng = random.Random(19)
     directory, notes = tmp_path / "data", tmp_path / "notes"
     notes.touch()
@@ -111,7 +113,7 @@ def test_of_many_that_come_at_once_one_starts_an_owner(tmp_path: Path) -> None:
     assert (tmp_path / "data" / "owner.log").read_text().count("server: ready") == 1
 
 
-def test_a_starter_that_is_killed_meanwhile_holds_nobody_up(tmp_path: Path) -> None:
+def test_a_starter_that_is_killed_meanwhile_blocks_no_other_process(tmp_path: Path) -> None:
     code = "import marram, sys; marram.open(sys.argv[1], shared=True, linger_s=0.1)"
     starter = subprocess.Popen([sys.executable, "-c", code, str(tmp_path / "data")])
     until((tmp_path / "data" / "owner.sock").exists)
@@ -160,7 +162,7 @@ def test_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
             assert newer.stats()["durability"] == "none"
             after, seen = owner_of(tmp_path / "data"), len(counts)
             until(lambda: len(counts) > seen or not counting.is_alive())
-            newer.keyspace(1).ping()  # a new connection, and nobody is newer than this owner
+            newer.keyspace(1).ping()  # a new connection, and no client is newer than this owner
         ends.set()
         counting.join(DEADLINE_S)
         assert after not in (0, before)
@@ -169,7 +171,7 @@ def test_a_newer_version_has_the_owner_replaced_and_others_do_not_notice(
         assert db.increment(b"n") == len(counts) + 1
 
 
-def test_a_store_that_failed_is_opened_anew_by_the_next_owner(tmp_path: Path) -> None:
+def test_a_store_that_failed_is_reopened_by_the_next_owner(tmp_path: Path) -> None:
     with open_shared(tmp_path) as db:
         db[b"k"] = b"v"
         (tmp_path / "data").rename(tmp_path / "away")
@@ -195,13 +197,13 @@ def test_a_directory_that_is_removed_takes_no_more_writes(tmp_path: Path) -> Non
         with pytest.raises((marram.Error, OSError)):
             while time.monotonic() < deadline:
                 db.put(b"k", b"lost")
-        with marram.open(tmp_path / "data", shared=True) as anew:
-            assert len(anew) == 0
-            anew.put(b"new", b"v")
+        with marram.open(tmp_path / "data", shared=True) as fresh:
+            assert len(fresh) == 0
+            fresh.put(b"new", b"v")
             assert list(db) == [b"new"]
 
 
-def test_whoever_starts_the_next_owner_starts_it_with_the_same_options(tmp_path: Path) -> None:
+def test_the_next_owner_starts_with_the_same_options(tmp_path: Path) -> None:
     with open_shared(tmp_path, durability="interval", interval_ms=7) as db:
         other = marram.open(tmp_path / "data", shared=True, linger_s=LINGER_S)
         db.close()

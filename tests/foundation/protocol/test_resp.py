@@ -552,7 +552,7 @@ def test_a_large_value_costs_twice_its_size_and_linear_time() -> None:
 
 
 def test_many_small_arguments_cost_linear_time() -> None:
-    # Reading the request anew for every chunk would take minutes, past the suite's timeout.
+    # Reading the request again for every chunk would take minutes, past the suite's timeout.
     count = 200_000
     data = encode_command([b"abc"] * count)
     parser = RequestParser(authenticated=True)
