@@ -4,9 +4,9 @@ Owns a model of tables whose rows are a key and a sequence number, and what come
 write, space and read amplification. Jobs, cuts and edits are the real ones (picker.py, job.py,
 version.py); so a policy that loses a row loses it here.
 
-M1  the same workload, seed and options give the same figures, on every machine.
-M2  figures depend on how sizes relate, not on the sizes: a sixteenth of the keys with a sixteenth
-    of the memtable (and options for that) comes out alike, in a sixteenth of the time.
+The same workload, seed and options give the same figures on every machine. The figures depend on
+the ratios of sizes, not on the sizes: a sixteenth of the keys with a sixteenth of the memtable (and
+options for that) gives about the same result, in a sixteenth of the time.
 
 Not modelled: compression, blocks and filters, the log (one more write of each byte), deadlines and
 range deletions. 5 M keys and a million overwrites take half a minute on one core.
@@ -47,7 +47,6 @@ class Workload:
     memtable_bytes: a flush is due when that much was put.
     compaction_ratio: how many bytes compactions can write in the time that one byte is put;
         inf where they take no time.
-    workers: how many jobs share that.
     """
 
     keys: int
@@ -58,7 +57,6 @@ class Workload:
     tombstone_bytes: int = 40
     memtable_bytes: int = 64 * MIB
     compaction_ratio: float = inf
-    workers: int = 1
     seed: int = 1
 
     def __post_init__(self) -> None:
@@ -70,8 +68,8 @@ class Workload:
             raise InvalidArgument("overwrites must be 0 to 100, deletes 0 to 1")
         if not 1 <= self.tombstone_bytes <= self.row_bytes <= self.memtable_bytes:
             raise InvalidArgument("a tombstone is at least 1 byte, a row one, a memtable one row")
-        if not self.compaction_ratio > 0 or self.workers < 1:
-            raise InvalidArgument("compactions need a compaction_ratio above 0 and a worker")
+        if not self.compaction_ratio > 0:
+            raise InvalidArgument("compactions need a compaction_ratio above 0")
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +154,7 @@ def _writes(workload: Workload) -> Iterator[tuple[int, bool]]:
 
 
 def _random_numbers(count: int, seed: int) -> array[int]:
-    """64-bit numbers that look random, the same ones for a seed everywhere (M1)."""
+    """64-bit numbers that look random, the same ones for a seed everywhere."""
     numbers = array("Q", hashlib.shake_256(b"marram %d" % seed).digest(8 * count))
     if sys.byteorder == "big":
         numbers.byteswap()
@@ -190,13 +188,13 @@ class _Running:
 
 @dataclass(slots=True)
 class _Tree:
-    """The tables, the jobs that run, and the tally."""
+    """The tables, the job that runs, and the tally."""
 
     workload: Workload
     options: LevelOptions
     version: Version = field(default_factory=Version)
     tables: dict[int, _Table] = field(default_factory=dict)
-    running: list[_Running] = field(default_factory=list)
+    running: _Running | None = None
     newest: dict[int, int] = field(default_factory=dict)
     jobs: Counter[tuple[str, str]] = field(default_factory=Counter)
     next_number: int = 1
@@ -253,32 +251,29 @@ class _Tree:
     # -- jobs -------------------------------------------------------------------------------------
 
     def _advance(self, budget_bytes: float) -> float | None:
-        """Let the running jobs write up to budget_bytes together, at most until one is done.
+        """Let the running job, or the next one, write up to budget_bytes.
 
-        Returns what they wrote, None where nothing is to be done.
+        Returns what it wrote, or None if there is nothing to do.
         """
-        while len(self.running) < self.workload.workers:
-            job = pick(self.version, self.options, [running.job for running in self.running])
+        if self.running is None:
+            job = pick(self.version, self.options)
             if job is None:
-                break
+                return None
             outputs = self._merged(job) if job.kind == MERGE else []
             written_bytes = sum(table.size_bytes for table in outputs)
             self.compacted_bytes += written_bytes
             self.jobs[job.kind, job.reason] += 1
-            self.running.append(_Running(job, outputs, written_bytes))
-        if not self.running:
-            return None
-        first = min(self.running, key=lambda running: running.left_bytes)
-        share = min(first.left_bytes, budget_bytes / len(self.running))
-        for running in self.running:
-            running.left_bytes -= share
-        if first.left_bytes <= 0:
-            self.running.remove(first)
-            self._apply(first.job.edit(first.outputs))
-            for table in first.job.tables:
+            self.running = _Running(job, outputs, written_bytes)
+        running = self.running
+        spent_bytes = min(running.left_bytes, budget_bytes)
+        running.left_bytes -= spent_bytes
+        if running.left_bytes <= 0:
+            self.running = None
+            self._apply(running.job.edit(running.outputs))
+            for table in running.job.tables:
                 if self.version.level_of(table.number) is None:
                     del self.tables[table.number]
-        return share * (len(self.running) + (first.left_bytes <= 0))
+        return spent_bytes
 
     def _merged(self, job: Job) -> list[TableMeta]:
         """The outputs of a merge, cut as the job says."""
@@ -350,7 +345,7 @@ class _Tree:
         return probes
 
     def _lost(self) -> int:
-        """Keys whose first row in read order is not their newest, or is gone (V4)."""
+        """Keys whose first row in read order is not their newest, or is gone."""
         found: dict[int, int] = {}
         for level in reversed(self.version.levels):
             for meta in reversed(level.tables):

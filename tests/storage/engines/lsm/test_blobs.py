@@ -182,7 +182,7 @@ def big(number: int, rows: int, live_bytes: int) -> BlobRef:
     return ref(number, rows, live_bytes, 1_000_112)
 
 
-def test_p7_a_blob_that_is_mostly_garbage_is_collected_from_all_its_tables() -> None:
+def test_a_blob_that_is_mostly_garbage_is_collected_from_all_its_tables() -> None:
     version = a_tree(
         meta(1, big(8, 1, 200_000)), meta(2, big(8, 1, 200_000), big(9, 1, 900_000), key=b"z")
     )
@@ -194,12 +194,12 @@ def test_p7_a_blob_that_is_mostly_garbage_is_collected_from_all_its_tables() -> 
     assert [table.number for table in job.tables] == [1, 2]
 
 
-def test_p7_a_blob_that_is_half_in_use_is_left_alone() -> None:
+def test_a_blob_that_is_half_in_use_is_left_alone() -> None:
     assert pick(a_tree(meta(1, big(8, 1, 500_001))), LEVELS) is None
     assert pick(a_tree(meta(1, big(8, 1, 500_000))), LEVELS) is not None
 
 
-def test_p7_garbage_that_is_not_worth_a_pass_is_left_alone() -> None:
+def test_garbage_that_is_not_worth_a_pass_is_left_alone() -> None:
     little = [big(8, 1, 400_000), *(big(9 + n, 1, 1_000_000) for n in range(9))]
     large = TableMeta(1, 500_000, b"\0a", b"\0b", 50, blobs=tuple(little))
 
@@ -207,7 +207,7 @@ def test_p7_garbage_that_is_not_worth_a_pass_is_left_alone() -> None:
     assert pick(a_tree(meta(1, *little)), LEVELS) is not None
 
 
-def test_p7_a_job_moves_a_bounded_amount() -> None:
+def test_a_job_moves_a_bounded_amount() -> None:
     limit = LEVELS.job_bytes // 4
     share = limit // 3
     blob = BlobRef(90, 112 + 20 * share, 1, 6, 6 * share)
@@ -222,14 +222,14 @@ def test_p7_a_job_moves_a_bounded_amount() -> None:
 def test_a_range_is_left_with_little_garbage_in_its_blobs() -> None:
     version = a_tree(meta(1, big(8, 1, 890_000)), meta(2, big(9, 1, 950_000), key=b"z"))
 
-    step = pick_in_range(version, LEVELS, b"\0", None)
+    job = pick_in_range(version, LEVELS, b"\0", None)
     elsewhere = pick_in_range(version, LEVELS, b"\0m", None)
     older = pick_in_range(version, LEVELS, b"\0", None, blobs_below=8)
 
-    assert step.job is not None
-    assert step.job.collect == (8,)
-    assert elsewhere.done
-    assert older.done
+    assert job is not None
+    assert job.collect == (8,)
+    assert elsewhere is None
+    assert older is None
 
 
 # -- a store ------------------------------------------------------------------------------------
@@ -382,9 +382,9 @@ def test_collecting_that_fails_leaves_nothing(operation: str) -> None:
         db.checkpoint()
         engine = engine_of(db)
         assert engine.compactor is not None
-        step = pick_in_range(engine.tree.version, engine.compactor.options, b"\0", None)
-        assert step.job is not None
-        engine.compactor._run(step.job, 0, None)  # all to the bottom: now there is garbage
+        job = pick_in_range(engine.tree.version, engine.compactor.options, b"\0", None)
+        assert job is not None
+        engine.compactor._run(job, 0, None)  # all to the bottom: now there is garbage
         engine.tables.collect()
         before = set(inner.list_dir(tables_path(DIR)))
         fault = env.add(Fault(operation, "*.blob", error=errno.ENOSPC))

@@ -88,7 +88,7 @@ def test_without_boundaries_an_output_ends_at_the_target() -> None:
 
 
 def test_without_a_target_there_is_one_output() -> None:
-    job = Job(MERGE, "level0-width", job_of(MERGE).inputs, 0)
+    job = Job(MERGE, "expired", job_of(MERGE).inputs, 0)
     assert len(outputs_of(job, list(range(1000)))) == 1
 
 

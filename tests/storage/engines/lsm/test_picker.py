@@ -12,15 +12,10 @@ from typing import NamedTuple
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.picker import (
-    DROP,
-    Job,
-    LevelOptions,
-    Pressure,
-    pick,
-    pick_in_range,
-    pressure,
-)
+from marram.storage.engines.lsm.job import Job
+from marram.storage.engines.lsm.options import LevelOptions
+from marram.storage.engines.lsm.picker import pick, pick_in_range
+from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.depth import SEED, deep
@@ -41,7 +36,7 @@ SMALL = LevelOptions(
 )
 
 STEPS = {
-    "fill": 40,
+    "fill": 15,
     "start": 40,
     "finish": 30,
     "start in range": 4,
@@ -60,13 +55,13 @@ class Running(NamedTuple):
 
 
 class Machine:
-    """A tree that is written to, compacted by several workers, and read."""
+    """A tree that is written to, compacted, and read. Flushes go on while a job runs."""
 
     def __init__(self, options: LevelOptions, seed: int) -> None:
         self.options = options
         self.random = random.Random(seed)
         self.model = Model()
-        self.running: list[Running] = []
+        self.running: Running | None = None
         self.sequence = 0
         self.now_ms = 100
         self.picks: Counter[str] = Counter()
@@ -75,12 +70,12 @@ class Machine:
         what = self.random.choices(list(STEPS), list(STEPS.values()))[0]
         if what == "fill":
             self.fill()
-        elif what == "start":
+        elif what == "start" and self.running is None:
             self.start(self.picked())
-        elif what == "start in range":
+        elif what == "start in range" and self.running is None:
             self.start(self.picked_in_range(*self.key_range()))
-        elif what == "finish" and self.running:
-            self.finish(self.random.randrange(len(self.running)))
+        elif what == "finish":
+            self.finish()
         elif what == "wait":
             self.now_ms += self.random.randrange(20)
 
@@ -105,40 +100,28 @@ class Machine:
         return key_of(first), key_of(last + 1)
 
     def picked(self) -> Job | None:
-        running = [running.job for running in self.running]
         return pick(
-            self.model.version, self.options, running,
-            now_ms=self.now_ms, deletions=self.model.deletions(),
-        )  # fmt: skip
+            self.model.version, self.options, now_ms=self.now_ms, deletions=self.model.deletions()
+        )
 
     def picked_in_range(self, start: bytes, stop: bytes) -> Job | None:
-        step = pick_in_range(
-            self.model.version, self.options, stored(start), stored(stop),
-            [running.job for running in self.running], now_ms=self.now_ms,
-        )  # fmt: skip
-        assert not (step.done and step.job)
-        assert step.done or step.job or self.running, "not done, and nothing in the way"
-        return step.job
+        return pick_in_range(
+            self.model.version, self.options, stored(start), stored(stop), now_ms=self.now_ms
+        )
 
     def start(self, job: Job | None) -> None:
-        if job is None or len(self.running) == 3:
+        if job is None:
             return
         self.picks[f"{job.kind} {job.reason}"] += 1
-        self.check_alone(job)
-        self.running.append(Running(job, *self.model.outputs(job, self.now_ms)))
-
-    def check_alone(self, job: Job) -> None:
-        """P1, and that the inputs are where the job says."""
         for level, tables in job.inputs:
             for table in tables:
                 assert self.model.version.level_of(table.number) == level
-        for other, *_ in self.running:
-            assert not {t.number for t in job.tables} & {t.number for t in other.tables}
-            if job.kind != DROP != other.kind and job.output_level == other.output_level > 0:
-                assert job.stop <= other.start or other.stop <= job.start
+        self.running = Running(job, *self.model.outputs(job, self.now_ms))
 
-    def finish(self, at: int) -> None:
-        self.model.apply(*self.running.pop(at))
+    def finish(self) -> None:
+        if self.running is not None:
+            self.model.apply(*self.running)
+            self.running = None
 
     def check(self) -> None:
         self.model.version._check()
@@ -151,19 +134,18 @@ class Machine:
         """Finish everything that is due; returns how many jobs that took."""
         jobs = 0
         while True:
-            while self.running:
-                self.finish(0)
-                self.check()
+            self.finish()
+            self.check()
             job = self.picked()
             if job is None:
                 return jobs
             jobs += 1
-            assert jobs < 500, "picking does not end (P3)"
+            assert jobs < 500, "picking does not end"
             self.start(job)
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + HISTORIES))
-def test_p1_p2_p6_any_history_reads_right_and_keeps_the_invariants(seed: int) -> None:
+def test_any_history_reads_right_and_keeps_the_invariants(seed: int) -> None:
     machine = Machine(SMALL, seed)
     for _ in range(100):
         machine.step()
@@ -171,7 +153,7 @@ def test_p1_p2_p6_any_history_reads_right_and_keeps_the_invariants(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + HISTORIES))
-def test_p3_picking_ends_whatever_the_options(seed: int) -> None:
+def test_picking_ends_whatever_the_options(seed: int) -> None:
     chosen = random.Random(seed)
     table_bytes = chosen.randint(1, 100)
     options = LevelOptions(
@@ -194,7 +176,7 @@ def test_p3_picking_ends_whatever_the_options(seed: int) -> None:
     machine.settle()
     while (job := machine.picked_in_range(key_of(0), key_of(KEYS))) is not None:
         machine.start(job)
-        machine.finish(0)
+        machine.finish()
         machine.check()
     left = [r for level in machine.model.version.levels for t in level.tables
             for r in machine.model.tables[t.number].rows]  # fmt: skip
@@ -211,7 +193,7 @@ def test_the_histories_reach_every_kind_of_job() -> None:
             machine.step()
         picks += machine.picks
     assert picks.keys() >= {
-        "merge level0", "merge size", "merge garbage", "merge range", "merge level0-width",
+        "merge level0", "merge size", "merge garbage", "merge range",
         "merge expired", "move level0", "move size", "drop dead",
     }, picks  # fmt: skip
 
@@ -244,5 +226,5 @@ def test_a_range_of_no_keys_is_refused(start: bytes, stop: bytes) -> None:
 
 def test_an_empty_tree_has_nothing_to_do() -> None:
     assert pick(Version(), SMALL) is None
-    assert pick_in_range(Version(), SMALL, b"a", None).done
+    assert pick_in_range(Version(), SMALL, b"a", None) is None
     assert pressure(Version(), SMALL) == Pressure(0, 0, 0.0)

@@ -124,7 +124,7 @@ def test_a_memtable_that_is_no_small_one_is_flushed_and_taken_down(env: MemoryEn
     assert (bool(tree.active), len(tree.version.levels[0]), len(tree.version)) == (False, 0, 1)
 
 
-def test_p8_what_would_rewrite_too_much_waits_until_it_is_due() -> None:
+def test_what_would_rewrite_too_much_waits_until_it_is_due() -> None:
     options = LevelOptions()
 
     def tree(below_bytes: int) -> Version:

@@ -8,11 +8,10 @@ Commands. Keys are letters; a..d is [a, d). Sizes end in K, M or G. A table is a
     tables                        the version, from lines of tables
     flush                         more tables of level 0, from lines without their level
     shape                         the base level, and by level: bytes, target, score
-    pressure                      what writers are told
+    pressure                      the back pressure on writers
     pick now=MS                   the next job; lines `START..STOP @SEQUENCE` are range deletions
-    start now=MS                  the same, and it runs from now on, as job 1, 2, ...
+    finish                        that job ends; lines `NUMBER START..STOP SIZE` are its outputs
     range START..STOP ...         the next step of compacting a range; it is run at once
-    finish JOB                    the job ends; lines `NUMBER START..STOP SIZE` are its outputs
     settle now=MS                 pick and run until there is nothing to do
 """
 
@@ -24,16 +23,10 @@ from dataclasses import fields
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.options import GIB, KIB, MIB
-from marram.storage.engines.lsm.picker import (
-    MERGE,
-    Job,
-    LevelOptions,
-    pick,
-    pick_in_range,
-    pressure,
-)
-from marram.storage.engines.lsm.shape import shape_of
+from marram.storage.engines.lsm.job import MERGE, Job
+from marram.storage.engines.lsm.options import GIB, KIB, MIB, LevelOptions
+from marram.storage.engines.lsm.picker import pick, pick_in_range
+from marram.storage.engines.lsm.shape import pressure, shape_of
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.storage.engines.lsm.scenario import Command, check_scenario
@@ -52,8 +45,7 @@ class Tree:
     def __init__(self) -> None:
         self.options = LevelOptions()
         self.version = Version()
-        self.running: dict[int, Job] = {}
-        self.jobs = 0
+        self.job: Job | None = None  # the one that was picked last
 
     def answer(self, command: Command) -> str:
         try:
@@ -77,8 +69,6 @@ class Tree:
             added.append((int(level), table_of(rest)))
         self.version = Version().apply(VersionEdit(tuple(added)))
         self.version._check()
-        self.running.clear()
-        self.jobs = 0
         return ""
 
     def do_flush(self, command: Command) -> str:
@@ -87,7 +77,7 @@ class Tree:
         return ""
 
     def do_shape(self, command: Command) -> str:
-        shape = shape_of(self.version, self.options, list(self.running.values()), now_of(command))
+        shape = shape_of(self.version, self.options, now_of(command))
         lines = [f"base level {shape.base_level}"]
         for n, level in enumerate(self.version.levels):
             if level.tables or n >= shape.base_level:
@@ -101,32 +91,24 @@ class Tree:
         return f"depth {found.level0_depth}, debt {debt}, throttle {found.throttle:.2f}"
 
     def do_pick(self, command: Command) -> str:
-        job = self.picked(command)
+        job = self.job = self.picked(command)
         return described(job) if job else "none"
-
-    def do_start(self, command: Command) -> str:
-        job = self.picked(command)
-        if job is None:
-            return "none"
-        self.jobs += 1
-        self.running[self.jobs] = job
-        return f"job {self.jobs}: {described(job)}"
 
     def do_range(self, command: Command) -> str:
         start, stop = range_of(command.arguments[0])
         upto = command.settings.get("upto")
-        step = pick_in_range(
-            self.version, self.options, start, stop, list(self.running.values()),
-            now_ms=now_of(command),
-            upto_sequence=int(upto) if upto else None,
+        job = pick_in_range(
+            self.version, self.options, start, stop,
+            now_ms=now_of(command), upto_sequence=int(upto) if upto else None,
         )  # fmt: skip
-        if step.job is None:
-            return "done" if step.done else "wait"
-        self.end(step.job, now_of(command))
-        return described(step.job)
+        if job is None:
+            return "done"
+        self.end(job, now_of(command))
+        return described(job)
 
     def do_finish(self, command: Command) -> str:
-        job = self.running.pop(int(command.arguments[0]))
+        job, self.job = self.job, None
+        assert job is not None
         self.version = self.version.apply(
             job.edit(table_of(line.split()) for line in command.lines)
         )
@@ -147,10 +129,7 @@ class Tree:
             start, stop = range_of(keys)
             assert stop is not None
             deletions.append(RangeDeletion(0, start[1:], stop[1:], int(sequence)))
-        return pick(
-            self.version, self.options, list(self.running.values()),
-            now_ms=now_of(command), deletions=deletions,
-        )  # fmt: skip
+        return pick(self.version, self.options, now_ms=now_of(command), deletions=deletions)
 
     def end(self, job: Job, now_ms: int) -> None:
         """Run a job: a merge makes one table of what is left, which keeps the lowest number."""

@@ -65,9 +65,8 @@ def test_overwrites_alone_leave_the_last_level_nine_tenths() -> None:
     assert figures.lost == 0
 
 
-@pytest.mark.parametrize("workers", [1, 2, 4])
-def test_level_0_stays_below_the_stop_where_compactions_write_5_bytes_a_byte(workers: int) -> None:
-    figures = simulate(replace(LOAD, overwrites=1.0, compaction_ratio=5.0, workers=workers))
+def test_level_0_stays_below_the_stop_where_compactions_write_5_bytes_a_byte() -> None:
+    figures = simulate(replace(LOAD, overwrites=1.0, compaction_ratio=5.0))
     assert OPTIONS.level0_trigger < figures.level0_depth < OPTIONS.level0_stop
     assert figures.stopped == 0
     assert figures.lost == 0
@@ -149,7 +148,6 @@ def test_a_late_trigger_costs_reads(figures: Figures) -> None:
         {"tombstone_bytes": 2000},
         {"memtable_bytes": 1},
         {"compaction_ratio": 0},
-        {"workers": 0},
     ],
     ids=str,
 )

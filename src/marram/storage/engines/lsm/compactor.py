@@ -45,9 +45,10 @@ from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task, numb
 from marram.storage.engines.lsm.flush import remove_tables, table_options
 from marram.storage.engines.lsm.job import MERGE, Job
 from marram.storage.engines.lsm.options import LevelOptions
-from marram.storage.engines.lsm.picker import Pressure, pick, pick_at_rest, pick_in_range, pressure
+from marram.storage.engines.lsm.picker import pick, pick_at_rest, pick_in_range
 from marram.storage.engines.lsm.readers import Readers
 from marram.storage.engines.lsm.rest import Rest
+from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.lsm.worker import TELL_MS, Runner
 
@@ -203,12 +204,12 @@ class Compactor:
             with self._turn:
                 self._check()
                 expired_ms = self._expired_ms()
-                step = pick_in_range(
+                job = pick_in_range(
                     engine.tree.version, self.options, start, stop,
                     now_ms=expired_ms, upto_sequence=upto, blobs_below=blobs_below,
                     kept_after=engine.kept_after(),
                 )  # fmt: skip
-                if step.job is None:
+                if job is None:
                     break
                 if self.paused:
                     raise Interrupted("compactions are paused")
@@ -219,8 +220,8 @@ class Compactor:
                         progress(before + read, max(total, before + read))
 
                 try:
-                    self._run(step.job, expired_ms, told)
-                    done += step.job.input_bytes
+                    self._run(job, expired_ms, told)
+                    done += job.input_bytes
                 except Cancelled:  # by who needs the files for a moment, or a row: once more, then
                     continue
                 except OSError as error:

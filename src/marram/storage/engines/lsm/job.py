@@ -1,30 +1,28 @@
-"""One thing to do with some tables: what goes in, where it comes out, and where the output is cut.
+"""The description of one compaction: its input tables, its output level, and where outputs end.
 
-Owns the description of a job and the edit it ends in; not the choice (picker.py) and not the doing:
-whoever runs a merge reads its inputs, writes its outputs, and then applies edit().
+A job is picked by picker.py. For a merge, compaction.py reads the inputs and writes the outputs.
+Then edit() gives the change of the version.
 
-A version's V4, newer above older, survives a job because of what it takes and what it leaves:
+Newer rows have to stay above older ones (rule newer-above-older). These conditions ensure it:
 
-J1  with a table of level 0 a job takes, or leaves nothing of, every older table of level 0 that
-    shares keys with it.
-J2  a job takes every table of its output level that meets the tables it takes from above.
-J3  no level between an input level and the output level holds tables.
-J4  outputs lie within [start, stop) of the job, and no other running job puts tables of its output
-    level there.
-J5  `below` covers every key in that range which a level deeper than the output level may hold, and
-    stays right while the job runs: deeper data only moves deeper, and what could be put there
-    meanwhile would have to pass through tables that the job has taken.
+* With a table of level 0, a job takes every older table of level 0 that shares keys with it,
+  unless the job leaves that table's rows on level 0.
+* A job takes every table of its output level that overlaps the tables it takes from above.
+* The levels between an input level and the output level are empty.
+* The outputs lie within the job's range [start, stop).
+* `below` covers every key of that range that a level deeper than the output level may hold. It
+  stays right while the job runs, because no other job runs, and flushes only add newer tables.
 
-What a merge drops (merge.py has the rules): rows that a newer row among the inputs, or a range
-deletion of theirs, hides; and tombstones that have nothing left to hide, neither among the inputs
-nor below (`may_be_below`). A row past its deadline becomes a tombstone, and its key is reported;
-that is why a DROP never takes one.
+A merge drops the rows that a newer row or a range deletion among its inputs hides. It also drops
+tombstones that have nothing left to hide, either among the inputs or below. An expired row becomes
+a tombstone and its key is reported, which is why a DROP never takes one. merge.py has the details.
 
 Threading: frozen values; an OutputCuts belongs to one merge.
 """
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -37,25 +35,24 @@ from marram.storage.engines.sstable.block import SEQUENCE_LIMIT
 Kind = Literal["merge", "move", "drop"]
 
 MERGE: Kind = "merge"
-"""Inputs become new tables on the output level."""
+"""The inputs are rewritten as new tables on the output level."""
 
 MOVE: Kind = "move"
-"""Inputs go to the output level as they are: nothing is read or written."""
+"""The inputs move to the output level as they are: nothing is read or written."""
 
 DROP: Kind = "drop"
-"""Inputs go unread: all their rows are tombstones with nothing to hide, or hidden themselves."""
+"""The inputs are deleted unread: each row is hidden, or is a tombstone with nothing to hide."""
 
 GONE_LIMIT = 262_144
-"""Expired rows that one merge turns into tombstones at most: it reports their keys, which has to
-fit into memory. Where there are more, they are left for another job."""
+"""The most expired rows that one merge turns into tombstones. It reports their keys, which have to
+fit into memory. Further expired rows are left for another job."""
 
-Reason = Literal[
-    "level0", "level0-width", "size", "garbage", "dead", "expired", "range", "blobs", "rest"
-]
+Reason = Literal["level0", "size", "garbage", "dead", "expired", "range", "blobs", "rest"]
+"""Why a job was picked. "range" is a manual compaction, "rest" one of an idle store."""
 
 
 class Boundary(NamedTuple):
-    """Where a table of the level below the output starts, a stored key, and its size, bytes."""
+    """A table of the level below the output level: its first stored key, and its size."""
 
     key: bytes
     size_bytes: int
@@ -63,20 +60,20 @@ class Boundary(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A compaction (J1 to J5).
+    """A compaction.
 
-    kind: MERGE, MOVE or DROP. reason: why it was picked, for people.
+    kind: MERGE, MOVE or DROP. reason: why it was picked; shown in the statistics.
     inputs: (level, tables) for each level it takes from, upper levels first, tables in the
         level's order; never empty.
     output_level: where its outputs go; for a DROP, where the inputs are.
-    target_bytes: the size outputs aim at; 0 for one table, however large.
-    grandparent_bytes: how much of the level below the output one output may meet, bytes.
-    boundaries: of the level below the output, ascending; where outputs are best cut.
+    target_bytes: the size that outputs aim at; 0 for a single output of any size.
+    grandparent_bytes: how much of the level below the output level one output may overlap.
+    boundaries: the tables of that level, ascending. Outputs are best cut where one of them starts.
     below: ranges [start, stop) of stored keys that deeper levels may hold, ascending, disjoint.
-    collect: numbers of blobs, ascending, out of which it moves the values of its rows, to a new
-        blob; other values stay where they are, and only the pointers to them are written.
-    kept_after: deletions with a higher sequence number stay, also where they hide nothing: for who
-        has a snapshot, and asks what was written since.
+    collect: the numbers of the blobs to collect, ascending. Values in them are copied to a new
+        blob. Values in other blobs stay where they are, and only their pointers are rewritten.
+    kept_after: deletions with a higher sequence number are kept even if they hide nothing
+        (rule keep-deletions-for-snapshots).
     """
 
     kind: Kind
@@ -107,7 +104,7 @@ class Job:
 
     @property
     def input_bytes(self) -> int:
-        """What it takes, bytes: about what a MERGE reads, and the most that it writes."""
+        """The size of its inputs: about what a MERGE reads, and the most that it writes."""
         return sum(table.size_bytes for table in self.tables)
 
     def may_be_below(self, key: bytes) -> bool:
@@ -119,15 +116,15 @@ class Job:
         return at < len(self.below) and self.below[at][0] <= key
 
     def edit(self, outputs: Iterable[TableMeta] = ()) -> VersionEdit:
-        """What becomes of the version when the job is done.
+        """Return the change of the version that completes the job.
 
-        outputs: the tables a MERGE wrote, none for the other kinds. Raises InvalidArgument.
+        outputs: the tables that a MERGE wrote; none for the other kinds. Raises InvalidArgument.
         """
         written = tuple(outputs)
         if written and self.kind != MERGE:
             raise InvalidArgument(f"a {self.kind} writes no tables")
         if written and not self._encloses(written):
-            raise InvalidArgument("an output reaches beyond its job (J4)")
+            raise InvalidArgument("an output reaches beyond its job")
         if self.kind == MOVE:
             written = self.tables
         removed = tuple((level, table.number) for level, tables in self.inputs for table in tables)
@@ -143,12 +140,14 @@ def _stop(key_range: tuple[bytes, bytes]) -> bytes:
 
 
 class OutputCuts:
-    """Where the outputs of one merge are cut.
+    """Decides where one output table of a merge ends and the next begins.
 
-    An output ends at the boundary that brings it closest to the job's target_bytes, from two thirds
-    of that on; without a boundary, at the target where none are left and at twice the target where
-    some are; and before it meets more than grandparent_bytes of the level below. Cuts at boundaries
-    keep a later compaction of the output from rewriting tables that it only touches.
+    Outputs are cut at boundaries, where a table of the level below starts. A later compaction of
+    the output then need not rewrite a table that it barely overlaps. An output ends:
+
+    * at the boundary closest to the job's target_bytes, once it has two thirds of that size;
+    * at a boundary, before it would overlap more than grandparent_bytes of the level below;
+    * without a boundary at twice the target, or at the target if no boundaries are left.
     """
 
     __slots__ = ("_crossed", "_job", "_met_bytes", "_next")
@@ -156,12 +155,12 @@ class OutputCuts:
     def __init__(self, job: Job) -> None:
         self._job = job
         self._next = 0  # the boundary that comes next
-        self._crossed = 0  # boundaries inside the output at hand
-        self._met_bytes = 0  # of the tables below that it meets
+        self._crossed = 0  # boundaries inside the current output
+        self._met_bytes = 0  # the size of the tables below that the current output overlaps
 
     @property
     def next_key(self) -> bytes | None:
-        """The boundary that comes next. No output ends before a key below it, while it is small."""
+        """The next boundary. An output under small_bytes does not end before this key."""
         boundaries = self._job.boundaries
         return boundaries[self._next].key if self._next < len(boundaries) else None
 
@@ -170,15 +169,15 @@ class OutputCuts:
         """An output below this size is small: it may only end at a boundary."""
         target = self._job.target_bytes
         if not target:
-            return 2**63
+            return sys.maxsize
         return 2 * target if self._next < len(self._job.boundaries) else target
 
     def cut_before(self, key: bytes, size_bytes: int) -> bool:
-        """Whether the output at hand, which has size_bytes, ends before the stored key `key`.
+        """Whether the current output, which has size_bytes, ends before the stored key `key`.
 
-        To be asked for ascending keys, once each; those below next_key may be left out while the
-        output is below small_bytes. size_bytes is 0 where no output is at hand, before the first.
-        Where a range deletion goes on beyond next_key, that is a key to ask for as well.
+        Call it with ascending keys, once for each. Keys below next_key may be skipped while the
+        output is under small_bytes. size_bytes is 0 before the first output. If a range deletion
+        extends beyond next_key, call it with next_key as well.
         """
         boundaries = self._job.boundaries
         first = self._next
@@ -189,7 +188,7 @@ class OutputCuts:
         crossed = self._next - first
         is_full = size_bytes > 0 and self._is_full(size_bytes, met_bytes, crossed > 0)
         if is_full or size_bytes == 0:
-            # A new output begins, in the table below that was met last.
+            # A new output begins. It overlaps the table below that started last.
             self._crossed = 0
             self._met_bytes = boundaries[self._next - 1].size_bytes if self._next else 0
         else:
