@@ -116,16 +116,18 @@ MODULES: Final = (
     "marram.storage.log.tail",
     "marram.storage.log.writer",
     "marram.storage.store.clock",
-    "marram.storage.store.commit",
     "marram.storage.store.eviction",
     "marram.storage.store.expiry",
     "marram.storage.store.group",
+    "marram.storage.store.group_commit",
     "marram.storage.store.key_usage",
+    "marram.storage.store.positions",
     "marram.storage.store.random_numbers",
     "marram.storage.store.store",
     "marram.storage.store.uncommitted",
     "marram.storage.store.view",
     "marram.storage.store.wait_queue",
+    "marram.storage.store.writer",
 )
 """Every compiled leaf by its name."""
 

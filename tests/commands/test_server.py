@@ -329,7 +329,7 @@ def test_waitaof_waits_for_the_disk(durability: str) -> None:
     client = world.client()
     client("SET", "k", "v")
     assert client("WAITAOF", "1", "0", "0") == [1, 0]
-    assert world.store.commit.log.synced == world.store.commit.log.end
+    assert world.store.group_commit.log.synced == world.store.group_commit.log.end
     assert client("WAITAOF", "1", "1", "50") is PENDING
     world.advance(60)
     assert client.result() == [int(durability == "sync"), 0]

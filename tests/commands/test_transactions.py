@@ -157,7 +157,7 @@ def cut_within_a_sync(world: World, survival: float, seed: int) -> MemoryEnv:
             clones.append(world.machine.crash_clone(survival, seed))
 
     world.machine.on_call = cut
-    assert world.store.commit.flush()
+    assert world.store.group_commit.flush()
     world.machine.on_call = None
     (clone,) = clones
     return clone

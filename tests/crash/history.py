@@ -140,12 +140,12 @@ class History:
         self.states.append(state)  # before the call: from here on a crash may keep it
         store = self.db.store
         if len(changes) > 1 and self.random.random() < 0.5:
-            store.commit.begin_unit(1000)
+            store.writer.begin_unit(1000)
             try:
                 for change in changes:
                     store.write(Batch(None, [change]))
             finally:
-                sequence = store.commit.end_unit()
+                sequence = store.writer.end_unit()
         else:
             sequence = store.write(Batch(None, changes))
         assert sequence == len(self.states) - 1

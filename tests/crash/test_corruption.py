@@ -295,7 +295,7 @@ def test_a_torn_tail_is_cut_and_logged(engine: str, caplog: pytest.LogCaptureFix
     options = options_of(engine)
     db = marram.open(DIRECTORY, env=env, **options)
     db.put(b"a", b"1")
-    end = db.store.commit.log.end
+    end = db.store.group_commit.log.end
     env.mutate(f"{DIRECTORY}/logfile.0", end, b"\xf5mF\x01 half a frame")
     disk = env.crash_clone(1.0, 0)
     db.close()
@@ -314,7 +314,7 @@ def test_p3_the_last_log_is_missed(rest: int | bytes | None, monkeypatch: Any) -
     db = marram.open(DIRECTORY, env=env)
     db.put(b"a", b"1")
     with monkeypatch.context() as patched:
-        patched.setattr(db.store.generations, "_write", _no_room)
+        patched.setattr(db.store.generations, "_write_checkpoint", _no_room)
         with pytest.raises(StoreFull):
             db.checkpoint()
     db.put(b"b", b"2")  # in the log that it had begun

@@ -21,29 +21,18 @@ from marram.foundation.protocol.resp_client import ReplyParser
 from marram.server.commands.table import lookup
 from marram.storage.engines.contract import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
-from marram.storage.store.eviction import Eviction
 from marram.storage.store.expiry import Expiry
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.store import Store
 from marram.storage.store.view import View
+from marram.storage.store.writer import Writer
 from tests.simulated.disk import MemoryEnv
+from tests.storage.store.parts import make_writer
 
 
-class Settled:
-    """A commit queue in which everything is committed."""
-
-    committed = last = 0
-    read_only = ""
-
-    def __init__(self) -> None:
-        self.eviction = Eviction(lambda: 1_700_000_000_000)
-
-    def refuse(self, reason: str) -> None:
-        """Nothing is refused."""
-
-    def committed_at(self, key: bytes) -> int:
-        """Nothing is pending."""
-        return 0
+def _idle_writer() -> Writer:
+    """Nothing is written through it, so everything is committed."""
+    return make_writer(now_ms=lambda: 1_700_000_000_000)
 
 
 class InProcess:
@@ -57,7 +46,7 @@ class InProcess:
         self.changes: list[Change] = []  # of the last command
         self._sequence = 0
         self._expiry = Expiry(lambda: self.now_ms)
-        self._views = [View(self.engine, Settled(), number, Random(0)) for number in range(16)]
+        self._views = [View(self.engine, _idle_writer(), number, Random(0)) for number in range(16)]
         self._parser = ReplyParser()
 
     @property
@@ -122,13 +111,13 @@ class InProcessOnLsm(InProcess):
         options = Options(engine="lsm", durability="none", memtable_bytes=4096)
         self._store = Store.open("/data", self._machine, options)
         self.engine = self._store.engine
-        self._views = [View(self.engine, Settled(), number, Random(0)) for number in range(16)]
+        self._views = [View(self.engine, _idle_writer(), number, Random(0)) for number in range(16)]
         self._batches = batches
 
     def _apply(self, changes: list[Change]) -> None:
         self._sequence = self._store.write(Batch(None, changes))
         if self._sequence % self._batches == 0:
-            self._store.commit.flush()
+            self._store.group_commit.flush()
             # Compactions drop what expired by the store's clock: so that is the command's.
             self._machine.advance(max(0, self.now_ms - self._store.now_ms()))
             self._store.checkpoint()

@@ -76,7 +76,7 @@ def test_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:
         assert not told
         await committer.wait(store.last)
         assert told == [("released", 1), ("released", 2), ("released", 3)]
-        assert store.commit.groups == 1
+        assert store.positions.group_count == 1
 
     on_a_store(tmp_path, scenario)
 
@@ -125,7 +125,7 @@ def test_who_would_wait_anyway_is_synced_on_the_loop(tmp_path: Path) -> None:
         for _ in range(10):
             last = await turn(one, two)
         assert last == "MainThread"
-        store.commit.figures.recent_sync_ns = SHORT_NS
+        store.group_commit.figures.recent_sync_ns = SHORT_NS
         assert "marram-commit" in await turn(one, two)  # others may come meanwhile
 
     on_a_store(tmp_path, scenario, env)
@@ -138,14 +138,14 @@ def test_what_arrives_during_a_sync_shares_the_next_group(tmp_path: Path) -> Non
         env.close_gate()
         first = write(store)
         waits = [asyncio.ensure_future(committer.wait(first))]
-        while store.commit.pending_bytes:
+        while store.positions.open_bytes:
             await asyncio.sleep(0)
         waits += [asyncio.ensure_future(committer.wait(write(store))) for _ in range(20)]
         await asyncio.sleep(0)
         assert store.committed == 0
         env.open_gate()
         await asyncio.gather(*waits)
-        assert store.commit.groups == 2
+        assert store.positions.group_count == 2
 
     on_a_store(tmp_path, scenario, env)
 
@@ -216,7 +216,7 @@ def test_a_failure_fails_everyone_who_waits_or_will(tmp_path: Path, alone: bool)
         with pytest.raises(OutcomeUnknown):
             await committer.wait(store.last)
         await committer.wait(settled)
-        assert committer.queue.failure is not None
+        assert committer.group_commit.failure is not None
 
     on_a_store(tmp_path, scenario, env)
 
@@ -229,20 +229,20 @@ def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path)
         durable = asyncio.Event()
 
         def on_advance() -> None:
-            advanced.append(store.commit.durable)
-            if store.commit.durable == 2:
+            advanced.append(store.positions.durable)
+            if store.positions.durable == 2:
                 durable.set()
 
         committer.audience = SimpleNamespace(is_there=True, advanced=on_advance)
-        store.commit.set_bound(0)
+        store.group_commit.set_bound(0)
         for _ in range(2):
             committer.hold(Listener(write(store), told))
         await durable.wait()
         assert (store.committed, told) == (0, [])
-        store.commit.set_bound(1)
+        store.group_commit.set_bound(1)
         committer.advance()
         assert told == [("released", 1)]
-        store.commit.set_bound(None)
+        store.group_commit.set_bound(None)
         committer.advance()
         assert told == [("released", 1), ("released", 2)]
         assert advanced == sorted(advanced)
@@ -254,7 +254,7 @@ def test_who_is_given_up_is_told_and_the_others_wait_on(tmp_path: Path) -> None:
     told: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
-        store.commit.set_bound(0)
+        store.group_commit.set_bound(0)
         for _ in range(3):
             committer.hold(Listener(write(store), told))
         futures = [asyncio.ensure_future(committer.wait(position)) for position in (1, 2)]
@@ -264,7 +264,7 @@ def test_who_is_given_up_is_told_and_the_others_wait_on(tmp_path: Path) -> None:
         assert told == [("given up", 1), ("given up", 2)]
         with pytest.raises(OutcomeUnknown, match="still replicating"):
             await futures[1]
-        store.commit.set_bound(None)
+        store.group_commit.set_bound(None)
         committer.advance()  # all of it may be durable already
         await futures[0]
         await committer.wait(3)

@@ -305,9 +305,9 @@ def test_what_a_slow_disk_has_not_taken_is_bounded(
         for number in range(40):
             client.ask(b"SET", b"k%d" % number, bytes(largest))
     replica = servers.named["r"]
-    until(lambda: replica.call(lambda s: s.store.commit.pending_bytes) > 1 << 20)
+    until(lambda: replica.call(lambda s: s.store.positions.open_bytes) > 1 << 20)
     until(lambda: replica.call(lambda s: s.node.replication.upstream_connection._waiting))
-    pending = replica.call(lambda s: s.store.commit.pending_bytes)
+    pending = replica.call(lambda s: s.store.positions.open_bytes)
     assert pending <= (1 << 20) + largest + 4096
     env.open_gate()
     caught_up(primary, replica)

@@ -1,7 +1,8 @@
 cimport cython
 
-from marram.storage.store.commit cimport CommitQueue
-from marram.storage.store.wait_queue cimport Turn
+from marram.storage.store.group_commit cimport GroupCommit
+from marram.storage.store.positions cimport LogPositions
+from marram.storage.store.wait_queue cimport Waiter as LogWaiter
 
 
 cdef class Waiter:
@@ -14,7 +15,8 @@ cdef class Waiter:
 
 
 cdef class Committer:
-    cdef readonly CommitQueue queue
+    cdef readonly LogPositions positions
+    cdef readonly GroupCommit group_commit
     cdef public object audience
     cdef public long long moment
     cdef public long long confirmed
@@ -26,7 +28,7 @@ cdef class Committer:
     cdef public bint in_turn
     cdef public bint is_armed
     cdef bint _writing
-    cdef Turn _turn
+    cdef LogWaiter _log_waiter
     cdef public object client
     cdef public bint is_alone
     cdef Py_ssize_t _alone
@@ -38,7 +40,7 @@ cdef class Committer:
     cpdef long long moment_now(self)
     cpdef note(self, client)
 
-    @cython.locals(queue=CommitQueue)
+    @cython.locals(positions=LogPositions, group_commit=GroupCommit)
     cpdef write(self)
 
     cpdef wake(self)

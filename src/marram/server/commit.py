@@ -28,9 +28,10 @@ from typing import Final, Protocol
 from marram.errors import OutcomeUnknown, StoreFailed
 from marram.foundation.env.api import Env, Task
 from marram.server.logs import event
-from marram.storage.store.commit import CommitQueue
+from marram.storage.store.group_commit import GroupCommit
+from marram.storage.store.positions import LogPositions
 from marram.storage.store.store import Store
-from marram.storage.store.wait_queue import Turn
+from marram.storage.store.wait_queue import Waiter as LogWaiter
 
 _logger = logging.getLogger("marram.server")
 
@@ -85,9 +86,27 @@ class Committer:
     """The one driver of a store's commits. `client` says who caused work; see note()."""
 
     __slots__ = (
-        "_alone", "_jobs", "_loop", "_store", "_task", "_turn", "_waiting", "_writers", "_writing",
-        "audience", "client", "confirmed", "has_answered", "in_turn", "is_alone", "is_armed",
-        "leased_until_ns", "moment", "on_doubt", "queue",
+        "_alone",
+        "_jobs",
+        "_log_waiter",
+        "_loop",
+        "_store",
+        "_task",
+        "_waiting",
+        "_writers",
+        "_writing",
+        "audience",
+        "client",
+        "confirmed",
+        "group_commit",
+        "has_answered",
+        "in_turn",
+        "is_alone",
+        "is_armed",
+        "leased_until_ns",
+        "moment",
+        "on_doubt",
+        "positions",
     )  # fmt: skip
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
@@ -97,14 +116,15 @@ class Committer:
         self.leased_until_ns: int = 0  # until then nothing waits for it
         self.on_doubt: Callable[[], None] = _nobody
         """Called where something waits for a moment: the group has to be asked."""
-        self.queue: CommitQueue = store.commit  # hot: connections compare its `committed`
+        self.positions: LogPositions = store.positions  # HOT: connections read `committed`
+        self.group_commit: GroupCommit = store.group_commit
         self._store = store
         self._loop = loop
         self._waiting: list[Waiter] = []
         self.in_turn: bool = False  # clients' commands run, and write() comes after them
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
-        self._turn = Turn(0, True)
+        self._log_waiter = LogWaiter(0, True)
         self.client: object = None  # who ran commands last, ...
         self.is_alone: bool = False  # ... and whether nobody else did since the last group
         self._alone = 0  # groups in a row that one client caused
@@ -128,31 +148,31 @@ class Committer:
         self.is_armed = False
         if self._writing:
             return  # _written() goes on
-        queue = self.queue
+        positions, group_commit = self.positions, self.group_commit
         self._alone = self._alone + 1 if self.is_alone else 0
         self._writers = 0 if self.has_answered else self._writers + 1
         self.is_alone, self.has_answered = True, False
         may_sync = self._alone >= _SURE_AFTER or (
             self._writers >= _SURE_AFTER
-            and queue.figures.recent_sync_ns < SHORT_NS
-            and queue.committed == queue.durable  # else replicas may answer any time
+            and group_commit.figures.recent_sync_ns < SHORT_NS
+            and positions.committed == positions.durable  # else replicas may answer any time
         )
         # Another thread may have written it: a checkpoint waits for positions, too.
-        is_written = queue.last == queue.durable or queue.failure is not None
-        if not is_written and not queue.flush(self._turn, may_sync):
+        is_written = positions.last == positions.durable or group_commit.failure is not None
+        if not is_written and not group_commit.flush(self._log_waiter, may_sync):
             self._writing = True
-            self._jobs.put(queue.last)
-        elif self._waiting or self.audience.is_there or queue.failure is not None:
+            self._jobs.put(positions.last)
+        elif self._waiting or self.audience.is_there or group_commit.failure is not None:
             self._advanced()
 
     def wake(self) -> None:
         """A batch may have come: write it once this turn is over."""
-        if self.queue.last != self.queue.durable:
+        if self.positions.last != self.positions.durable:
             self._arm()
 
     def moment_now(self) -> int:
         """What a reply waits for that reveals what was read up to now; 0 for nothing (M4)."""
-        if self.moment <= self.confirmed or self.queue.monotonic_ns() < self.leased_until_ns:
+        if self.moment <= self.confirmed or self.group_commit.monotonic_ns() < self.leased_until_ns:
             return 0
         return self.moment
 
@@ -173,7 +193,7 @@ class Committer:
         """Release `waiter` when all it waits for has come, or fail it."""
         if waiter.waits_for > self.confirmed:
             self.on_doubt()
-        if self.queue.failure is not None and waiter.waits_at > self.queue.committed:
+        if self.group_commit.failure is not None and waiter.waits_at > self.positions.committed:
             waiter.fail()
         else:
             self._waiting.append(waiter)
@@ -187,7 +207,7 @@ class Committer:
         Raises OutcomeUnknown.
         """
         moment = self.moment_now()
-        if position > self.queue.committed or moment:
+        if position > self.positions.committed or moment:
             waiter = _Future(self, position, moment, self._loop.create_future())
             self.hold(waiter)
             await waiter.future
@@ -227,7 +247,7 @@ class Committer:
             self.audience.advanced()
 
     def _release(self) -> None:
-        committed = self.queue.committed
+        committed = self.positions.committed
         waiting, self._waiting = self._waiting, []
         keep = self._waiting.append
         for waiter in waiting:
@@ -235,14 +255,14 @@ class Committer:
                 waiter.release(committed)
             else:
                 keep(waiter)
-        if self.queue.failure is not None:
+        if self.group_commit.failure is not None:
             self._fail()
 
     def _fail(self) -> None:
         waiting, self._waiting = self._waiting, []
         event(
             _logger, logging.ERROR, "store failed",
-            error=str(self.queue.failure), replies_in_doubt=len(waiting),
+            error=str(self.group_commit.failure), replies_in_doubt=len(waiting),
         )  # fmt: skip
         for waiter in waiting:
             waiter.fail()

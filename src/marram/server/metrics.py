@@ -133,24 +133,26 @@ class Metrics:
         yield _gauge("stalled", "1 while they are held back.", stalls.is_on)
 
     def _about_commits(self) -> Iterator[Metric]:
-        commit = self._store.commit
-        yield _gauge("epoch", "The epoch new batches are written in.", commit.epoch)
-        yield _gauge("last_sequence", "The newest batch applied.", commit.last)
-        yield _gauge("committed_sequence", "The newest batch committed.", commit.committed)
+        positions, group_commit = self._store.positions, self._store.group_commit
+        yield _gauge("epoch", "The epoch new batches are written in.", positions.epoch)
+        yield _gauge("last_sequence", "The newest batch applied.", positions.last)
+        yield _gauge("committed_sequence", "The newest batch committed.", positions.committed)
         first = self._store.recovered.last_sequence
-        yield _counter("batches", "Batches committed.", commit.committed - first)
+        yield _counter("batches", "Batches committed.", positions.committed - first)
         yield _counter("groups", "Commit groups written; batches per group is their ratio.",
-                       commit.groups)  # fmt: skip
+                       positions.group_count)  # fmt: skip
         yield _gauge("pending_bytes", "Batches applied and not yet being written.",
-                     commit.pending_bytes)  # fmt: skip
-        log = commit.log
+                     positions.open_bytes)  # fmt: skip
+        log = group_commit.log
         yield _gauge("unsynced_bytes", "Bytes written to the log and not yet synced.",
                      max(0, log.end - log.synced))  # fmt: skip
-        unsynced_ns = self._env.monotonic_ns() - commit.synced_ns if log.end > log.synced else 0
+        unsynced_ns = (
+            self._env.monotonic_ns() - group_commit.synced_ns if log.end > log.synced else 0
+        )
         yield _gauge("unsynced_age_seconds",
                      "No write that is not on disk yet is older than this.",
                      unsynced_ns / 1e9)  # fmt: skip
-        yield _sync_histogram(commit.figures)
+        yield _sync_histogram(group_commit.figures)
 
     def _about_replication(self) -> Iterator[Metric]:
         part = self._node.replication
@@ -166,7 +168,7 @@ class Metrics:
         yield _gauge("acknowledging_replicas", "Replicas that are connected and acknowledge.",
                      part.levels.replicas)  # fmt: skip
         yield _gauge("durable_sequence", "The newest batch on this disk.",
-                     self._store.commit.durable)  # fmt: skip
+                     self._store.positions.durable)  # fmt: skip
         yield _counter("full_syncs_given", "Full copies sent.", figures["full_syncs_given"])
         yield _counter("replicated_batches", "Batches that came from upstream.",
                        figures["received_batches"])  # fmt: skip

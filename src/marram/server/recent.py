@@ -57,7 +57,7 @@ class Recent:
         self._ticked_ns = self._sampled_ns = 0
         self._delay_ns = 0
         self._totals = self._count()
-        self._syncs = _Syncs(store.commit.figures)
+        self._syncs = _Syncs(store.group_commit.figures)
 
     def tick(self) -> None:
         """Note how late the loop is, and take a sample where one is due."""
@@ -83,7 +83,7 @@ class Recent:
         before, self._totals = self._totals, self._count()
         # CONFIG RESETSTAT sets counters back.
         rates = [max(0.0, now - then) / elapsed_s for now, then in zip(self._totals, before)]  # noqa: B905
-        before_syncs, self._syncs = self._syncs, _Syncs(self._store.commit.figures)
+        before_syncs, self._syncs = self._syncs, _Syncs(self._store.group_commit.figures)
         figures = self._store.stats()
         self._samples.append(
             (

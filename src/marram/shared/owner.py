@@ -191,7 +191,7 @@ class Owner:
 
     def _has_lost_place(self, server: Server) -> bool:
         """Whether O4 asks for the end. Then nothing is read from a client-side cache any more."""
-        version_writer = server.store.commit.version_writer
+        version_writer = server.store.writer.version_writer
         if self._turn.is_as_written() and (version_writer is None or version_writer.is_in_place()):
             return False
         if version_writer is not None:

@@ -291,9 +291,9 @@ def test_a_writer_waits_for_the_engine_and_the_loop_goes_on(tmp_path: Path) -> N
     async def work() -> None:
         async with marram.open_async(tmp_path / "d") as db:
             store = db._store
-            assert store.commit.holds_back is False
+            assert store.writer.may_block is False
             pressure = [1.0, 1.0, 1.0]
-            store.commit.engine = Pressed(store.engine, pressure)
+            store.writer.engine = Pressed(store.engine, pressure)
             turns = 0
 
             async def others() -> None:

@@ -87,11 +87,11 @@ def test_a_look_up_sees_a_batch_whole_or_not_at_all(
 
     lock = db.store.lock
     db.store.lock = AnnouncedLock(lock, looked)  # type: ignore[assignment]
-    commit = db.store.commit
-    inner = commit.engine
-    commit.engine = Stepped(inner, read_in_between)
+    writer = db.store.writer
+    inner = writer.engine
+    writer.engine = Stepped(inner, read_in_between)
     db.commit([delete_range(0, b"k", b"l"), put(0, b"k", b"2")])
-    commit.engine = inner
+    writer.engine = inner
     reader.join(10)
     db.store.lock = lock
 

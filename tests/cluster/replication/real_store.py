@@ -34,7 +34,7 @@ class Group:
         self._store = store
 
     def write(self) -> None:
-        assert self._store.commit.flush()
+        assert self._store.group_commit.flush()
 
 
 class RealStore:
@@ -43,10 +43,9 @@ class RealStore:
     def __init__(self, env: MemoryEnv, options: Options) -> None:
         self.env = env
         self.store = Store.open(DIRECTORY, env, options)
-        self.store.commit.holds_back = False  # there is nobody who could wait
-        self.store.commit.expiry.is_active = False  # the shell knows of every batch
+        self.store.writer.may_block = False  # there is nobody who could wait
+        self.store.writer.expiry.is_active = False  # the shell knows of every batch
         self.history = self.store.history
-        self.commit = self.store.commit
 
     # -- reading -----------------------------------------------------------------------------------
 
@@ -64,11 +63,11 @@ class RealStore:
 
     @property
     def durable(self) -> int:
-        return self.commit.durable
+        return self.store.positions.durable
 
     @property
     def committed(self) -> int:
-        return self.commit.committed
+        return self.store.positions.committed
 
     @property
     def oldest(self) -> int:
@@ -132,7 +131,7 @@ class RealStore:
         assert self.durable == self.last
 
     def set_bound(self, sequence: int | None) -> None:
-        self.commit.set_bound(sequence)
+        self.store.group_commit.set_bound(sequence)
 
     def raise_epoch(self, epoch: int) -> None:
         self.store.raise_epoch(epoch)

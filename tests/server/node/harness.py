@@ -163,7 +163,7 @@ class World:
     def settle(self) -> None:
         """Commit what was written and let background work and due timers run."""
         while True:
-            assert self.store.closed is not None or self.store.commit.flush()
+            assert self.store.closed is not None or self.store.group_commit.flush()
             if self.store.engine.name == "lsm" and self.store.failure is None:
                 self.store.start_checkpoint()
             self.machine.run_background()

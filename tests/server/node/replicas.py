@@ -269,9 +269,9 @@ class Net:
         for world in list(self.worlds.values()):
             if world.store.closed is not None:
                 continue
-            commit = world.store.commit
-            if commit.last != commit.durable and commit.failure is None:
-                assert commit.flush()
+            store = world.store
+            if store.last != store.positions.durable and store.failure is None:
+                assert store.group_commit.flush()
                 done = True
             if done:
                 world.node.replication.advanced()

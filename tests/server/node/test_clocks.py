@@ -193,7 +193,7 @@ def test_a_key_that_expires_within_a_turn_can_be_kept_though_it_is_copied() -> N
     backup(world.store, "/backup")
     assert world.node.execute(client.session, [b"PERSIST", b"k"]) == 1
     assert client("GET", "k") == b"v"
-    assert world.store.commit.flush()
+    assert world.store.group_commit.flush()
     extend(world.store, "/backup")
 
     machine = world.machine.crash_clone(0.0, seed=1)

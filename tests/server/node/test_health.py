@@ -144,12 +144,12 @@ def test_members_of_the_first_release_hear_no_word_that_they_do_not_know(
 def test_a_member_whose_store_failed_says_so_and_another_one_leads(net: Net, name: str) -> None:
     begin(net, "abc")
     net.worlds[name].env.add(Fault("sync_data"))
-    commit = net.worlds[name].store.commit
+    group_commit = net.worlds[name].store.group_commit
     net.worlds["a"].client()("SET", "k", "v")
     if name == "a":
-        commit.flush()
+        group_commit.flush()
     net.advance(5000)
-    assert commit.failure is not None
+    assert group_commit.failure is not None
     assert leader(net) not in ("", name)
     assert net.worlds[leader(net)].client()("SET", "k", "v") == OK
     assert any("cannot write: " in each and "restart it" in each

@@ -86,4 +86,4 @@ def test_small_writes_are_refused_before_all_memory_is_gone(world: World, client
     assert client("DEL", "k") == 1
     assert world.store.failure is None
     with pytest.raises(OutOfMemory, match="not enough memory"):
-        world.store.commit.begin_unit(LARGE_BYTES)
+        world.store.writer.begin_unit(LARGE_BYTES)

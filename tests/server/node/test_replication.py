@@ -472,7 +472,7 @@ def test_a_write_with_min_acks_is_committed_once_the_replicas_disk_has_it(net: N
     net.cut(primary, replica)
     assert client("SET", "k", "v") == OK
     net.settle()
-    assert primary.store.commit.durable == 1
+    assert primary.store.positions.durable == 1
     assert primary.store.committed == 0
     reader("GET", "k")
     assert reader.waits_for == 1, "nobody reads what is not committed"
@@ -574,14 +574,14 @@ def test_a_group_that_is_committed_right_behind_the_write_does_not_take_it_along
 
     def commit_and_hold(*args: Any) -> Any:
         """As if the sync thread ran in between."""
-        assert store.commit.flush()
+        assert store.group_commit.flush()
         return hold(*args)
 
     levels.hold = commit_and_hold  # type: ignore[method-assign]
     client = primary.client()
     client("ACKS", "1")
     client("SET", "k", "v")
-    assert (store.commit.durable, store.committed) == (1, 0)
+    assert (store.positions.durable, store.committed) == (1, 0)
 
 
 def test_acks_beyond_the_replicas_there_are_is_refused_up_front(net: Net) -> None:

@@ -111,11 +111,11 @@ def test_where_nothing_is_written_scripts_that_read_run() -> None:
     world = World()
     client = world.client()
     client("SET", "a", 1)
-    world.store.commit.refuse("it is a replica")
+    world.store.writer.refuse("it is a replica")
     assert client("EVAL", "return redis.call('get','a')", 0) == b"1"
     assert "READONLY" in client.error("EVAL", "return redis.call('incr','a')", 0)
     assert client("GET", "a") == b"1"
-    world.store.commit.refuse("")
+    world.store.writer.refuse("")
     world.close()
 
 

@@ -25,7 +25,7 @@ class Pressed(EngineBase):
         self.level = 0.0
         self.frozen = 0
         self.error = ""
-        store.commit.engine = self
+        store.writer.engine = self
 
     def prepare(self, batch: Batch) -> int:
         return self._engine.prepare(batch)
@@ -59,7 +59,7 @@ def end(world: World, pressed: Pressed) -> None:
 
 
 def test_the_store_itself_holds_nobody_back(world: World) -> None:
-    assert world.store.commit.holds_back is False
+    assert world.store.writer.may_block is False
 
 
 def test_writes_wait_and_reads_go_on(world: World, pressed: Pressed) -> None:
@@ -174,7 +174,7 @@ def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
     begin(world, pressed)
     assert client("SET", "k", "w") is PENDING
     pressed.frozen = 1
-    monkeypatch.setattr(world.store.generations, "_last_error", "no space left")
+    monkeypatch.setattr(world.store.checkpointer, "_last_error", "no space left")
     world.advance(LOOK_MS)
     refusal = client.result().text
     assert refusal.startswith("MISCONF what is in memory cannot be flushed: no space left")
@@ -182,7 +182,7 @@ def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
     assert client.error("SET", "k", "w") == refusal
     assert client("GET", "k") == b"v"
     assert client("DEL", "k") == 1, "one can always make room"
-    monkeypatch.setattr(world.store.generations, "_last_error", "")
+    monkeypatch.setattr(world.store.checkpointer, "_last_error", "")
     pressed.level = 0.0
     world.node.tick()
     assert client("SET", "k", "w") == OK

@@ -1,4 +1,4 @@
-"""store/commit.py: groups, what is settled, and what happens after a failure (C1 .. C9)."""
+"""The write path: commit groups, what is committed when, and what happens after a failure."""
 
 from __future__ import annotations
 
@@ -18,31 +18,15 @@ from marram.foundation.coding.batch import Batch, delete_range, put, put_of
 from marram.foundation.coding.checksum import crc32
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.log.figures import Figures
-from marram.storage.log.format import LOG, LogHeader
+from marram.storage.log.format import LOG
 from marram.storage.log.reader import FrameReader, LogReader
 from marram.storage.log.tail import Frame, LogScan
-from marram.storage.log.writer import LogWriter
-from marram.storage.store.clock import StoreClock
-from marram.storage.store.commit import CommitQueue
 from marram.storage.store.group import SHARED_BYTES
-from marram.storage.store.wait_queue import Turn, WaitQueue
+from marram.storage.store.wait_queue import Waiter, WaitQueue
+from marram.storage.store.writer import Writer
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
-
-HEADER = LogHeader(bytes(16), 0, 0, 0, 1)
-PATH = "/db/logfile.0"
-
-
-def make_queue(
-    env: MemoryEnv | None = None, *, sync_each: bool = True, sync_within_ns: int = 0
-) -> CommitQueue:
-    env = env or MemoryEnv()
-    env.make_dir("/db")
-    log = LogWriter.create(env, "/db", HEADER, 0)
-    return CommitQueue(
-        env, MemoryEngine(), log, 0, 1, StoreClock(env, 0), sync_each=sync_each,
-        sync_within_ns=sync_within_ns,
-    )  # fmt: skip
+from tests.storage.store.parts import HEADER, PATH, make_writer
 
 
 class HeldSync:
@@ -58,14 +42,14 @@ class HeldSync:
             assert self.release.wait(10)
 
 
-def write(queue: CommitQueue, key: bytes) -> int:
-    return queue.write(put_of(None, 0, key, b"v"))
+def write(writer: Writer, key: bytes) -> int:
+    return writer.write(put_of(None, 0, key, b"v"))
 
 
-def frames(env: MemoryEnv, queue: CommitQueue) -> list[Frame]:
+def frames(env: MemoryEnv, writer: Writer) -> list[Frame]:
     """What is in the log."""
     scan = LogScan(env.open(PATH), HEADER)
-    return list(iter(lambda: scan.next(queue.log.end), None))  # type: ignore[arg-type]
+    return list(iter(lambda: scan.next(writer.group_commit.log.end), None))  # type: ignore[arg-type]
 
 
 def logged_keys(env: MemoryEnv) -> list[bytes]:
@@ -74,83 +58,86 @@ def logged_keys(env: MemoryEnv) -> list[bytes]:
 
 
 def test_positions_are_consecutive() -> None:
-    queue = make_queue()
-    assert [write(queue, b"k") for _ in range(5)] == [1, 2, 3, 4, 5]
+    writer = make_writer()
+    assert [write(writer, b"k") for _ in range(5)] == [1, 2, 3, 4, 5]
 
 
 def test_what_is_refused_changes_nothing() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
-    queue = make_queue(env)  # type: ignore[arg-type]
-    write(queue, b"a")
+    writer = make_writer(env)  # type: ignore[arg-type]
+    write(writer, b"a")
     with pytest.raises(StoreFull):
-        queue.write(put_of(None, 0, b"b", bytes(100_000)))
-    assert (queue.last, queue.committed_at(b"b")) == (1, 0)
-    assert queue.engine.spaces[0].get(b"b") is None
-    assert write(queue, b"c") == 2
+        writer.write(put_of(None, 0, b"b", bytes(100_000)))
+    assert (writer.positions.last, writer.positions.committed_at(b"b")) == (1, 0)
+    assert writer.engine.spaces[0].get(b"b") is None
+    assert write(writer, b"c") == 2
 
 
 def test_what_arrives_during_a_sync_shares_the_next_group() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     sync = HeldSync(env)
-    write(queue, b"a")
-    writer = threading.Thread(target=queue.flush)
-    writer.start()
+    write(writer, b"a")
+    thread = threading.Thread(target=writer.group_commit.flush)
+    thread.start()
     assert sync.entered.wait(10)
-    write(queue, b"b")
-    write(queue, b"c")
-    assert not queue.flush(), "one group at most is written at a time"
-    assert queue.committed == 0
+    write(writer, b"b")
+    write(writer, b"c")
+    assert not writer.group_commit.flush(), "one group at most is written at a time"
+    assert writer.positions.committed == 0
     sync.release.set()
-    writer.join(10)
-    assert queue.committed == 1
+    thread.join(10)
+    assert writer.positions.committed == 1
 
-    assert queue.flush()
+    assert writer.group_commit.flush()
 
-    assert queue.committed == 3
-    assert [(frame.first_sequence, frame.count) for frame in frames(env, queue)] == [(1, 1), (2, 2)]
+    assert writer.positions.committed == 3
+    assert [(frame.first_sequence, frame.count) for frame in frames(env, writer)] == [
+        (1, 1),
+        (2, 2),
+    ]
 
 
 def test_a_key_is_unsettled_until_its_group_is_committed() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     sync = HeldSync(env)
-    write(queue, b"a")
-    assert queue.committed_at(b"a") == 1
-    writer = threading.Thread(target=queue.flush)
-    writer.start()
+    write(writer, b"a")
+    assert writer.positions.committed_at(b"a") == 1
+    thread = threading.Thread(target=writer.group_commit.flush)
+    thread.start()
     assert sync.entered.wait(10)
-    assert (queue.committed, queue.committed_at(b"a")) == (0, 1)
-    write(queue, b"b")
-    assert (queue.committed_at(b"a"), queue.committed_at(b"b")) == (1, 2)
+    assert (writer.positions.committed, writer.positions.committed_at(b"a")) == (0, 1)
+    write(writer, b"b")
+    assert (writer.positions.committed_at(b"a"), writer.positions.committed_at(b"b")) == (1, 2)
     sync.release.set()
-    writer.join(10)
+    thread.join(10)
 
-    assert queue.committed == 1
-    assert (queue.committed_at(b"a"), queue.committed_at(b"b")) == (0, 2)
-    assert queue.committed < queue.last
+    assert writer.positions.committed == 1
+    assert (writer.positions.committed_at(b"a"), writer.positions.committed_at(b"b")) == (0, 2)
+    assert writer.positions.committed < writer.positions.last
 
 
 def test_a_range_change_unsettles_every_key() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     sync = HeldSync(env)
-    queue.write(Batch(None, [delete_range(0, b"x", None)]))
-    assert queue.committed_at(b"some other key") == 1
-    writer = threading.Thread(target=queue.flush)
-    writer.start()
+    writer.write(Batch(None, [delete_range(0, b"x", None)]))
+    assert writer.positions.committed_at(b"some other key") == 1
+    thread = threading.Thread(target=writer.group_commit.flush)
+    thread.start()
     assert sync.entered.wait(10)
-    assert queue.committed_at(b"some other key") == 1
+    assert writer.positions.committed_at(b"some other key") == 1
     sync.release.set()
-    writer.join(10)
-    assert queue.committed_at(b"some other key") == 0
+    thread.join(10)
+    assert writer.positions.committed_at(b"some other key") == 0
 
 
 def test_a_batch_that_changes_a_key_twice_says_so_before_it_is_applied() -> None:
-    queue = make_queue()
-    write(queue, b"a")
-    queue.write(Batch(None, [put(0, b"b", b"1"), put(0, b"c", b"1")]))
-    assert queue.stepwise == 0
+    writer = make_writer()
+    write(writer, b"a")
+    writer.write(Batch(None, [put(0, b"b", b"1"), put(0, b"c", b"1")]))
+    assert writer.positions.stepwise == 0
     for number, changes in enumerate(
         [
             [put(0, b"d", b"1"), put(0, b"d", b"2")],
@@ -158,8 +145,8 @@ def test_a_batch_that_changes_a_key_twice_says_so_before_it_is_applied() -> None
         ],
         3,
     ):
-        queue.write(Batch(None, changes))
-        assert queue.stepwise == number
+        writer.write(Batch(None, changes))
+        assert writer.positions.stepwise == number
 
 
 class Between:
@@ -176,8 +163,8 @@ class Between:
 @pytest.mark.skipif(state() == "compiled", reason="compiled, no thread comes between two looks")
 def test_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    write(queue, b"a")
+    writer = make_writer(env)
+    write(writer, b"a")
     syncing, go = threading.Event(), threading.Event()
 
     def interrupt(operation: str, path: str) -> None:
@@ -189,144 +176,154 @@ def test_a_reader_finds_the_group_that_an_interrupted_writer_gives_back() -> Non
 
     def wait() -> None:
         with contextlib.suppress(KeyboardInterrupt):
-            queue.wait(1)
+            writer.group_commit.wait(1)
 
     def switch() -> None:
         following.keys = keys
         go.set()
-        writer.join(10)
+        thread.join(10)
 
     env.on_call = interrupt
-    writer = threading.Thread(target=wait)
-    writer.start()
+    thread = threading.Thread(target=wait)
+    thread.start()
     assert syncing.wait(10)
-    following: Any = queue._open
+    following: Any = writer.positions.open
     keys = following.keys
     following.keys = Between(switch)
-    assert queue.committed_at(b"a") == 1
-    assert not writer.is_alive()
-    assert queue.durable == 0
+    assert writer.positions.committed_at(b"a") == 1
+    assert not thread.is_alive()
+    assert writer.positions.durable == 0
 
 
 @pytest.mark.skipif(state() == "compiled", reason="compiled, it is a struct")
 def test_the_point_is_replaced_in_one_step() -> None:
-    queue = make_queue()
-    before = queue.point
-    assert queue.point is before
-    queue.wait(write(queue, b"a"))
-    assert queue.point is queue.point
-    assert queue.point != before
+    writer = make_writer()
+    before = writer.positions.point
+    assert writer.positions.point is before
+    writer.group_commit.wait(write(writer, b"a"))
+    assert writer.positions.point is writer.positions.point
+    assert writer.positions.point != before
 
 
 def test_after_a_failure_nothing_is_committed_any_more() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
 
     def fail_elsewhere(operation: str, path: str) -> None:
         if operation == "sync_data":
-            queue.fail(OSError(5, "elsewhere"))
+            writer.group_commit.fail(OSError(5, "elsewhere"))
 
     env.on_call = fail_elsewhere
-    write(queue, b"a")
-    assert queue.flush()  # its own write went well, but the log is in doubt
+    write(writer, b"a")
+    assert writer.group_commit.flush()  # its own write went well, but the log is in doubt
 
-    assert queue.committed == 0
-    assert queue.committed_at(b"a") == 1
-    end = queue.log.end
+    assert writer.positions.committed == 0
+    assert writer.positions.committed_at(b"a") == 1
+    end = writer.group_commit.log.end
     with pytest.raises(StoreFailed):
-        write(queue, b"b")
-    assert queue.flush()
-    assert queue.log.end == end
+        write(writer, b"b")
+    assert writer.group_commit.flush()
+    assert writer.group_commit.log.end == end
     with pytest.raises(OutcomeUnknown):
-        queue.wait(1)
+        writer.group_commit.wait(1)
     with pytest.raises(StoreFailed):
-        queue.take_log()
+        writer.group_commit.take_log()
 
 
-def at_once(queue: CommitQueue, key: bytes) -> bool:
+def at_once(writer: Writer, key: bytes) -> bool:
     """Whether a write is committed without anybody waiting for it."""
-    position = write(queue, key)
-    return queue.committed >= position
+    position = write(writer, key)
+    return writer.positions.committed >= position
 
 
-def mapped_queue(env: MemoryEnv, sync_within_ns: int = 0) -> CommitQueue:
-    queue = make_queue(env, sync_each=False, sync_within_ns=sync_within_ns)
-    queue.log.is_mapped = True
-    queue.wait(write(queue, b"first"))  # the log has a window from here on
-    return queue
+def mapped_writer(env: MemoryEnv, sync_within_ns: int = 0) -> Writer:
+    writer = make_writer(env, sync_each=False, sync_within_ns=sync_within_ns)
+    writer.group_commit.log.is_mapped = True
+    writer.group_commit.wait(write(writer, b"first"))  # the log has a window from here on
+    return writer
 
 
 def test_a_batch_written_at_once_is_in_the_log_before_it_is_committed() -> None:
     env = MemoryEnv()
-    queue = mapped_queue(env)
-    logged = queue.log.end
-    assert at_once(queue, b"a")
-    assert (queue.last, queue.committed, queue.committed_at(b"a")) == (2, 2, 0)
-    assert queue.log.end > logged
-    assert b"a" in env.contents(PATH)[logged : queue.log.end]
+    writer = mapped_writer(env)
+    logged = writer.group_commit.log.end
+    assert at_once(writer, b"a")
+    assert (
+        writer.positions.last,
+        writer.positions.committed,
+        writer.positions.committed_at(b"a"),
+    ) == (2, 2, 0)
+    assert writer.group_commit.log.end > logged
+    assert b"a" in env.contents(PATH)[logged : writer.group_commit.log.end]
     chain = crc32(put_of(None, 0, b"a", b"v").data, crc32(put_of(None, 0, b"first", b"v").data))
-    assert queue.point == (0, queue.log.end, 2, 1, chain)
-    assert queue.durable == 2
-    queue.sync_each = True
-    queue.wait(write(queue, b"b"))  # and the numbers go on
-    assert queue.committed == 3
+    assert writer.positions.point == (0, writer.group_commit.log.end, 2, 1, chain)
+    assert writer.positions.durable == 2
+    writer.group_commit.sync_each = True
+    writer.group_commit.wait(write(writer, b"b"))  # and the numbers go on
+    assert writer.positions.committed == 3
     assert logged_keys(env) == [b"first", b"a", b"b"]
 
 
 @pytest.mark.parametrize("why", ["open", "writing", "taken", "synced", "no window", "bound"])
 def test_no_batch_is_written_at_once_past_another(why: str) -> None:
     env = MemoryEnv()
-    queue = mapped_queue(env)
+    writer = mapped_writer(env)
     sync = HeldSync(env)
-    writer = threading.Thread(target=queue.flush)
+    thread = threading.Thread(target=writer.group_commit.flush)
     if why in ("open", "writing"):
-        queue.sync_each = True
-        write(queue, b"before")
+        writer.group_commit.sync_each = True
+        write(writer, b"before")
     if why == "writing":
-        writer.start()
+        thread.start()
         assert sync.entered.wait(10)
-    queue.sync_each = why == "synced"
+    writer.group_commit.sync_each = why == "synced"
     if why == "taken":
-        queue.take_log()
+        writer.group_commit.take_log()
     if why == "no window":
-        queue.log.close()
+        writer.group_commit.log.close()
     if why == "bound":
-        queue.set_bound(1)
-    before = (queue.last + 1, queue.committed, queue.log.end)
-    assert not at_once(queue, b"a")
-    assert (queue.last, queue.committed, queue.log.end) == before
+        writer.group_commit.set_bound(1)
+    before = (writer.positions.last + 1, writer.positions.committed, writer.group_commit.log.end)
+    assert not at_once(writer, b"a")
+    assert (
+        writer.positions.last,
+        writer.positions.committed,
+        writer.group_commit.log.end,
+    ) == before
     if why == "writing":
         sync.release.set()
-        writer.join(10)
+        thread.join(10)
 
 
 def test_what_is_not_synced_was_written_within_the_limit() -> None:
     env = MemoryEnv()
-    queue = mapped_queue(env, 100 * 10**6)
+    writer = mapped_writer(env, 100 * 10**6)
     env.advance(100)
-    assert at_once(queue, b"a"), "the limit is not past"
-    assert queue.log.synced < queue.log.end
+    assert at_once(writer, b"a"), "the limit is not past"
+    assert writer.group_commit.log.synced < writer.group_commit.log.end
     env.advance(1)
-    assert queue.must_sync()
-    assert not at_once(queue, b"c")
-    queue.wait(queue.last)
-    assert queue.log.synced == queue.log.end
-    assert at_once(queue, b"d"), "and it counts anew from that sync"
+    assert writer.group_commit.must_sync()
+    assert not at_once(writer, b"c")
+    writer.group_commit.wait(writer.positions.last)
+    assert writer.group_commit.log.synced == writer.group_commit.log.end
+    assert at_once(writer, b"d"), "and it counts anew from that sync"
     env.advance(101)
-    queue.note_sync(env.monotonic_ns() - 50)  # another thread's ended, that began before
-    assert at_once(queue, b"e")
+    writer.group_commit.note_sync(
+        env.monotonic_ns() - 50
+    )  # another thread's ended, that began before
+    assert at_once(writer, b"e")
 
 
 def test_a_store_that_fails_latches() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("write", "*/logfile.0", nth=3))  # header, first, this
-    queue = mapped_queue(env)  # type: ignore[arg-type]
-    position = write(queue, b"a")
-    assert queue.committed == 1
+    writer = mapped_writer(env)  # type: ignore[arg-type]
+    position = write(writer, b"a")
+    assert writer.positions.committed == 1
     with pytest.raises(OutcomeUnknown):
-        queue.wait(position)
+        writer.group_commit.wait(position)
     with pytest.raises(StoreFailed):
-        write(queue, b"b")
-    assert queue.committed == 1
+        write(writer, b"b")
+    assert writer.positions.committed == 1
 
 
 # -- units -----------------------------------------------------------------------------------------
@@ -334,17 +331,17 @@ def test_a_store_that_fails_latches() -> None:
 
 def test_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    write(queue, b"before")
-    queue.begin_unit(100)
-    assert write(queue, b"a") == 2
-    assert queue.engine.spaces[0].get(b"a") == b"v"
-    assert queue.write(Batch(None, [put(0, b"b", b"2"), put(0, b"a", b"3")])) == 2
-    assert queue.stepwise == 2, "who reads without the lock reads again"
-    assert queue.committed_at(b"b") == 2
-    assert queue.end_unit() == 2
-    assert write(queue, b"after") == 3
-    queue.wait(3)
+    writer = make_writer(env)
+    write(writer, b"before")
+    writer.begin_unit(100)
+    assert write(writer, b"a") == 2
+    assert writer.engine.spaces[0].get(b"a") == b"v"
+    assert writer.write(Batch(None, [put(0, b"b", b"2"), put(0, b"a", b"3")])) == 2
+    assert writer.positions.stepwise == 2, "who reads without the lock reads again"
+    assert writer.positions.committed_at(b"b") == 2
+    assert writer.end_unit() == 2
+    assert write(writer, b"after") == 3
+    writer.group_commit.wait(3)
 
     found = list(LogReader(env.open(PATH), HEADER))
     assert [batch.sequence for batch in found] == [1, 2, 3]
@@ -353,73 +350,73 @@ def test_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None:
 
 def test_a_unit_counts_in_the_size_of_its_frame() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    queue.begin_unit(2 * SHARED_BYTES)
-    write(queue, b"small")
-    queue.write(put_of(None, 0, b"large", bytes(SHARED_BYTES)))
-    queue.end_unit()
-    queue.wait(write(queue, b"after"))
+    writer = make_writer(env)
+    writer.begin_unit(2 * SHARED_BYTES)
+    write(writer, b"small")
+    writer.write(put_of(None, 0, b"large", bytes(SHARED_BYTES)))
+    writer.end_unit()
+    writer.group_commit.wait(write(writer, b"after"))
     counts = [header.batch_count for header, _ in FrameReader(env.open(PATH), LOG, HEADER).frames()]
     assert counts == [1, 1], "no frame grows without end"
 
 
 def test_a_unit_without_a_write_is_nothing() -> None:
-    queue = make_queue()
-    queue.begin_unit(100)
-    assert queue.end_unit() == 0
-    assert not queue.lock.is_mine()
-    assert (queue.last, write(queue, b"a")) == (0, 1)
+    writer = make_writer()
+    writer.begin_unit(100)
+    assert writer.end_unit() == 0
+    assert not writer.group_commit.lock.is_mine()
+    assert (writer.positions.last, write(writer, b"a")) == (0, 1)
 
 
 def test_nobody_comes_into_a_unit_and_no_group_takes_half_of_it() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    queue.begin_unit(100)
-    write(queue, b"a")
+    writer = make_writer(env)
+    writer.begin_unit(100)
+    write(writer, b"a")
     others = [
-        threading.Thread(target=write, args=(queue, b"other")),
-        threading.Thread(target=queue.flush),
+        threading.Thread(target=write, args=(writer, b"other")),
+        threading.Thread(target=writer.group_commit.flush),
     ]
     for thread in others:
         thread.start()
-    assert not queue.flush(), "not from within either"
-    write(queue, b"b")
-    assert (queue.last, queue.committed) == (1, 0)
-    queue.end_unit()
+    assert not writer.group_commit.flush(), "not from within either"
+    write(writer, b"b")
+    assert (writer.positions.last, writer.positions.committed) == (1, 0)
+    writer.end_unit()
     for thread in others:
         thread.join(10)
-    queue.flush()
+    writer.group_commit.flush()
     assert logged_keys(env) == [b"a", b"b", b"other"]
 
 
 def test_a_part_that_finds_no_room_is_refused_alone() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
-    queue = make_queue(env)  # type: ignore[arg-type]
-    queue.begin_unit(100)
-    write(queue, b"a")
+    writer = make_writer(env)  # type: ignore[arg-type]
+    writer.begin_unit(100)
+    write(writer, b"a")
     with pytest.raises(StoreFull):
-        queue.write(put_of(None, 0, b"b", bytes(100_000)))
-    write(queue, b"c")
-    queue.wait(queue.end_unit())
+        writer.write(put_of(None, 0, b"b", bytes(100_000)))
+    write(writer, b"c")
+    writer.group_commit.wait(writer.end_unit())
     assert logged_keys(env) == [b"a", b"c"]  # type: ignore[arg-type]
 
 
 def test_a_unit_that_no_frame_has_room_for_does_not_begin() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     with pytest.raises(InvalidArgument, match="write it in several"):
-        queue.begin_unit(2**32)
-    queue.wait(write(queue, b"a"))
+        writer.begin_unit(2**32)
+    writer.group_commit.wait(write(writer, b"a"))
     assert logged_keys(env) == [b"a"]
 
 
 def test_a_unit_that_has_no_room_does_not_begin() -> None:
     env = FaultyEnv(MemoryEnv(), Fault("allocate", "*/logfile.0", error=28, nth=2, times=None))
-    queue = make_queue(env)  # type: ignore[arg-type]
+    writer = make_writer(env)  # type: ignore[arg-type]
     with pytest.raises(StoreFull):
-        queue.begin_unit(100_000)
-    assert not queue.lock.is_mine()
-    assert write(queue, b"a") == 1
+        writer.begin_unit(100_000)
+    assert not writer.group_commit.lock.is_mine()
+    assert write(writer, b"a") == 1
 
 
 # -- interrupts ------------------------------------------------------------------------------------
@@ -441,54 +438,54 @@ def interrupt_at(env: MemoryEnv, operation: str, nth: int = 1) -> None:
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 def test_an_interrupted_writer_leaves_its_group_to_the_next(operation: str) -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     interrupt_at(env, operation)
-    first, second = write(queue, b"a"), write(queue, b"b")
+    first, second = write(writer, b"a"), write(writer, b"b")
     with pytest.raises(KeyboardInterrupt):
-        queue.wait(first)
-    assert (queue.committed, queue.committed_at(b"a")) == (0, second)
-    third = write(queue, b"c")
-    queue.wait(second)
+        writer.group_commit.wait(first)
+    assert (writer.positions.committed, writer.positions.committed_at(b"a")) == (0, second)
+    third = write(writer, b"c")
+    writer.group_commit.wait(second)
 
-    assert queue.committed == third
-    assert queue.committed_at(b"a") == 0
+    assert writer.positions.committed == third
+    assert writer.positions.committed_at(b"a") == 0
     assert logged_keys(env) == [b"a", b"b", b"c"]
     folded = crc32(b"".join(put_of(None, 0, key, b"v").data for key in (b"a", b"b", b"c")))
-    assert queue.point == (0, queue.log.end, 3, 1, folded)
+    assert writer.positions.point == (0, writer.group_commit.log.end, 3, 1, folded)
 
 
 def test_frames_that_an_interrupted_writer_wrote_are_not_written_again() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    write(queue, b"a")
-    queue.epoch = 2  # so that the group has two frames
-    write(queue, b"b")
+    writer = make_writer(env)
+    write(writer, b"a")
+    writer.positions.epoch = 2  # so that the group has two frames
+    write(writer, b"b")
     interrupt_at(env, "write", 2)
     with pytest.raises(KeyboardInterrupt):
-        queue.wait(1)
-    write(queue, b"c")
-    queue.wait(1)
-    assert [(frame.epoch, frame.count) for frame in frames(env, queue)] == [(1, 1), (2, 2)]
+        writer.group_commit.wait(1)
+    write(writer, b"c")
+    writer.group_commit.wait(1)
+    assert [(frame.epoch, frame.count) for frame in frames(env, writer)] == [(1, 1), (2, 2)]
     assert logged_keys(env) == [b"a", b"b", b"c"]
 
 
 def test_who_takes_the_log_first_writes_what_an_interrupted_writer_left() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     interrupt_at(env, "sync_data")
-    write(queue, b"a")
+    write(writer, b"a")
     with pytest.raises(KeyboardInterrupt):
-        queue.wait(1)
-    log = queue.take_log()
-    assert queue.last_written == queue.committed == 1
+        writer.group_commit.wait(1)
+    log = writer.group_commit.take_log()
+    assert writer.positions.last_written == writer.positions.committed == 1
     log.mark(1, 1, 0)
-    queue.give_log()
+    writer.group_commit.give_log()
     assert logged_keys(env) == [b"a"]
 
 
 def test_who_waits_while_the_writer_is_interrupted_writes_the_rest() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     entered, release = threading.Event(), threading.Event()
 
     def interrupt(operation: str, path: str) -> None:
@@ -499,20 +496,20 @@ def test_who_waits_while_the_writer_is_interrupted_writes_the_rest() -> None:
 
     def lead(position: int) -> None:
         with pytest.raises(MemoryError):
-            queue.wait(position)
+            writer.group_commit.wait(position)
 
     env.on_call = interrupt
-    leader = threading.Thread(target=lead, args=(write(queue, b"a"),))
+    leader = threading.Thread(target=lead, args=(write(writer, b"a"),))
     leader.start()
     assert entered.wait(10)
-    follower = threading.Thread(target=queue.wait, args=(write(queue, b"b"),))
+    follower = threading.Thread(target=writer.group_commit.wait, args=(write(writer, b"b"),))
     follower.start()
-    while not queue.wait_queue.turns:
+    while not writer.group_commit.wait_queue.waiters:
         os.sched_yield()
     release.set()
     leader.join(10)
     follower.join(10)
-    assert queue.committed == 2
+    assert writer.positions.committed == 2
     assert logged_keys(env) == [b"a", b"b"]
 
 
@@ -539,55 +536,55 @@ def assert_reentered(call: Callable[[], object]) -> None:
 def test_a_write_in_the_middle_of_another_is_refused_and_changes_nothing() -> None:
     class Meddling(MemoryEngine):
         def apply(self, batch: Batch, sequence: int) -> None:
-            assert_reentered(lambda: write(queue, b"inner"))
+            assert_reentered(lambda: write(writer, b"inner"))
             super().apply(batch, sequence)
 
     env = MemoryEnv()
-    queue = make_queue(env)
-    meddle_at(env, "allocate", lambda: assert_reentered(lambda: write(queue, b"inner")))
-    queue.write(put_of(None, 0, b"large", bytes(100_000)))  # the log grows
-    queue.engine = Meddling()
-    write(queue, b"a")
-    queue.wait(2)
+    writer = make_writer(env)
+    meddle_at(env, "allocate", lambda: assert_reentered(lambda: write(writer, b"inner")))
+    writer.write(put_of(None, 0, b"large", bytes(100_000)))  # the log grows
+    writer.engine = Meddling()
+    write(writer, b"a")
+    writer.group_commit.wait(2)
     assert logged_keys(env) == [b"large", b"a"]
 
 
 @pytest.mark.parametrize("operation", ["write", "sync_data"])
 def test_a_write_within_the_writing_of_a_group_is_made_and_cannot_wait(operation: str) -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
 
     def meddle() -> None:
-        position = write(queue, b"inner")
-        assert_reentered(lambda: queue.wait(position))
-        assert_reentered(queue.take_log)
-        assert not queue.flush()
+        position = write(writer, b"inner")
+        assert_reentered(lambda: writer.group_commit.wait(position))
+        assert_reentered(writer.group_commit.take_log)
+        assert not writer.group_commit.flush()
 
     meddle_at(env, operation, meddle)
-    queue.wait(write(queue, b"a"))
-    assert (queue.committed, queue.failure) == (1, None)
-    queue.wait(2)
+    writer.group_commit.wait(write(writer, b"a"))
+    assert (writer.positions.committed, writer.group_commit.failure) == (1, None)
+    writer.group_commit.wait(2)
     assert logged_keys(env) == [b"a", b"inner"]
 
 
 def test_a_refusal_that_nobody_catches_ends_the_call_and_not_the_store() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    meddle_at(env, "sync_data", lambda: queue.wait(write(queue, b"inner")))
-    assert_reentered(lambda: queue.wait(write(queue, b"a")))
-    queue.wait(2)
+    writer = make_writer(env)
+    meddle_at(env, "sync_data", lambda: writer.group_commit.wait(write(writer, b"inner")))
+    assert_reentered(lambda: writer.group_commit.wait(write(writer, b"a")))
+    writer.group_commit.wait(2)
     assert logged_keys(env) == [b"a", b"inner"]
 
 
 def test_who_holds_the_lock_may_write_and_not_wait() -> None:
-    queue = make_queue()
-    with queue.lock:
-        position = write(queue, b"a")
-        assert_reentered(lambda: queue.wait(position))
-        assert_reentered(queue.take_log)
-    queue.wait(position)
-    with queue.lock:
-        queue.wait(position)  # there is nothing to wait for
+    writer = make_writer()
+    with writer.group_commit.lock:
+        position = write(writer, b"a")
+        assert_reentered(lambda: writer.group_commit.wait(position))
+        assert_reentered(writer.group_commit.take_log)
+    writer.group_commit.wait(position)
+    with writer.group_commit.lock:
+        writer.group_commit.wait(position)  # there is nothing to wait for
 
 
 @pytest.mark.parametrize("in_main", [True, False])
@@ -598,75 +595,75 @@ def test_a_call_within_one_that_sleeps_is_served(in_main: bool, is_handed: bool)
     is_handed: that happens before the inner call waits.
     """
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     sync = HeldSync(env)
-    leader = threading.Thread(target=queue.wait, args=(write(queue, b"a"),))
+    leader = threading.Thread(target=writer.group_commit.wait, args=(write(writer, b"a"),))
     leader.start()
     assert sync.entered.wait(10)
-    outer = write(queue, b"outer")
-    clock, asked = queue.monotonic_ns, []
+    outer = write(writer, b"outer")
+    clock, asked = writer.group_commit.monotonic_ns, []
 
     def ask() -> int:
         asked.append(1)
         if len(asked) == 2:  # it is about to sleep
             releaser = threading.Thread(target=release_once_asleep)
             releaser.start()
-            position = write(queue, b"inner")
-            while is_handed and queue.wait_queue.turns:
+            position = write(writer, b"inner")
+            while is_handed and writer.group_commit.wait_queue.waiters:
                 os.sched_yield()
-            queue.wait(position)
+            writer.group_commit.wait(position)
             releaser.join(10)
         return clock()
 
     def release_once_asleep() -> None:
-        while len(queue.wait_queue.turns) < 2 - is_handed:
+        while len(writer.group_commit.wait_queue.waiters) < 2 - is_handed:
             os.sched_yield()
         sync.release.set()
 
-    queue.monotonic_ns = ask
+    writer.group_commit.monotonic_ns = ask
     if in_main:
-        queue.wait(outer, 60)
+        writer.group_commit.wait(outer, 60)
     else:
-        thread = threading.Thread(target=queue.wait, args=(outer, 60))
+        thread = threading.Thread(target=writer.group_commit.wait, args=(outer, 60))
         thread.start()
         thread.join(20)
     leader.join(10)
-    assert (queue.committed, queue.wait_queue.turns) == (3, [])
+    assert (writer.positions.committed, writer.group_commit.wait_queue.waiters) == (3, [])
 
 
 def test_all_look_where_the_main_thread_wants_the_log() -> None:
     """Were it handed to a writer, there would always be another one."""
     wait_queue = WaitQueue()
-    wait_queue.add(Turn(0, True))
-    writer = threading.Thread(target=lambda: wait_queue.add(Turn(5, False)))
-    writer.start()
-    writer.join(10)
-    wants_the_log, _ = wait_queue.turns
+    wait_queue.add(Waiter(0, True))
+    thread = threading.Thread(target=lambda: wait_queue.add(Waiter(5, False)))
+    thread.start()
+    thread.join(10)
+    wants_the_log, _ = wait_queue.waiters
     assert wait_queue.wake(4, 4, True, False) is None
-    assert wait_queue.turns == []
-    assert wants_the_log.sleep(0), "it was woken"
+    assert wait_queue.waiters == []
+    assert wants_the_log.gate.sleep(0), "it was woken"
 
 
 def test_the_main_thread_gets_the_log_from_busy_writers() -> None:
-    queue = make_queue()
+    writer = make_writer()
     is_over = threading.Event()
 
     def work() -> None:
         while not is_over.is_set():
-            queue.wait(write(queue, b"k"))
+            writer.group_commit.wait(write(writer, b"k"))
 
     threads = [threading.Thread(target=work) for _ in range(6)]
     for thread in threads:
         thread.start()
     try:
         for _ in range(5):
-            queue.take_log()
-            queue.give_log()
+            writer.group_commit.take_log()
+            writer.group_commit.give_log()
     finally:
         is_over.set()
         for thread in threads:
             thread.join(10)
-    assert queue.committed == queue.last
+    assert writer.positions.committed == writer.positions.last
 
 
 def test_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
@@ -676,30 +673,32 @@ def test_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
     def clock() -> int:
         return now_ns
 
-    def turn(thread: int) -> Turn:
-        made = Turn(thread, True)
+    def turn(thread: int) -> Waiter:
+        made = Waiter(thread, True)
         made.thread = thread
         return made
 
-    assert not wait_queue.lacks_some(False, clock), "a lone one waits for nobody"
+    assert not wait_queue.expects_more(False, clock), "a lone one waits for nobody"
     wait_queue.add(turn(1))
     wait_queue.add(turn(2))
     wait_queue.note_served(clock)
     wait_queue.wake(3, 3, True, False)
 
     first = turn(4)
-    assert wait_queue.lacks_some(False, clock)
-    assert not wait_queue.is_to_wait(Turn(4, True), figures, clock), "the main thread may be busy"
-    assert wait_queue.is_to_wait(first, figures, clock)
-    assert first.deadline_ns == 7000
-    first.deadline_ns = 0
-    assert not wait_queue.is_to_wait(first, figures, clock), "it waits once"
+    assert wait_queue.expects_more(False, clock)
+    assert not wait_queue.begin_delay(Waiter(4, True), figures, clock), (
+        "the main thread may be busy"
+    )
+    assert wait_queue.begin_delay(first, figures, clock)
+    assert first.delay_until_ns == 7000
+    first.delay_until_ns = 0
+    assert not wait_queue.begin_delay(first, figures, clock), "it waits once"
     wait_queue.add(first)
-    assert wait_queue.lacks_some(False, clock)
+    assert wait_queue.expects_more(False, clock)
     now_ns = 7000
-    assert not wait_queue.is_to_wait(turn(5), figures, clock), "it is too late"
+    assert not wait_queue.begin_delay(turn(5), figures, clock), "it is too late"
     wait_queue.add(turn(5))
-    assert not wait_queue.lacks_some(False, clock), "all are there"
+    assert not wait_queue.expects_more(False, clock), "all are there"
 
     now_ns = 50_000
     wait_queue.note_served(clock)
@@ -708,32 +707,34 @@ def test_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
     wait_queue.add(turn(7))
     wait_queue.note_served(clock)
     wait_queue.wake(8, 8, True, False)
-    assert wait_queue.lacks_some(False, clock)
-    assert not wait_queue.is_to_wait(turn(9), figures, clock), "it took long before"
+    assert wait_queue.expects_more(False, clock)
+    assert not wait_queue.begin_delay(turn(9), figures, clock), "it took long before"
 
 
 def test_threads_that_write_again_and_again_share_each_group() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
 
     def sync(operation: str, path: str) -> None:
         if operation == "sync_data":
-            queue.figures.recent_sync_ns = 10**8  # so they wait long enough on any machine
+            writer.group_commit.figures.recent_sync_ns = (
+                10**8
+            )  # so they wait long enough on any machine
             time.sleep(0.001)
 
     env.on_call = sync
 
     def work() -> None:
         for _ in range(40):
-            queue.wait(write(queue, b"k"))
+            writer.group_commit.wait(write(writer, b"k"))
 
     threads = [threading.Thread(target=work) for _ in range(8)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert (queue.committed, queue.wait_queue.turns) == (320, [])
-    assert queue.groups < 60, "two by turns would be 80"
+    assert (writer.positions.committed, writer.group_commit.wait_queue.waiters) == (320, [])
+    assert writer.positions.group_count < 60, "two by turns would be 80"
 
 
 # -- who waits -------------------------------------------------------------------------------------
@@ -751,23 +752,25 @@ def interrupts() -> Iterator[None]:
 def test_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
     """The main thread and two others sleep; it is interrupted, and they are woken all the same."""
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     sync = HeldSync(env)
-    leader = threading.Thread(target=queue.wait, args=(write(queue, b"a"),))
+    leader = threading.Thread(target=writer.group_commit.wait, args=(write(writer, b"a"),))
     leader.start()
     assert sync.entered.wait(10)
-    position = write(queue, b"b")  # the next group, which one of three will write
+    position = write(writer, b"b")  # the next group, which one of three will write
 
     def interrupt_main() -> None:
-        followers = [threading.Thread(target=queue.wait, args=(position,)) for _ in range(2)]
-        while len(queue.wait_queue.turns) < 1:
+        followers = [
+            threading.Thread(target=writer.group_commit.wait, args=(position,)) for _ in range(2)
+        ]
+        while len(writer.group_commit.wait_queue.waiters) < 1:
             os.sched_yield()
         for follower in followers:
             follower.start()
-        while len(queue.wait_queue.turns) < 3:
+        while len(writer.group_commit.wait_queue.waiters) < 3:
             os.sched_yield()
         woken = threading.Event()
-        while len(queue.wait_queue.turns) > 2:
+        while len(writer.group_commit.wait_queue.waiters) > 2:
             # One that comes just before it falls asleep is seen when it wakes: so, another one.
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
             woken.wait(0.1)
@@ -778,79 +781,87 @@ def test_an_interrupted_sleeper_is_waited_for_by_nobody() -> None:
     helper = threading.Thread(target=interrupt_main, daemon=True)
     helper.start()
     with pytest.raises(KeyboardInterrupt):
-        queue.wait(position)
+        writer.group_commit.wait(position)
     helper.join(20)
-    assert queue.committed == position
+    assert writer.positions.committed == position
 
 
 def test_who_waits_for_replicas_is_not_handed_the_log() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
-    queue.set_bound(0)
-    held = write(queue, b"held")
-    waiting = threading.Thread(target=queue.wait, args=(held,))
+    writer = make_writer(env)
+    writer.group_commit.set_bound(0)
+    held = write(writer, b"held")
+    waiting = threading.Thread(target=writer.group_commit.wait, args=(held,))
     waiting.start()
-    while not queue.wait_queue.turns or queue.durable < held:
+    while not writer.group_commit.wait_queue.waiters or writer.positions.durable < held:
         os.sched_yield()
     sync = HeldSync(env)
     local = {"locally": True}
-    leader = threading.Thread(target=queue.wait, args=(write(queue, b"a"),), kwargs=local)
+    leader = threading.Thread(
+        target=writer.group_commit.wait, args=(write(writer, b"a"),), kwargs=local
+    )
     leader.start()
     assert sync.entered.wait(10)
-    follower = threading.Thread(target=queue.wait, args=(write(queue, b"b"),), kwargs=local)
+    follower = threading.Thread(
+        target=writer.group_commit.wait, args=(write(writer, b"b"),), kwargs=local
+    )
     follower.start()
-    while len(queue.wait_queue.turns) < 2:  # the one for replicas came first
+    while len(writer.group_commit.wait_queue.waiters) < 2:  # the one for replicas came first
         os.sched_yield()
     sync.release.set()
     leader.join(10)
     follower.join(10)
-    assert (queue.durable, queue.committed, len(queue.wait_queue.turns)) == (3, 0, 1)
-    queue.set_bound(held)
+    assert (
+        writer.positions.durable,
+        writer.positions.committed,
+        len(writer.group_commit.wait_queue.waiters),
+    ) == (3, 0, 1)
+    writer.group_commit.set_bound(held)
     waiting.join(10)
-    assert (queue.committed, queue.wait_queue.turns) == (held, [])
+    assert (writer.positions.committed, writer.group_commit.wait_queue.waiters) == (held, [])
 
 
 def test_who_gives_up_is_waited_for_by_nobody() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     sync = HeldSync(env)
-    leader = threading.Thread(target=queue.wait, args=(write(queue, b"a"),))
+    leader = threading.Thread(target=writer.group_commit.wait, args=(write(writer, b"a"),))
     leader.start()
     assert sync.entered.wait(10)
-    position = write(queue, b"b")
+    position = write(writer, b"b")
     failed: list[BaseException] = []
 
     def give_up() -> None:
         try:
-            queue.wait(position, 0)
+            writer.group_commit.wait(position, 0)
         except OutcomeUnknown as error:
             failed.append(error)
 
     thread = threading.Thread(target=give_up)
     thread.start()
     thread.join(10)
-    follower = threading.Thread(target=queue.wait, args=(position,))
+    follower = threading.Thread(target=writer.group_commit.wait, args=(position,))
     follower.start()
-    while len(queue.wait_queue.turns) < 1:
+    while len(writer.group_commit.wait_queue.waiters) < 1:
         os.sched_yield()
     sync.release.set()
     for thread in (leader, follower):
         thread.join(10)
     assert len(failed) == 1
-    assert (queue.committed, queue.wait_queue.turns) == (position, [])
+    assert (writer.positions.committed, writer.group_commit.wait_queue.waiters) == (position, [])
 
 
 def test_many_threads_share_groups_and_all_return() -> None:
-    queue = make_queue()
+    writer = make_writer()
     done: list[int] = []
     gate = threading.Barrier(8)
 
     def work(number: int) -> None:
         gate.wait()
         for step in range(200):
-            position = write(queue, b"%d" % step)
-            queue.wait(position)
-            assert queue.committed >= position
+            position = write(writer, b"%d" % step)
+            writer.group_commit.wait(position)
+            assert writer.positions.committed >= position
         done.append(number)
 
     threads = [threading.Thread(target=work, args=(n,)) for n in range(8)]
@@ -860,13 +871,13 @@ def test_many_threads_share_groups_and_all_return() -> None:
         thread.join()
 
     assert sorted(done) == list(range(8))
-    assert queue.committed == queue.last == 1600
-    assert queue.groups <= 1600
+    assert writer.positions.committed == writer.positions.last == 1600
+    assert writer.positions.group_count <= 1600
 
 
 def test_waiters_learn_of_a_failure_in_another_thread() -> None:
     env = MemoryEnv()
-    queue = make_queue(env)
+    writer = make_writer(env)
     entered, release = threading.Event(), threading.Event()
 
     def failing_sync(operation: str, path: str) -> None:
@@ -880,7 +891,7 @@ def test_waiters_learn_of_a_failure_in_another_thread() -> None:
 
     def write_and_wait(key: bytes) -> None:
         try:
-            queue.wait(write(queue, key))
+            writer.group_commit.wait(write(writer, key))
         except OutcomeUnknown as error:
             errors.append(error)
 
@@ -902,6 +913,6 @@ def test_waiters_learn_of_a_failure_in_another_thread() -> None:
 def test_sync_times_fall_into_their_bucket(elapsed_us: int, bucket: int) -> None:
     figures = Figures()
     times = iter((5, 5 + elapsed_us * 1000))
-    assert make_queue().log.sync_counted(figures, lambda: next(times)) == 5
+    assert make_writer().group_commit.log.sync_counted(figures, lambda: next(times)) == 5
     assert figures.sync_counts[bucket] == figures.syncs == 1
     assert bucket == 17 or elapsed_us <= Figures.BOUNDS_US[bucket]

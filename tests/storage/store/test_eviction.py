@@ -274,11 +274,11 @@ def test_who_follows_evicts_nothing_and_who_leads_then_does() -> None:
 def test_a_unit_may_pass_the_bound_and_what_is_too_much_goes_after_it() -> None:
     store = open_store(MemoryEnv(), max_bytes=5000, eviction="lru")
     for _ in range(2):
-        store.commit.begin_unit(1000)
+        store.writer.begin_unit(1000)
         for number in range(40):
             store.write(put_of(None, 0, b"%d" % number, b""))
         assert len(store.engine.spaces[0]) == 40
-        store.commit.end_unit()
+        store.writer.end_unit()
         assert store.engine.bounded_bytes() <= 5000
     store.close()
 

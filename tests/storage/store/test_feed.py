@@ -95,11 +95,11 @@ def test_a_copy_stays_equal_from_any_position_on(engine: str, seed: int) -> None
 def test_nothing_is_told_before_it_is_committed() -> None:
     store = open_store(MemoryEnv())
     feed = Feed(store, Scope(0), None)
-    store.commit.set_bound(0)
+    store.group_commit.set_bound(0)
     store.write(Batch(None, [put(0, b"k", b"v")]))
     store.wait_durable(1)
     assert feed.read(9) == []
-    store.commit.set_bound(1)
+    store.group_commit.set_bound(1)
     assert [event.key for event in feed.read(9)] == [b"k"]
     store.close()
     with pytest.raises(Closed):

@@ -44,7 +44,7 @@ def locks_of(*roots):
 def hold(store, *roots):
     locks, held = locks_of(store, *roots), threading.Event()
     def work():
-        store.commit.take_log()
+        store.group_commit.take_log()
         store.lock.acquire()
         for lock in locks:
             lock.acquire(blocking=False)

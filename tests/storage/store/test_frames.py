@@ -175,12 +175,12 @@ def test_only_the_next_frame_of_no_older_epoch_is_taken_whole() -> None:
         good._replace(time_ms=-1),
         good._replace(payload=encode([patch(0, b"c", 2**32 - 1, b"x")])),
     ]
-    pending = store.commit.pending_bytes
+    pending = store.positions.open_bytes
     for frame in bad:
         for _ in range(2):
             with pytest.raises(ValueError, match=r"."):
                 store.write_frame(frame)
-        assert (store.last, store.commit.pending_bytes) == (2, pending)
+        assert (store.last, store.positions.open_bytes) == (2, pending)
         assert set(state_of(store)) == {(0, b"a"), (0, b"b")}
     assert store.write_frame(good) == 3
     store.wait(3)
@@ -212,12 +212,12 @@ def test_a_frame_is_taken_apart_into_few_batches(
 def test_a_frame_that_changes_a_key_twice_says_so(engine: str) -> None:
     store = open_store(MemoryEnv(), engine)
     store.write_frame(frame_of(1, b"a", b"b"))
-    assert store.commit.stepwise == 0
+    assert store.positions.stepwise == 0
     store.write_frame(frame_of(3, b"c", b"d", b"c"))
-    assert store.commit.stepwise == 5
-    assert store.commit.committed_at(b"a") == 5
+    assert store.positions.stepwise == 5
+    assert store.positions.committed_at(b"a") == 5
     store.wait(5)
-    assert store.commit.committed_at(b"d") == 0
+    assert store.positions.committed_at(b"d") == 0
     store.close()
 
 
@@ -288,7 +288,7 @@ def test_room_is_reserved_for_every_frame_of_a_group() -> None:
         store.write_frame(frame_of(first, b"k", epoch=first, value=b""))
     size = len(env.contents(f"{DIRECTORY}/logfile.0"))
     store.wait(2000)
-    assert store.commit.log.end <= size
+    assert store.group_commit.log.end <= size
     assert len(env.contents(f"{DIRECTORY}/logfile.0")) == size
 
 
@@ -337,7 +337,7 @@ def test_a_follower_refuses_writes_and_goes_on_reading(engine: str) -> None:
             lambda: db.compare_and_set(b"a", b"1", b"2"),
             lambda: db.expire(b"a", 5),
             lambda: db.clear(),
-            lambda: db.store.commit.begin_unit(10),
+            lambda: db.store.writer.begin_unit(10),
         ):
             with pytest.raises(ReadOnly, match="follows another"):
                 write()
@@ -347,7 +347,7 @@ def test_a_follower_refuses_writes_and_goes_on_reading(engine: str) -> None:
         db.store.lead()
         db.put(b"c", b"3")
         assert len(db) == 3
-        assert db.store.commit.durable == 3
+        assert db.store.positions.durable == 3
 
 
 @pytest.mark.parametrize("engine", VARIANTS)
@@ -432,7 +432,7 @@ def test_an_epoch_is_raised_durably_by_a_mark_and_never_lowered() -> None:
 def test_an_epoch_that_finds_no_room_changes_nothing() -> None:
     env = FaultyEnv(MemoryEnv())
     store = open_store(env)
-    log = store.commit.log
+    log = store.group_commit.log
     while log.end + 500 < log._allocated:
         put(store, b"k", value=b"x" * 300)
     env.add(Fault("allocate", error=errno.ENOSPC, times=None))
@@ -467,11 +467,11 @@ def test_who_reads_beside_very_many_keys_waits_whatever_the_key() -> None:
     store = open_store(MemoryEnv())
     keys = [b"%06d" % number for number in range(20_000)]
     assert store.write_frame(frame_of(1, *keys)) == 20_000
-    assert store.commit.committed_at(b"000001")
-    assert not store.commit.committed_at(b"another")
+    assert store.positions.committed_at(b"000001")
+    assert not store.positions.committed_at(b"another")
     store.write_frame(frame_of(20_001, b"one more"))
-    assert store.commit.committed_at(b"one more")
-    assert store.commit.committed_at(b"another")
+    assert store.positions.committed_at(b"one more")
+    assert store.positions.committed_at(b"another")
     store.wait_durable(store.last)
-    assert not store.commit.committed_at(b"one more")
+    assert not store.positions.committed_at(b"one more")
     store.close()

@@ -370,7 +370,7 @@ def test_what_waits_for_a_position_that_is_no_more_is_told() -> None:
     env = MemoryEnv(seed=6, threads=True)
     store, _ = follower_of(source, "memory", env)
     position = store.last
-    store.commit.set_bound(0)
+    store.group_commit.set_bound(0)
     store.write(put_of(None, 0, b"x", b"y"))
     outcomes: list[BaseException | None] = []
 

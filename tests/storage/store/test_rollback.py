@@ -46,7 +46,7 @@ def written(engine: str, env: MemoryEnv, monkeypatch: pytest.MonkeyPatch) -> tup
             store.checkpoint()
         if number == 26:  # a checkpoint that finds no room begins a log all the same
             with monkeypatch.context() as patched:
-                patched.setattr(store.generations, "_write", _no_room)
+                patched.setattr(store.generations, "_write_checkpoint", _no_room)
                 with pytest.raises(StoreFull):
                     store.checkpoint()
     store.wait(store.last)
@@ -106,14 +106,14 @@ def test_what_cannot_be_taken_back_is_refused(monkeypatch: pytest.MonkeyPatch) -
 
 def test_who_waits_for_a_batch_that_is_taken_back_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     store, _ = written("memory", MemoryEnv(), monkeypatch)
-    store.commit.set_bound(LAST)
+    store.group_commit.set_bound(LAST)
     position = store.write(put_of(None, 0, b"k", b"v"))
     truncate(store, LAST, is_committed=False)
     with pytest.raises(OutcomeUnknown):
         store.wait(position)
-    assert store.commit.committed == LAST - 1, "the primary says when it is committed"
-    store.commit.set_bound(LAST)
-    assert store.commit.committed == LAST
+    assert store.positions.committed == LAST - 1, "the primary says when it is committed"
+    store.group_commit.set_bound(LAST)
+    assert store.positions.committed == LAST
     store.close()
 
 

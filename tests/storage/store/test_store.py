@@ -192,7 +192,7 @@ def test_p4_a_log_whose_sync_failed_is_not_synced_again() -> None:
     fault = env.add(Fault("sync*", "*/logfile.*", error=errno.EIO, times=None))
     for _ in range(2):
         with pytest.raises(StoreFailed):
-            store.generations.checkpoint()
+            store.checkpointer.run()
         assert fault.fired == 1
 
 
@@ -278,9 +278,9 @@ def test_a_checkpoint_is_due_by_bytes_and_by_ratio() -> None:
     assert not store.checkpoint_due()  # not enough bytes
     store.wait(store.write(put_of(None, 0, b"same", b"x" * 10_000)))
     assert store.checkpoint_due()
-    store.generations.is_far_behind = True  # a replica, which has better things to do
+    store.checkpointer.is_far_behind = True  # a replica, which has better things to do
     assert not store.checkpoint_due()
-    store.generations.is_far_behind = False
+    store.checkpointer.is_far_behind = False
     for number in range(9):
         store.wait(store.write(put_of(None, 0, b"%d" % number, b"x" * 10_000)))
     assert not store.checkpoint_due()  # 190 kB of log, but 100 kB of live data
@@ -288,7 +288,7 @@ def test_a_checkpoint_is_due_by_bytes_and_by_ratio() -> None:
     assert not store.start_checkpoint(), "one at a time"
     env.run_background()
     assert store.stats()["checkpoint"]["count"] == 1
-    assert store.generations.log_bytes() < 1000
+    assert store.logs.live_bytes() < 1000
     store.close()
 
 
@@ -303,13 +303,13 @@ def test_a_background_checkpoint_that_fails_is_tried_again_after_longer_and_long
     env = MemoryEnv()
     options = {"checkpoint_log_bytes": 100_000, "checkpoint_log_ratio": 0.0}
     store = open_store(env, engine=engine, memtable_bytes=50_000, **options)
-    store.commit.holds_back = False
+    store.writer.may_block = False
     env.run_background()
     with monkeypatch.context() as patch:
-        patch.setattr(store.generations, "_write", lambda *_: _raise(error))
+        patch.setattr(store.generations, "_write_checkpoint", lambda *_: _raise(error))
         tries: list[int] = []
         for second in range(200):
-            store.wait(store.commit.write(put_of(None, 0, b"same", b"x" * 100_000)))
+            store.wait(store.writer.write(put_of(None, 0, b"same", b"x" * 100_000)))
             if store.checkpoint_due():  # as a server asks now and then
                 store.start_checkpoint()
             env.run_background()
@@ -341,18 +341,20 @@ def test_a_checkpoint_after_one_that_failed_needs_no_further_log(
 ) -> None:
     env = MemoryEnv()
     store = open_store(env, engine=engine)
-    store.wait(store.commit.write(put_of(None, 0, b"a", b"1")))
+    store.wait(store.writer.write(put_of(None, 0, b"a", b"1")))
     with monkeypatch.context() as patch:
-        patch.setattr(store.generations, "_write", lambda *_: _raise(RuntimeError("a bug")))
+        patch.setattr(
+            store.generations, "_write_checkpoint", lambda *_: _raise(RuntimeError("a bug"))
+        )
         for _ in range(5):
-            store.wait(store.commit.write(Batch(None, [expire(0, b"a", 2**50)])))
+            store.wait(store.writer.write(Batch(None, [expire(0, b"a", 2**50)])))
             with pytest.raises(RuntimeError):
                 store.checkpoint()
     assert {"logfile.0", "logfile.1"} <= set(env.list_dir(DIRECTORY))
     assert "logfile.2" not in env.list_dir(DIRECTORY)
-    store.wait(store.commit.write(put_of(None, 0, b"b", b"2")))
+    store.wait(store.writer.write(put_of(None, 0, b"b", b"2")))
     store.checkpoint()  # logfile.1 begins before it, and goes on
-    store.wait(store.commit.write(put_of(None, 0, b"c", b"3")))
+    store.wait(store.writer.write(put_of(None, 0, b"c", b"3")))
     names = {"LOCK", "checkpoint.1", "logfile.1", "version", "tables"}
     assert set(env.list_dir(DIRECTORY)) | {"tables"} == names
     again = open_store(env.crash_clone(0.0, 1), engine=engine)
@@ -406,7 +408,7 @@ def test_an_interrupt_while_a_batch_is_applied_latches(batch: Batch, durability:
     db.put(b"a", b"1")
     engine = InterruptedEngine()
     engine.go_back(db.store.engine)  # type: ignore[arg-type]
-    db.store.commit.engine = engine
+    db.store.writer.engine = engine
 
     with pytest.raises(KeyboardInterrupt):
         db.store.write(batch)
@@ -443,7 +445,7 @@ def test_closing_stops_a_checkpoint_that_runs() -> None:
     reached.wait()
     closer = threading.Thread(target=store.close)
     closer.start()
-    store.generations._stop.wait()
+    store.generations.closing.wait()
     go_on.set()
     thread.join()
     closer.join()
@@ -459,16 +461,16 @@ def test_closing_during_a_background_checkpoint_is_silent(
 ) -> None:
     env = MemoryEnv(threads=True)
     store = open_store(env)
-    store.wait(store.commit.write(put_of(None, 0, b"k", b"v")))
+    store.wait(store.writer.write(put_of(None, 0, b"k", b"v")))
     reached = threading.Event()
-    check = store.generations._check_going_on
+    check = store.generations.check_going_on
 
     def hold() -> None:
         reached.set()
-        store.generations._stop.wait()
+        store.generations.closing.wait()
         check()
 
-    monkeypatch.setattr(store.generations, "_check_going_on", hold)
+    monkeypatch.setattr(store.generations, "check_going_on", hold)
     assert store.start_checkpoint()
     reached.wait()
     store.close()
@@ -481,7 +483,7 @@ def test_a_deadline_taken_away_while_a_checkpoint_begins_leaves_the_key_in_it() 
     deadline_ms = store.now_ms() + 1000
     store.wait(store.write(Batch(None, [put(0, b"k", b"v", deadline_ms)])))
     env.advance(990)
-    new_log = f"logfile.{store.commit.log.number + 1}"
+    new_log = f"logfile.{store.group_commit.log.number + 1}"
     taken: list[int] = []
 
     def late(operation: str, path: str) -> None:
@@ -506,7 +508,7 @@ def test_a_deadline_taken_away_while_a_checkpoint_begins_leaves_the_key_in_it() 
 def test_interval_durability_syncs_by_itself() -> None:
     env = MemoryEnv(threads=True)
     db = marram.open(DIRECTORY, env=env, durability="interval", interval_ms=10)
-    log = db.store.commit.log
+    log = db.store.group_commit.log
     syncing = threading.Event()
 
     def note(operation: str, path: str) -> None:
@@ -516,7 +518,7 @@ def test_interval_durability_syncs_by_itself() -> None:
     env.on_call = note
     db.put(b"a", b"1")
     assert syncing.wait(10)
-    with db.store.generations._sync_lock:  # until that sync has ended
+    with db.store.logs._sync_lock:  # until that sync has ended
         assert log.synced == log.end
     db.close()
 
@@ -531,11 +533,11 @@ def test_a_crash_keeps_all_of_a_unit_or_nothing_of_it(engine: str) -> None:
     store.wait(store.write(put_of(None, 0, b"a", b"0")))
     disks: list[MemoryEnv] = []
     env.on_call = lambda operation, path: disks.append(env.crash_clone(0.5, len(disks)))
-    store.commit.begin_unit(1000)
+    store.writer.begin_unit(1000)
     store.write(put_of(None, 0, b"a", b"1"))
     store.write(Batch(None, [put(0, b"b", bytes(9000)), delete(0, b"a")]))
     store.write(Batch(None, [put(1, b"c", b"3")]))
-    store.wait(store.commit.end_unit())
+    store.wait(store.writer.end_unit())
     env.on_call = None
     disks += [env.crash_clone(0.0, 0), *(env.crash_clone(0.5, seed) for seed in range(20))]
 

@@ -7,14 +7,11 @@ from collections import Counter
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.view import View
-from tests.differential.inprocess import Settled
+from tests.storage.store.parts import make_writer
 
 
 def test_a_draw_is_as_likely_as_any_other_and_differs_from_view_to_view() -> None:
-    first, second = (
-        View(MemoryEngine(), Settled(), 0, Random(seed))  # type: ignore[arg-type]
-        for seed in (1, 2)
-    )
+    first, second = (View(MemoryEngine(), make_writer(), 0, Random(seed)) for seed in (1, 2))
     drawn = [first.random_below(7) for _ in range(7000)]
     assert all(850 < count < 1150 for count in Counter(drawn).values())
     assert set(drawn) == set(range(7))

@@ -91,7 +91,7 @@ def open_async(
             worker.stop()
             raise
         store = made[0].store
-        store.commit.holds_back = False  # _Face does
+        store.writer.may_block = False  # _Face does
         return AsyncDB(made[0], worker, _NotingStore(store), Commits(store, worker))
 
     return Opening(opened)
@@ -145,10 +145,10 @@ class _Face:
             store.closed is None
             and store.failure is None
             and store.engine.throttle() >= 1.0
-            and not store.generations.stats()["last_error"]  # waiting does not help: it refuses
+            and not store.checkpointer.stats()["last_error"]  # waiting does not help: it refuses
         ):
             await asyncio.sleep(_EASE_S)
-        figures = store.commit.figures
+        figures = store.group_commit.figures
         figures.stalls += 1
         figures.stall_ns += store.env.monotonic_ns() - started_ns
 

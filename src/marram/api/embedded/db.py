@@ -169,8 +169,8 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """
         key = check_key(key, self._max_key)
         store = self._store
-        committed = store.commit.committed
-        held = newest(store.commit, self._keyspace, key)
+        committed = store.positions.committed
+        held = newest(store.writer, self._keyspace, key)
         held = settled(store, self._keyspace, key, held, committed)
         now_ms = store.now_ms()
         if held is None or is_gone(held, now_ms):
@@ -236,14 +236,14 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
             self._check_reached(at_least)
         wanted = [key if type(key) is bytes else to_bytes(key, "key") for key in keys]
         store = self._store
-        committed = store.commit.committed
+        committed = store.positions.committed
         found = store.engine.spaces[self._keyspace].get_many(wanted)
-        usage = store.commit.usage
+        usage = store.writer.usage
         if usage is not None:
             for key, held in zip(wanted, found, strict=True):
                 if held is not None:
                     usage.touch(key)
-        if store.commit.last != committed:
+        if store.positions.last != committed:
             found = [
                 settled(store, self._keyspace, key, held, committed)
                 for key, held in zip(wanted, found, strict=True)
@@ -416,7 +416,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
     def commit(self, changes: list[Change]) -> None:
         """Commit changes (coding/batch.py) as one batch, as durable as the options ask."""
         if changes:
-            self._store.commit.check_outermost()
+            self._store.group_commit.check_outermost()
             self._store.wait(self._store.write(Batch(None, changes)))
 
     @shielded
@@ -494,7 +494,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
     def _modify(self, key: bytes, change: Callable[[Stored | None], list[Change] | None]) -> bool:
         """Read, decide and write as one step; `change` returns None to leave things as they are."""
         store = self._store
-        store.commit.check_outermost()
+        store.group_commit.check_outermost()
         with store.lock:
             store.check_open()
             changes = change(live(store, self._keyspace, key))

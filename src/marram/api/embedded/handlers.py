@@ -64,7 +64,7 @@ class Handlers:
         if not call.commands:
             return call.read([])
         store = self._store
-        store.commit.check_outermost()
+        store.group_commit.check_outermost()
         limit = store.options.max_value_bytes
         for command in call.commands:
             for item in command[2:]:

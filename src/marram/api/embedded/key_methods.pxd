@@ -3,23 +3,25 @@ from libc.stdint cimport int64_t
 
 from marram.foundation.coding.batch cimport delete_of, put_of
 from marram.foundation.arguments cimport check_key, check_value, to_bytes
-from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.positions cimport LogPositions
+from marram.storage.store.writer cimport Writer
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
 
 
 cdef class KeyMethods:
     cdef readonly object _store
-    cdef CommitQueue _commit
+    cdef Writer _writer
+    cdef LogPositions _positions
     cdef readonly Py_ssize_t _keyspace
     cdef readonly Py_ssize_t _max_key
     cdef readonly Py_ssize_t _max_value
 
 
 @cython.locals(memory=MemoryEngine, space=Space)
-cpdef newest(CommitQueue commit, Py_ssize_t keyspace, bytes key)
+cpdef newest(Writer writer, Py_ssize_t keyspace, bytes key)
 
-@cython.locals(commit=CommitQueue, position=int64_t)
+@cython.locals(positions=LogPositions, position=int64_t)
 cpdef settled(object store, Py_ssize_t keyspace, bytes key, object held, int64_t committed)
 
 cpdef live(object store, Py_ssize_t keyspace, bytes key)

@@ -26,8 +26,9 @@ from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
-from marram.storage.store.commit import CommitQueue
+from marram.storage.store.positions import LogPositions
 from marram.storage.store.store import Store
+from marram.storage.store.writer import Writer
 
 if False:  # seen by the compiler only
     import cython
@@ -51,12 +52,13 @@ S = TypeVar("S", bound=_OfStore)
 class KeyMethods:
     """The keys of one keyspace, one at a time."""
 
-    __slots__ = ("_commit", "_keyspace", "_max_key", "_max_value", "_store")
+    __slots__ = ("_keyspace", "_max_key", "_max_value", "_positions", "_store", "_writer")
 
     def __init__(self, store: Store, keyspace: int = 0) -> None:
         """Use marram.open()."""
         self._store = store
-        self._commit: CommitQueue = store.commit
+        self._writer: Writer = store.writer
+        self._positions: LogPositions = store.positions
         self._keyspace = keyspace
         self._max_key = store.options.max_key_bytes
         self._max_value = store.options.max_value_bytes
@@ -81,12 +83,12 @@ class KeyMethods:
             self._check_reached(at_least)
         if type(key) is not bytes:
             key = to_bytes(key, "key")
-        commit = self._commit
-        committed = commit.committed
-        held = newest(commit, self._keyspace, key)
-        if commit.usage is not None and held is not None:
-            commit.usage.touch(key)
-        if commit.last != committed:
+        writer = self._writer
+        committed = self._positions.committed
+        held = newest(writer, self._keyspace, key)
+        if writer.usage is not None and held is not None:
+            writer.usage.touch(key)
+        if self._positions.last != committed:
             held = settled(self._store, self._keyspace, key, held, committed)
         if type(held) is bytes:
             return held
@@ -102,11 +104,10 @@ class KeyMethods:
             raise no_replicas()
         key = check_key(key, self._max_key)
         value = check_value(value, self._max_value)
-        commit: CommitQueue = self._commit
-        commit.check_outermost()
+        self._writer.group_commit.check_outermost()
         deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
-        sequence = commit.write(put_of(None, self._keyspace, key, value, deadline_ms))
-        if commit.committed < sequence:
+        sequence = self._writer.write(put_of(None, self._keyspace, key, value, deadline_ms))
+        if self._positions.committed < sequence:
             self._store.wait(sequence)
 
     def delete(self, key: bytes, *, acks: int = 0) -> bool:
@@ -115,7 +116,7 @@ class KeyMethods:
             raise no_replicas()
         key = check_key(key, self._max_key)
         store = self._store
-        self._commit.check_outermost()
+        self._writer.group_commit.check_outermost()
         with store.lock:
             store.check_open()
             if live(store, self._keyspace, key) is None:
@@ -152,7 +153,7 @@ def _shield() -> None:
     get, get_apart = KeyMethods.get, shielded(KeyMethods.get)
 
     def get_plainly(self: KeyMethods, key: bytes, default: Any = None, **options: Any) -> Any:
-        found = get if type(self._commit.engine) is MemoryEngine else get_apart
+        found = get if type(self._writer.engine) is MemoryEngine else get_apart
         return found(self, key, default, **options)
 
     KeyMethods.get = wraps(get)(get_plainly)  # type: ignore
@@ -181,9 +182,9 @@ def in_one_go(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S,
     return call  # type: ignore[return-value]  # mypy gives `self` a name
 
 
-def newest(commit: CommitQueue, keyspace: int, key: bytes) -> Stored | None:
+def newest(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
     """What a key holds now, expired or not, settled or not."""
-    engine = commit.engine
+    engine = writer.engine
     if type(engine) is MemoryEngine:
         memory: MemoryEngine = engine
         space: Space = memory.spaces[keyspace]
@@ -196,14 +197,14 @@ def settled(
 ) -> Stored | None:
     """What a key holds, once no crash can undo it (db.py D2).
 
-    held: what was read without the lock; committed: commit.committed from before that.
+    held: what was read without the lock; committed: positions.committed from before that.
     """
-    commit: CommitQueue = store.commit
-    if commit.stepwise > committed:
-        # It may be from between two steps of a batch (store/commit.py C6), which never was a state.
+    positions: LogPositions = store.positions
+    if positions.stepwise > committed:
+        # It may be from between two steps of a batch (positions.py), which never was a state.
         held, position = store.env.apart(partial(_look_again, store, keyspace, key))
     else:
-        position = commit.committed_at(key)
+        position = positions.committed_at(key)
     if position:
         store.wait(position)
     return held
@@ -212,12 +213,12 @@ def settled(
 def _look_again(store: Store, keyspace: int, key: bytes) -> tuple[Stored | None, int]:
     """What a key holds, and the position that settles it, of one moment."""
     with store.lock:
-        return newest(store.commit, keyspace, key), store.committed_at(key)
+        return newest(store.writer, keyspace, key), store.committed_at(key)
 
 
 def live(store: Store, keyspace: int, key: bytes) -> Stored | None:
     """What a key holds now, None where it is expired. Under the lock."""
-    held = newest(store.commit, keyspace, key)
+    held = newest(store.writer, keyspace, key)
     return None if held is None or is_gone(held, store.now_ms()) else held
 
 

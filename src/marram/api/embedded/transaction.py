@@ -208,9 +208,9 @@ class Transaction(Writable):
         try:
             if not changes:
                 return
-            store.commit.check_outermost()
+            store.group_commit.check_outermost()
             with store.lock:
-                store.commit.check_open()
+                store.group_commit.check_open()
                 if 0 < self._until_ms <= store.now_ms() or store.changed_since(
                     self._snapshot.pin, self._keys, self._ranges
                 ):

@@ -116,8 +116,8 @@ class Commits:
         if not self._waiting:
             return
         last = self._waiting[-1][0]
-        commit = self._store.commit
-        if not commit.sync_each and commit.flush():
+        group_commit = self._store.group_commit
+        if not group_commit.sync_each and group_commit.flush():
             # Without a sync it is one write to the page cache: cheaper than two thread switches.
             self._release()
             if self._waiting:  # for what another thread wrote meanwhile
@@ -129,9 +129,11 @@ class Commits:
 
     def _commit(self, position: int) -> None:
         try:
-            self._store.commit.wait(position)
+            self._store.wait(position)
         except Exception as error:  # whatever it is: nobody may wait for ever
-            self._store.commit.fail(error)  # changes nothing where the store has failed before
+            self._store.group_commit.fail(
+                error
+            )  # changes nothing where the store has failed before
         self._worker.tell(self._committed)
 
     def _committed(self) -> None:

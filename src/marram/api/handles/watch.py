@@ -129,12 +129,12 @@ class Heard(Generic[B]):
         self._looked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
         self._listener = listener
-        store.commit.wait_queue.listeners[listener] = None
+        store.group_commit.wait_queue.listeners[listener] = None
 
     def close(self) -> None:
         """Source's. The feed goes with whoever reads it."""
         self._is_open = False
-        self._store.commit.wait_queue.listeners.pop(self._listener, None)
+        self._store.group_commit.wait_queue.listeners.pop(self._listener, None)
         self._listener.notify()
 
     @property
@@ -155,7 +155,7 @@ class Heard(Generic[B]):
         with suppress(StoreFull):  # they are told of later
             count = store.expire_due(_DUE_KEYS)
             if count:
-                store.commit.wait(store.last)
+                store.wait(store.last)
             if count >= _DUE_KEYS:
                 self._looked_ns = _NEVER_NS  # there may be more
 
@@ -168,7 +168,7 @@ class Heard(Generic[B]):
     def __del__(self) -> None:
         listener = getattr(self, "_listener", None)  # W2
         if listener is not None:
-            self._store.commit.wait_queue.listeners.pop(listener, None)
+            self._store.group_commit.wait_queue.listeners.pop(listener, None)
 
 
 class LocalSource(Heard[ThreadListener]):

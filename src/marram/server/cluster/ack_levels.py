@@ -103,7 +103,7 @@ class Levels:
     def hold_after(self, sequence: int) -> None:
         """Commit nothing after `sequence` until hold() or release(): a leveled write begins."""
         bound = self.rules.bound
-        self._store.commit.set_bound(sequence if bound is None else min(bound, sequence))
+        self._store.group_commit.set_bound(sequence if bound is None else min(bound, sequence))
 
     def hold(
         self, sequence: int, replicas: int, level: Level, timeout_ms: int, told: Told
@@ -173,7 +173,7 @@ class Levels:
         self._apply()
 
     def _apply(self) -> None:
-        if self.is_on and self._store.commit.set_bound(self.rules.bound):
+        if self.is_on and self._store.group_commit.set_bound(self.rules.bound):
             self._on_committed()
 
     def _tell(self, verdicts: Iterable[Verdict]) -> None:

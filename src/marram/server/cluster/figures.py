@@ -42,7 +42,7 @@ def role(part: Replication) -> list[Any]:
             else ("", 0)
         )
         state = "none" if upstream_connection is None else link_state(upstream_connection)
-        return [b"slave", host.encode(), port, state.encode(), store.commit.durable]
+        return [b"slave", host.encode(), port, state.encode(), store.positions.durable]
     replicas = []
     for link in part.replica_connections:
         if link.state == "online":
@@ -69,7 +69,7 @@ def fields(part: Replication) -> dict[str, Any]:
             "master_link_status": "up" if upstream["state"] == "connected" else "down",
             "master_last_io_seconds_ago": round(upstream["heard_s"]),
             "master_sync_in_progress": int(upstream["state"] == "sync"),
-            "slave_repl_offset": store.commit.durable,
+            "slave_repl_offset": store.positions.durable,
             "slave_read_only": 1,
             "primary_address": " ".join(f"{n}={at}" for n, at in part.primary.items()),
             "link_state": upstream["state"],
@@ -99,7 +99,7 @@ def fields(part: Replication) -> dict[str, Any]:
         "repl_backlog_active": 1,
         "repl_backlog_size": history["limit_bytes"],
         "repl_backlog_first_byte_offset": history["oldest_sequence"],
-        "repl_backlog_histlen": store.commit.durable - history["oldest_sequence"],
+        "repl_backlog_histlen": store.positions.durable - history["oldest_sequence"],
         "history_mark": told["history_mark"],
         "epoch": store.epoch,
         "deposed_by_epoch": part.deposed_by,
@@ -147,7 +147,7 @@ def _replica(link: ReplicaConnection) -> dict[str, Any]:
 
 def _upstream(part: Replication, upstream_connection: UpstreamConnection) -> dict[str, Any]:
     follower, store = upstream_connection.follower, part.node.store
-    positions = max(0, follower.upstream_newest - store.commit.durable)
+    positions = max(0, follower.upstream_newest - store.positions.durable)
     heard_s = max(0, part.node.env.monotonic_ns() - follower.heard_ns) / 1e9
     return {
         "host": upstream_connection.host,

@@ -681,8 +681,8 @@ class Membership:
 
     @property
     def _tip(self) -> tuple[int, int]:
-        commit = self._store.commit
-        return (commit.newest_epoch, commit.last) if commit.last else (0, 0)
+        positions = self._store.positions
+        return (positions.newest_epoch, positions.last) if positions.last else (0, 0)
 
     def _look(self) -> None:
         """Read the group's row: the newest one counts (members.py, J2)."""

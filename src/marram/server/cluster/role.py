@@ -176,7 +176,7 @@ class Replication:
         self._links = 0  # made so far, for their names
         self._known_from = store.last  # what is older the timeline knows nothing of
         self._told_ms = store.now_ms()  # to those who follow us
-        self._noted = store.commit.point[:2]
+        self._noted = store.positions.point[:2]
         self._pushed_ns = 0
         self._rest_ns = _PUSH_NS
         self._is_push_due = False
@@ -309,9 +309,9 @@ class Replication:
             rule = self.levels.rules.bound
             committed = store.committed if rule is None else min(store.committed, rule)
         # Not past what is on its way: what takes a deadline away arrives before that is past.
-        if store.commit.durable == store.commit.last:
+        if store.positions.durable == store.positions.last:
             self._told_ms = store.now_ms()
-        return Standing(store.commit.durable, committed, self._told_ms, store.clock.ahead_ms)
+        return Standing(store.positions.durable, committed, self._told_ms, store.clock.ahead_ms)
 
     def behind_bytes(self, sequence: int) -> int:
         """About how many bytes of the log are after a position."""
@@ -419,7 +419,7 @@ class Replication:
     def begin_following(self, host: str, port: int, known: int) -> None:
         """Follow a server, after rest(). known: up to where the history here is committed."""
         settings = self.node.settings.replication
-        self._store.commit.set_bound(known)
+        self._store.group_commit.set_bound(known)
         self._must_reach = self._must_reach and known < self._opened_at
         self.deposed_by = 0
         options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
@@ -590,7 +590,7 @@ class Replication:
             # Replicas of ours know another one: by the new one they may be in a circle.
             self._route = upstream_connection.follower.route
             self._restart_links("another way to the primary")
-        if self._store.commit.set_bound(sequence):
+        if self._store.group_commit.set_bound(sequence):
             self._committed_moved()
         if self._must_reach and sequence >= self._opened_at:
             self._must_reach = False
@@ -607,7 +607,7 @@ class Replication:
         self.node.replaced()
         self.timeline = Timeline(last, self.node.env.monotonic_ns())
         self._known_from = last
-        self._noted = store.commit.point[:2]
+        self._noted = store.positions.point[:2]
         self._restart_links("another history")
         self._settle()
 
@@ -654,7 +654,7 @@ class Replication:
 
     def _note(self, now_ns: int) -> None:
         """Note how far the log is, for lags."""
-        number, end, sequence, *_ = self._store.commit.point
+        number, end, sequence, *_ = self._store.positions.point
         if sequence > self.timeline.newest:
             before = self._noted[1] if self._noted[0] == number else 0
             self.timeline.note(sequence, max(0, end - before), now_ns)
@@ -686,9 +686,9 @@ class Replication:
     def _give_up(self, now_ns: int) -> None:
         """Tell those who waited too long for replicas that they will not be told (E4)."""
         store, late = self._store, self._late
-        if store.commit.durable > store.committed and (not late or late[-1][1] < store.last):
+        if store.positions.durable > store.committed and (not late or late[-1][1] < store.last):
             timeout_ns = self.node.settings.replication.ack_timeout_ms * 1_000_000
-            late.append((now_ns + timeout_ns, store.commit.durable))
+            late.append((now_ns + timeout_ns, store.positions.durable))
         position = 0
         while late and (late[0][0] <= now_ns or late[0][1] <= store.committed):
             position = late.popleft()[1]

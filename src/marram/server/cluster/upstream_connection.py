@@ -109,7 +109,7 @@ class UpstreamConnection:
     def lag_seconds(self) -> float:
         """The age of the oldest batch that is missing here, about; 0.0 where none is known of."""
         follower = self.follower
-        if follower.upstream_newest <= self._store.commit.durable:
+        if follower.upstream_newest <= self._store.positions.durable:
             return 0.0
         unheard_s = max(0, self._now() - follower.heard_ns) / 1e9
         return round(follower.behind.seconds + unheard_s, 3)
@@ -171,7 +171,7 @@ class UpstreamConnection:
     def synced(self) -> None:
         """More is durable here."""
         if self.follower.state is State.STREAMING:
-            self.do(self.follower.synced(self._store.commit.durable, self._now()))
+            self.do(self.follower.synced(self._store.positions.durable, self._now()))
 
     # -- the greeting ------------------------------------------------------------------------------
 
@@ -210,7 +210,7 @@ class UpstreamConnection:
         """Whether engine or disk take nothing now; it is asked before each message."""
         store = self._store
         return self.is_streaming and (
-            store.commit.pending_bytes > UNWRITTEN_BYTES or store.engine.throttle() >= 1.0
+            store.positions.open_bytes > UNWRITTEN_BYTES or store.engine.throttle() >= 1.0
         )
 
     def _stall(self, messages: list[Any]) -> None:
@@ -324,7 +324,7 @@ class UpstreamConnection:
 
     def _close(self, effect: fx.Close) -> None:
         self.link += 1
-        self._store.generations.is_far_behind = False
+        self._store.checkpointer.is_far_behind = False
         self._waiting.clear()
         wire, self._wire = self._wire, None
         if wire is not None:
@@ -426,7 +426,7 @@ class UpstreamConnection:
 
     def _follow_time(self, effect: fx.FollowTime) -> None:
         self._store.hear_clock(effect.time_ms, effect.ahead_ms)
-        self._store.generations.is_far_behind = self.follower.behind.bytes > _FAR_BYTES
+        self._store.checkpointer.is_far_behind = self.follower.behind.bytes > _FAR_BYTES
 
     # -- effects: a full sync ----------------------------------------------------------------------
 

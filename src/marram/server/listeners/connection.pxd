@@ -2,7 +2,7 @@ cimport cython
 from marram.server.node.node cimport Node, Traffic
 from marram.server.node.session cimport Session
 from marram.server.commit cimport Committer, Waiter
-from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.positions cimport LogPositions
 
 
 cdef class Connection(Waiter):
@@ -10,7 +10,7 @@ cdef class Connection(Waiter):
     cdef object _clients
     cdef Node _node
     cdef Committer _committer
-    cdef CommitQueue _queue
+    cdef LogPositions _positions
     cdef Traffic _traffic
     cdef object _transport
     cdef int _stalled

@@ -135,7 +135,7 @@ class Connection(Waiter):
         "_out_replies",
         "_out_since",
         "_patience",
-        "_queue",
+        "_positions",
         "_reading",
         "_reads_on",
         "_slow_s",
@@ -158,7 +158,7 @@ class Connection(Waiter):
         self._clients = clients
         self._node = clients.node
         self._committer = clients.committer
-        self._queue = clients.committer.queue
+        self._positions = clients.committer.positions
         self._traffic = clients.node.traffic
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._stalled = 0
@@ -312,7 +312,7 @@ class Connection(Waiter):
 
     def fail(self) -> None:
         """Nothing held will ever be committed: the outcome of each is unknown."""
-        committed, confirmed = self._queue.committed, self._committer.confirmed
+        committed, confirmed = self._positions.committed, self._committer.confirmed
         parts = [
             data if position <= committed and moment <= confirmed else self._in_doubt(replies)
             for position, moment, data, replies in self._held
@@ -325,7 +325,7 @@ class Connection(Waiter):
 
     def give_up(self, first: int, last: int) -> None:
         """What was held for a position of [first, last] is in doubt; it keeps its place."""
-        committed, confirmed = self._queue.committed, self._committer.confirmed
+        committed, confirmed = self._positions.committed, self._committer.confirmed
         for at, (position, moment, data, replies) in enumerate(self._held):
             if (max(first, committed + 1) <= position or moment > confirmed) and position <= last:
                 doubt = self._in_doubt(replies, STILL_REPLICATING)
@@ -428,7 +428,7 @@ class Connection(Waiter):
         self._out_bytes = self._out_replies = self._out_position = 0
         if self._committer.moment and not self._out_since < position:
             moment = self._committer.moment_now()
-        if position > self._queue.committed or moment or self._held:
+        if position > self._positions.committed or moment or self._held:
             data = b"".join(out)
             out.clear()
             self._hold(position, moment, data, replies)

@@ -78,7 +78,7 @@ class FrameConnection(Connection):
         self._go_on(requests)
 
     def _run(self, requests: list[FrameRequest]) -> None:
-        since = self._queue.last
+        since = self._positions.last
         self._node.begin_turn()
         for index, request in enumerate(requests):
             if index == TURN_REQUESTS:

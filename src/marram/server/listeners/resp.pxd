@@ -7,7 +7,7 @@ from marram.server.listeners.connection cimport Connection
 from marram.server.node.node cimport Node
 from marram.server.node.session cimport Session
 from marram.storage.store.clock cimport ask
-from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.positions cimport LogPositions
 
 cdef int _READ
 cdef int _WRITE
@@ -35,7 +35,7 @@ cdef class RespConnection(Connection):
     cpdef _take(self, bytes data)
 
     @cython.locals(
-        node=Node, session=Session, queue=CommitQueue, out=list, count=Py_ssize_t, at=Py_ssize_t,
+        node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t, at=Py_ssize_t,
         expected=Py_ssize_t, position="long long", wire=Wire,
     )
     cpdef _run(self, list requests)
@@ -104,7 +104,7 @@ cdef class Wires:
     cdef object _set
 
     @cython.locals(
-        by_fd=dict, committer=Committer, queue=CommitQueue, wire=Wire, answered=list, events=int,
+        by_fd=dict, committer=Committer, positions=LogPositions, wire=Wire, answered=list, events=int,
         now_ns="long long", connection=RespConnection,
     )
     cpdef turn(self)

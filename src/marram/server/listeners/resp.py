@@ -118,9 +118,9 @@ class RespConnection(Connection):
             self._look_at_parser()
 
     def _run(self, requests: list[list[bytes]]) -> None:
-        node, session, queue, out = self._node, self.session, self._queue, self._out
-        if not out or self._out_since < queue.last:
-            self._out_since = queue.last
+        node, session, positions, out = self._node, self.session, self._positions, self._out
+        if not out or self._out_since < positions.last:
+            self._out_since = positions.last
         node.begin_turn()
         count = len(requests)
         at = 0
@@ -162,7 +162,7 @@ class RespConnection(Connection):
                 wire.wires.answered.append(self)
             return
         self.answer()
-        if queue.last != queue.committed:
+        if positions.last != positions.committed:
             self._committer.wake()
 
     def answer(self) -> None:
@@ -176,7 +176,7 @@ class RespConnection(Connection):
         wire, out = self._wire, self._out
         if (
             wire is None
-            or self._out_position > self._queue.committed
+            or self._out_position > self._positions.committed
             or self._held
             or self._committer.moment
             or self._out_bytes >= _GATHER_BYTES
@@ -497,7 +497,7 @@ class Wires:
         by_fd, committer = self._by_fd, self._committer
         committer.in_turn = True
         try:
-            now_ns = ask(committer.queue.monotonic_ns)
+            now_ns = ask(committer.group_commit.monotonic_ns)
             for fd, events in self._gather(now_ns):
                 wire = by_fd.get(fd)
                 if wire is not None:
@@ -513,9 +513,9 @@ class Wires:
         finally:
             committer.in_turn = False
             answered, self.answered = self.answered, []
-            queue = committer.queue
+            positions = committer.positions
             try:
-                if queue.last != queue.durable or committer.is_armed:
+                if positions.last != positions.durable or committer.is_armed:
                     committer.write()
             finally:
                 for connection in answered:

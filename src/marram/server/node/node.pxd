@@ -3,7 +3,7 @@ from marram.foundation.coding.batch cimport Batch
 from marram.server.node.pipeline cimport Pipeline
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
-from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.writer cimport Writer
 from marram.storage.store.clock cimport StoreClock, ask
 from marram.storage.store.view cimport View
 
@@ -61,7 +61,7 @@ cdef class Node(Pipeline):
     cdef object _on_clear
     cdef object _context
     cdef StoreClock _clock
-    cdef CommitQueue _commit
+    cdef Writer _writer
     cdef object _monotonic_ns
     cdef bint _time_all
     cdef long long _long_us

@@ -145,7 +145,7 @@ class Node(Pipeline):
         self.monitors: Monitors = Monitors()
         self.upkeep: Upkeep = Upkeep(store, settings, env, loop, self, self.clients)
         store.expiry.began_ms = lambda: self.now_ms
-        store.commit.holds_back = False  # it would block this thread; upkeep.stalls does it instead
+        store.writer.may_block = False  # it would block this thread; upkeep.stalls does it instead
         self.traffic: Traffic = Traffic()
         self.errors: dict[str, int] = {}  # error replies by their first word
         self.run_id: str = env.random_bytes(20).hex()
@@ -159,7 +159,7 @@ class Node(Pipeline):
         self._max_key_bytes = store.options.max_key_bytes
         self._check_values = store.options.max_value_bytes < MAX_STRING_BYTES
         self._clock = store.clock
-        self._commit = store.commit
+        self._writer = store.writer
         self._monotonic_ns = env.monotonic_ns
         self._time_all = False
         self._long_us = 0  # what takes less is neither slow nor a latency
@@ -510,7 +510,7 @@ class Node(Pipeline):
         if self._on_clear is not None and clears(batch):
             batch = self._on_clear(batch)
         if not (self.is_guarded or self._watched or self._check_values or view.expired):
-            self.waits_for = max(self.waits_for, self._commit.write(batch))
+            self.waits_for = max(self.waits_for, self._writer.write(batch))
             return  # HOT: nobody else is to know
         notices = self.notices.of(batch) if self.is_guarded and self.notices.classes else ()
         touched: Iterable[Session] = ()
@@ -525,7 +525,7 @@ class Node(Pipeline):
                 touched = watches.touched_by(changes, spaces, self.now_ms)
             if view.expired:
                 batch = Batch(None, [*self._burials(view), *changes])
-        position = self._commit.write(batch)
+        position = self._writer.write(batch)
         self.depend_on(position)
         if notices:
             self.notices.tell(notices, position)
@@ -557,7 +557,7 @@ class Node(Pipeline):
             view.expired = []
             return
         try:
-            self.depend_on(self._commit.write(Batch(None, self._burials(view))))
+            self.depend_on(self._writer.write(Batch(None, self._burials(view))))
         except StoreFull as error:
             _logger.debug("expired keys stay for now: %s", error)
 

@@ -184,7 +184,7 @@ class Scripts(Host):
         node = self._node
         if "no-writes" not in flags:
             if "allow-oom" not in flags:
-                node.store.eviction.admit_unit(node.store.commit)
+                node.store.eviction.admit_unit(node.store.writer)
             if node.replication.write_refusal:
                 raise CommandError(node.replication.write_refusal)
             if reads_only:

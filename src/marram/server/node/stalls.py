@@ -117,7 +117,7 @@ def _failure(store: Store) -> str:
     """Why what writers would wait for has failed; "" where it has not."""
     lsm: dict[str, Any] = store.engine.stats().get("lsm", {})
     if lsm.get("memtable", {}).get("frozen"):
-        error = store.generations.stats()["last_error"]
+        error = store.checkpointer.stats()["last_error"]
         return f"what is in memory cannot be flushed: {error}" if error else ""
     error = lsm.get("compaction", {}).get("error")
     return f"compactions cannot go on: {error}" if error else ""

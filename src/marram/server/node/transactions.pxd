@@ -1,6 +1,6 @@
 from marram.server.node.pipeline cimport Pipeline
 from marram.server.node.session cimport Session
-from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.writer cimport Writer
 
 
 cdef class Execution:
@@ -12,7 +12,7 @@ cdef class Execution:
 cdef class Transactions:
     cdef Pipeline _node
     cdef object _store
-    cdef CommitQueue _commit
+    cdef Writer _writer
     cdef readonly object watches
     cdef readonly Execution execution
     cdef Execution _spare

@@ -50,7 +50,7 @@ class Transactions:
     def __init__(self, node: Node, store: Store) -> None:
         self._node = node
         self._store = store
-        self._commit = store.commit
+        self._writer = store.writer
         self.watches: Watches = Watches()
         self.execution: Execution | None = None
         self._spare: Execution | None = None  # HOT: of a script that changed nothing in it
@@ -153,7 +153,7 @@ class Transactions:
 
         Raises as the store's write().
         """
-        self._commit.begin_unit(size_bytes, adds, may_exceed)
+        self._writer.begin_unit(size_bytes, adds, may_exceed)
         execution.writes = True
 
     def begin_script(self) -> bool:
@@ -169,7 +169,7 @@ class Transactions:
         assert execution is not None
         if execution.writes:
             execution.writes = False
-            self._node.depend_on(self._commit.end_unit())
+            self._node.depend_on(self._writer.end_unit())
         if not (execution.touched or execution.messages):
             self._spare = execution
             return

@@ -133,7 +133,7 @@ class Upkeep:
     @property
     def last_save_s(self) -> int:
         """When a checkpoint last ended, or the node started; seconds since 1970."""
-        return max(self._started_s, self._store.generations.last_ms // 1000)
+        return max(self._started_s, self._store.checkpointer.last_ms // 1000)
 
     @property
     def all_synced(self) -> bool:

@@ -22,7 +22,7 @@ cdef class Eviction:
     cdef object _random  # not its type: draw() is passed on, which a C method cannot be
 
     @cython.locals(size_bytes="long long")
-    cpdef admit(self, commit, Batch batch, bint is_part)
+    cpdef admit(self, writer, Batch batch, bint is_part)
 
     @cython.locals(usage=KeyUsage, single=Single, puts=Puts)
     cpdef note(self, Batch batch)

@@ -51,7 +51,7 @@ from marram.storage.store.key_usage import KeyUsage
 from marram.storage.store.random_numbers import Random
 
 if TYPE_CHECKING:
-    from marram.storage.store.commit import CommitQueue
+    from marram.storage.store.writer import Writer
 
 KEYS_MAX: Final = 1000
 FEW: Final = 1000
@@ -177,11 +177,11 @@ class Eviction:
             self.usage.log_factor = rules.lfu_log_factor
             self.usage.decay_minutes = rules.lfu_decay_minutes
 
-    def remember(self, commit: CommitQueue) -> KeyUsage:
+    def remember(self, writer: Writer) -> KeyUsage:
         """The uses of keys, by time from now on where no policy has asked for them."""
         if self.usage is None:
             self.usage = KeyUsage(self._now_ms(), by_frequency=False)
-            commit.refuse(commit.read_only)
+            writer.refuse(writer.read_only)
         return self.usage
 
     def recount(self) -> None:
@@ -190,31 +190,31 @@ class Eviction:
 
     # -- writing ---------------------------------------------------------------------------------
 
-    def admit(self, commit: CommitQueue, batch: Batch, is_part: bool) -> None:
+    def admit(self, writer: Writer, batch: Batch, is_part: bool) -> None:
         """See whether a batch may be written, and what goes for it; its keys are used.
 
         is_part: of a unit (V3). Raises LimitReached.
         """
         self.planned = []  # of a write that failed in between
-        if commit.engine.is_full() and adds_data(batch):
+        if writer.engine.is_full() and adds_data(batch):
             raise LimitReached(_UNFLUSHED)
         if self.max_bytes:
             if is_part:
                 self._granted = 0
             elif adds_data(batch):
-                size_bytes = _most_added(batch, commit.engine.key_bytes)
+                size_bytes = _most_added(batch, writer.engine.key_bytes)
                 if size_bytes > self._granted:
-                    self._plan(commit, batch, size_bytes)
+                    self._plan(writer, batch, size_bytes)
                 else:
                     self._granted -= size_bytes
         if self.usage is not None:
             self.note(batch)
 
-    def admit_unit(self, commit: CommitQueue) -> None:
+    def admit_unit(self, writer: Writer) -> None:
         """admit(), of a unit that is about to begin and may add data."""
-        if commit.engine.is_full():
+        if writer.engine.is_full():
             raise LimitReached(_UNFLUSHED)
-        if self.is_stuck(commit.engine):
+        if self.is_stuck(writer.engine):
             raise LimitReached(self._refusal(0))
 
     def is_stuck(self, engine: Engine) -> bool:
@@ -222,21 +222,21 @@ class Eviction:
         is_over = self.max_bytes > 0 and self._missing(engine, 0) > 0
         return is_over and not self._choose(engine, 1, 1)[0]
 
-    def carry_out(self, commit: CommitQueue) -> None:
+    def carry_out(self, writer: Writer) -> None:
         """Delete what was planned; the batch it goes for was written."""
         planned, self.planned = self.planned, []
-        self._delete(commit, planned)
+        self._delete(writer, planned)
 
-    def shrink(self, commit: CommitQueue) -> bool:
+    def shrink(self, writer: Writer) -> bool:
         """Evict some keys if the store holds more than it may; whether more are to go."""
         if not self.max_bytes or self._policy is None:
             return False
-        missing = self._missing(commit.engine, 0)
+        missing = self._missing(writer.engine, 0)
         if missing <= 0:
             return False
         self._granted = 0
-        victims, missing = self._choose(commit.engine, missing, _AT_ONCE)
-        return self._delete(commit, victims) and missing > 0
+        victims, missing = self._choose(writer.engine, missing, _AT_ONCE)
+        return self._delete(writer, victims) and missing > 0
 
     def note(self, batch: Batch) -> None:
         """A batch's keys are used."""
@@ -266,9 +266,9 @@ class Eviction:
             self.usage.tell_time(self._now_ms())
             self.usage.fit(keys)
 
-    def _plan(self, commit: CommitQueue, batch: Batch, size_bytes: int) -> None:
+    def _plan(self, writer: Writer, batch: Batch, size_bytes: int) -> None:
         """admit(), where the bytes have to be counted."""
-        engine, limit = commit.engine, self.max_bytes
+        engine, limit = writer.engine, self.max_bytes
         self._granted = 0
         self.keep_up(engine)
         missing = self._missing(engine, size_bytes)
@@ -281,7 +281,7 @@ class Eviction:
         if missing > 0:
             own = {change[2] for change in changes}
             for _ in range(KEYS_MAX // _DUE):  # V5
-                if missing <= 0 or not commit.expiry.delete_due(commit, _DUE, 0, own):
+                if missing <= 0 or not writer.expiry.delete_due(writer, _DUE, 0, own):
                     break
                 missing = self._missing(engine, size_bytes)
         if missing > 0:
@@ -293,14 +293,14 @@ class Eviction:
             self.planned = victims
         self._granted = max(0, min(-missing, limit >> _GRANT_SHIFT))
 
-    def _delete(self, commit: CommitQueue, changes: list[Change]) -> bool:
+    def _delete(self, writer: Writer, changes: list[Change]) -> bool:
         """Delete them, if there are any and the log has room; whether it did."""
         if not changes:
             return False
         if self.tell is not None:
             self.tell(changes)
         try:
-            commit.write(Batch(None, changes))
+            writer.write(Batch(None, changes))
         except StoreFull:  # the disk is: the next write tries again, if it can be written
             return False
         self.count += len(changes)

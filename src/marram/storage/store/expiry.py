@@ -25,7 +25,7 @@ from marram.foundation.native.elements import step
 from marram.storage.engines.contract import DueFields, Space
 
 if TYPE_CHECKING:
-    from marram.storage.store.commit import CommitQueue
+    from marram.storage.store.writer import Writer
 
 PAID_KEYS: Final = 64
 """How many keys, at least, a batch deletes that writers paid for: one alone costs far more."""
@@ -45,15 +45,17 @@ class Expiry:
         "until_ms", "watch_clocks",
     )  # fmt: skip
 
-    def __init__(self, now_ms: Callable[[], int]) -> None:
-        """now_ms: the store's clock."""
+    def __init__(
+        self, now_ms: Callable[[], int], watch_clocks: Callable[[], None] | None = None
+    ) -> None:
+        """now_ms: the store's clock. watch_clocks: called first, for a store without timers."""
         self.count: int = 0
         self.field_count: int = 0
         self.is_active: bool = True
         self.until_ms: int = NEVER_MS
         self.tell: Callable[[list[tuple[int, bytes]]], None] | None = None  # what goes; locked
         self.tell_fields: Callable[[list[Change]], None] | None = None  # likewise, of hashes
-        self.watch_clocks: Callable[[], None] | None = None  # for a store that has no ticks
+        self.watch_clocks: Callable[[], None] | None = watch_clocks
         self.began_ms: Callable[[], int] = now_ms
         self._now_ms = now_ms
 
@@ -62,7 +64,7 @@ class Expiry:
         return min(self._now_ms(), self.began_ms())
 
     def delete_due(
-        self, commit: CommitQueue, limit: int, now_ms: int = 0, but: Collection[bytes] = ()
+        self, writer: Writer, limit: int, now_ms: int = 0, but: Collection[bytes] = ()
     ) -> int:
         """Delete up to `limit` keys and fields whose deadlines passed, in one batch; returns how
         many.
@@ -70,18 +72,18 @@ class Expiry:
         now_ms: of those that had passed by then; 0: by now. but: keys that stay as they are. Raises
         StoreFull.
         """
-        if commit.closed is not None or commit.failure is not None or commit.read_only:
+        if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
             return 0
-        if not self.is_active:
+        if writer.read_only or not self.is_active:
             return 0
         if self.watch_clocks is not None:
             self.watch_clocks()
         now_ms = min(now_ms or self.passed_ms(), self.until_ms)
-        keys, hashes = self._due(commit.engine.spaces, limit, now_ms, but)
+        keys, hashes = self._due(writer.engine.spaces, limit, now_ms, but)
         changes = self._told(keys, hashes)
         if not changes:
             return 0
-        commit.write(Batch(None, changes))
+        writer.write(Batch(None, changes))
         return self._count(keys, hashes)
 
     def expire_deletes(

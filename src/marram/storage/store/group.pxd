@@ -39,5 +39,11 @@ cdef class Group:
     cpdef bint mark(self, Batch batch, bint is_part) except -1
 
 
+@cython.final
+cdef class Unit:
+    cdef public Pending frame
+    cdef public list parts
+
+
 @cython.locals(group=Group)
 cpdef Group new_group(int64_t last)

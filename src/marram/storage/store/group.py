@@ -144,6 +144,20 @@ class Group:
         return is_part or (count > 1 and (is_wide or len(keys) - before < count))
 
 
+class Unit:
+    """Batches that will be one batch in the log, as those of a MULTI or a script.
+
+    frame: the frame that has its sequence number; None until its first part is written.
+    parts: its batches, encoded.
+    """
+
+    __slots__ = ("frame", "parts")
+
+    def __init__(self) -> None:
+        self.frame: Pending | None = None
+        self.parts: list[bytes] = []
+
+
 def new_group(last: int) -> Group:
     """An empty one, for what comes after batch `last`."""
     group = Group.__new__(Group)

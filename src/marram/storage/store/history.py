@@ -38,8 +38,8 @@ from marram.foundation.options import Options
 from marram.storage.log.format import LogHeader
 from marram.storage.log.tail import Frame, LogOffset, LogScan, chain_within, rest_of
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.commit import CommitQueue
 from marram.storage.store.group import Point
+from marram.storage.store.positions import LogPositions
 
 _logger = logging.getLogger("marram.store")
 
@@ -60,7 +60,7 @@ class Mark(NamedTuple):
 
 
 def mark_of(unwritten: tuple[Point, list[bytes], int], sequence: int) -> Mark:
-    """The mark of the newest batch that was written: CommitQueue.unwritten(), and its position."""
+    """Return the newest batch's mark, from LogPositions.not_durable() and its position."""
     point, pieces, epoch = unwritten
     chain = point[-1]
     for piece in pieces:
@@ -95,7 +95,7 @@ class History:
         env: Env,
         directory: str,
         options: Options,
-        commit: CommitQueue,
+        positions: LogPositions,
         headers: Sequence[LogHeader],
     ) -> None:
         """headers: of the kept logs, ascending, the present one last (Q1)."""
@@ -103,7 +103,7 @@ class History:
         self._directory = directory
         self._limit_bytes = options.replica_log_bytes
         self._limit_ms = options.replica_log_age_s * 1000
-        self._commit = commit
+        self._positions = positions
         self._lock = threading.Lock()
         self._logs: list[KeptLog] = []  # guarded by _lock, as all below
         self._holds: dict[str, int] = {}
@@ -125,7 +125,7 @@ class History:
 
     def newest(self) -> Mark:
         """Of the newest batch that is as durable as the options ask."""
-        _, _, sequence, epoch, chain = self._commit.point
+        _, _, sequence, epoch, chain = self._positions.point
         return Mark(epoch, sequence, chain)
 
     def mark(self, sequence: int) -> Mark | None:
@@ -277,7 +277,7 @@ class History:
                 removed.append(self._drop_oldest())
         return removed
 
-    def give_way(self) -> list[int]:
+    def release_for_space(self) -> list[int]:
         """Let go of kept logs, for the disk is full; returns the numbers of those to remove.
 
         Of those that no follower needs; where there is none, of all.
@@ -289,7 +289,7 @@ class History:
                 removed.append(self._drop_oldest())
         return removed
 
-    def let_go(self, numbers: Sequence[int]) -> None:
+    def close_removed(self, numbers: Sequence[int]) -> None:
         """These logs were removed: nobody keeps their space."""
         with self._lock:
             tails = [tail for tail in self._tails if tail._log.header.number in numbers]
@@ -314,7 +314,7 @@ class History:
             raise _gone(log.header.base_sequence)
         if log.end is not None:
             return log.end
-        number, end, *_ = self._commit.point
+        number, end, *_ = self._positions.point
         return end if number == log.header.number else 0
 
     def _following(self, log: KeptLog) -> tuple[int, KeptLog | None]:
@@ -389,7 +389,7 @@ class History:
         with self._lock:
             at = bisect_right(log.places, sequence, key=lambda place: place.sequence)
             place = log.places[at - 1] if at else None
-        number, end, newest, epoch, chain = self._commit.point
+        number, end, newest, epoch, chain = self._positions.point
         if number == log.header.number and newest <= sequence:  # as whoever follows begins
             place = LogOffset(end, newest, epoch, chain)
         scan = LogScan(file, log.header, place)

@@ -21,8 +21,12 @@ import threading
 
 from marram.errors import InvalidArgument, StoreFull
 from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.env import layout
 from marram.storage.engines.contract import SPACE_ERRORS, Origin
 from marram.storage.engines.sstable.block import TOMBSTONE, Row
+from marram.storage.log.writer import LogWriter
+from marram.storage.store.invalidation import invalidating_all
+from marram.storage.store.recovery import header_at
 from marram.storage.store.store import Store
 
 _NUMBER_LIMIT = 2**63
@@ -55,9 +59,9 @@ class Installation:
             if store.installation is not None:
                 raise InvalidArgument("another installation is under way")
             _check_origin(store, origin)
-            self._number = store.commit.log.number + _ROOM
+            self._number = store.group_commit.log.number + _ROOM
             self._replacement = store.engine.begin_replacement(
-                store.generations.context, self._number, origin
+                store.checkpointer.context, self._number, origin
             )
             store.installation = self
 
@@ -95,13 +99,10 @@ class Installation:
                 self._replacement.finish()
                 with store.generations.held():
                     self._check()
-                    if store.commit.log.number >= self._number:
+                    if store.group_commit.log.number >= self._number:
                         raise InvalidArgument("too many generations began meanwhile")
                     with store.refusing("the state of another store is being taken over"):
-                        store.generations.replace(
-                            origin, self._number, self._epoch, self._replacement,
-                            is_committed=self._is_committed,
-                        )  # fmt: skip
+                        self._switch()
                         store.taken_over(origin)
             except OSError as error:
                 if error.errno in SPACE_ERRORS:
@@ -109,6 +110,45 @@ class Installation:
                 raise
             finally:
                 self._end()
+
+    def _switch(self) -> None:
+        """Make the new generation the active one. The old one is held, and writes are refused.
+
+        Raises OSError: the old generation goes on; StoreFailed.
+        """
+        store, origin, number = self._store, self._origin, self._number
+        group_commit, generations = store.group_commit, store.generations
+        group_commit.wait(store.last, None, True)
+        old = group_commit.take_log()
+        header = header_at(origin, number, max(self._epoch, origin.epoch, store.epoch))
+        new: LogWriter | None = None
+        try:
+            new = LogWriter.create(store.env, store.directory, header, 0)
+            store.logs.configure(new)
+            layout.write_version(store.env, store.directory, number)
+            with self._replacement.switching() as take_over:
+                generations.switch_version(number)
+                with (
+                    store.lock, invalidating_all(store.writer.version_writer),
+                    store.history.restarting(header) as old_logs,
+                ):  # fmt: skip
+                    take_over()
+                    group_commit.restart(
+                        new, origin.sequence, header.epoch, is_committed=self._is_committed
+                    )
+            old_number = generations.activate(number, origin.sequence, origin.store_id)
+            store.logs.close_ended(old)
+            store.env.remove(layout.checkpoint_path(store.directory, old_number))
+            for log_number in old_logs:
+                store.env.remove(layout.log_path(store.directory, log_number))
+            store.history.close_removed(old_logs)
+        except BaseException as error:
+            if generations.named == number or group_commit.failure is not None:
+                # The new generation may be the one that counts, so none of its files is removed.
+                group_commit.give_log(error=error)
+                group_commit.check_not_failed()
+            store.logs.abandon(number, new, error)
+            raise
 
     def abort(self) -> None:
         """Give it up: the files go, the store goes on as it is. Idempotent, also after finish()."""

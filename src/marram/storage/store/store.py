@@ -38,17 +38,22 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
 from marram.storage.store import recovery
+from marram.storage.store.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock, watch_clocks
-from marram.storage.store.commit import CommitQueue
 from marram.storage.store.directory import prepare_directory
 from marram.storage.store.eviction import Eviction, Rules, rules_of
 from marram.storage.store.expiry import Expiry
 from marram.storage.store.generations import Generations
+from marram.storage.store.group_commit import GroupCommit
 from marram.storage.store.history import History, Mark, mark_of
 from marram.storage.store.invalidation import version_writer_for
+from marram.storage.store.log_files import LogFiles
+from marram.storage.store.positions import LogPositions
 from marram.storage.store.random_numbers import Random
+from marram.storage.store.retention import Retention
 from marram.storage.store.upgrade import readable, upgrade
 from marram.storage.store.view import View
+from marram.storage.store.writer import Writer
 
 ARRIVES_KEY: Final = b"arrives"
 """The row of the own keyspace that says since when keys of others arrive: see Store.serve()."""
@@ -86,30 +91,34 @@ class Store:
         self.store_id: bytes = recovered.store_id
         self.clock: StoreClock = StoreClock(env, recovered.time_ms, recovered.ahead_ms)
         self.now_ms: Callable[[], int] = self.clock.now_ms
-        self.commit: CommitQueue = CommitQueue(
-            env,
-            recovered.engine,
-            recovered.log,
-            recovered.last_sequence,
-            recovered.epoch,
-            self.clock,
-            sync_each=options.durability == "sync",
-            sync_within_ns=options.sync_within_ns,
-        )
-        self.lock: Guard = self.commit.lock
-        self.recovered = recovered
-        self.history: History = History(env, directory, options, self.commit, recovered.kept)
-        self.generations: Generations = Generations(
-            env, directory, options, recovered.engine, self.commit, self.clock, self.history,
-            recovered,
-        )  # fmt: skip
-        # Hot: the queue's own methods, without a call in between.
-        self.write: Callable[[Batch], int] = self.commit.write
-        self.check_open: Callable[[], None] = self.commit.check_open
         self.watch_clocks: partial[None] = partial(watch_clocks, env, directory, self.clock)
-        self.expiry: Expiry = self.commit.expiry
-        self.expiry.watch_clocks = self.watch_clocks
-        self.eviction: Eviction = self.commit.eviction
+        self.recovered = recovered
+        engine, clock = recovered.engine, self.clock
+        # Each part is built from those before it.
+        self.positions = LogPositions(recovered.log, recovered.last_sequence, recovered.epoch)
+        self.group_commit = group_commit = GroupCommit(
+            env, recovered.log, self.positions, clock,
+            sync_each=options.durability == "sync", sync_within_ns=options.sync_within_ns,
+        )  # fmt: skip
+        self.history = History(env, directory, options, self.positions, recovered.kept)
+        self.logs = LogFiles(env, directory, options, group_commit, clock, self.history, recovered)
+        retention = Retention(env, directory, clock, self.history)
+        self.generations = Generations(
+            env, directory, group_commit, clock, self.logs, retention, recovered
+        )
+        self.expiry = Expiry(clock.now_ms, self.watch_clocks)
+        self.eviction = Eviction(clock.now_ms)
+        self.checkpointer = Checkpointer(
+            env, directory, options, engine, group_commit, self.expiry, self.generations,
+            self.logs, retention,
+        )  # fmt: skip
+        self.writer = Writer(
+            env, engine, group_commit, self.expiry, self.eviction, self.checkpointer
+        )
+        self.lock: Guard = group_commit.lock
+        # HOT: the parts' own methods, without a call in between.
+        self.write: Callable[[Batch], int] = self.writer.write
+        self.check_open: Callable[[], None] = group_commit.check_open
         self.limit(rules_of(options, recovered.engine.name))
         self.installation: Arrival | None = None
         self.served: bytes | None = None
@@ -124,7 +133,7 @@ class Store:
         says so from the opening on.
         """
         with self.lock:
-            self.served = self.commit.eviction.served = slots
+            self.served = self.eviction.served = slots
             self.expiry.until_ms = arrives_since_ms or NEVER_MS
             self.engine.keep_expired(arrives_since_ms or NEVER_MS)
 
@@ -166,14 +175,16 @@ class Store:
         _open_stores.add(store)
         if options.read_only:
             with store.lock:
-                store.commit.refuse(f"{directory} was opened for reading")
+                store.writer.refuse(f"{directory} was opened for reading")
             return store
         since = store.engine.spaces[OWN_KEYSPACE].get(ARRIVES_KEY)
         if since is not None:  # before anything is compacted
             store.serve(None, int(entry_of(since).value))
         store.watch_clocks()
         store.generations.open()
-        store.engine.open(store.generations.context, store.commit.fail)
+        store.logs.open()
+        store.checkpointer.open(store.writer.delete_expired)
+        store.engine.open(store.checkpointer.context, store.group_commit.fail)
         return store
 
     def set_address(self, address: str) -> None:
@@ -186,44 +197,44 @@ class Store:
 
         For a store that one thread reads and writes (touching.py). Raises OSError.
         """
-        self.commit.version_writer = version_writer_for(self.env, self.directory, self.engine)
+        self.writer.version_writer = version_writer_for(self.env, self.directory, self.engine)
 
     @property
     def engine(self) -> Engine:
         """Where the map lives; after close() something that raises Closed."""
-        return self.commit.engine
+        return self.writer.engine
 
     @property
     def closed(self) -> Closed | None:
         """What every use of it raises, Closed or Forked; None while it is open."""
-        return self.commit.closed
+        return self.group_commit.closed
 
     @property
     def read_only(self) -> str:
         """Why only write_frame() and an installation change it; "" where it takes writes."""
-        return self.commit.read_only
+        return self.writer.read_only
 
     # -- positions -------------------------------------------------------------------------------
 
     @property
     def last(self) -> int:
         """The sequence number of the newest batch applied."""
-        return self.commit.last
+        return self.positions.last
 
     @property
     def committed(self) -> int:
         """The sequence number up to which batches are as durable as the options ask."""
-        return self.commit.committed
+        return self.positions.committed
 
     @property
     def epoch(self) -> int:
         """The epoch new batches are written in."""
-        return self.commit.epoch
+        return self.positions.epoch
 
     @property
     def position(self) -> Position:
         """The newest committed position."""
-        return self.position_at(self.commit.committed)
+        return self.position_at(self.positions.committed)
 
     def position_at(self, sequence: int) -> Position:
         """The position of a batch that is here.
@@ -231,38 +242,40 @@ class Store:
         Its epoch is that of the newest batch, not the store's: that one may have been heard of
         before anything of its history came.
         """
-        return Position(self.commit.newest_epoch, sequence)
+        return Position(self.positions.newest_epoch, sequence)
 
     @property
     def failure(self) -> BaseException | None:
         """What made the store fail (P4), or None."""
-        return self.commit.failure
+        return self.group_commit.failure
 
     @property
     def unsettled(self) -> bool:
         """Whether any position is not committed yet."""
-        return self.commit.committed != self.commit.last
+        return self.positions.committed != self.positions.last
 
     def committed_at(self, key: bytes) -> int:
         """The position that settles the key's newest value, or 0 where it is settled."""
-        return self.commit.committed_at(key)
+        return self.positions.committed_at(key)
 
     @shielded_if_plain
     def wait(self, sequence: int, timeout_s: float | None = None) -> None:
         """Block until `sequence` is committed. Raises OutcomeUnknown, also past the timeout."""
-        if self.commit.committed < sequence:
-            self.commit.wait(sequence, timeout_s)
+        if self.positions.committed < sequence:
+            self.writer.look_ahead()
+            self.group_commit.wait(sequence, timeout_s)
 
     def wait_durable(self, sequence: int) -> None:
         """Block until `sequence` is durable here, whatever replicas have. Raises OutcomeUnknown."""
-        self.commit.wait(sequence, None, True)
+        self.writer.look_ahead()
+        self.group_commit.wait(sequence, None, True)
 
     # -- reading ---------------------------------------------------------------------------------
 
     def view(self, keyspace: int) -> View:
         """A view of a keyspace's newest state; begin() it for every command."""
         random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
-        return View(self.engine, self.commit, keyspace, random)
+        return View(self.engine, self.writer, keyspace, random)
 
     @shielded_if_plain
     def snapshot(self) -> Pin:
@@ -270,11 +283,11 @@ class Store:
 
         Raises Reentered.
         """
-        self.commit.check_outermost()
+        self.group_commit.check_outermost()
         with self.lock:
             self.check_open()
-            self.commit.release_dropped()
-            pin: Pin = self.engine.snapshot(self.commit.last)
+            self.writer.release_dropped()
+            pin: Pin = self.engine.snapshot(self.positions.last)
             return pin
 
     def marked_snapshot(self) -> tuple[Pin, Mark]:
@@ -284,11 +297,11 @@ class Store:
         """
         with self.lock:
             self.check_open()
-            self.commit.release_dropped()
-            pin: Pin = self.engine.snapshot(self.commit.last)
-            unwritten = self.commit.unwritten()
+            self.writer.release_dropped()
+            pin: Pin = self.engine.snapshot(self.positions.last)
+            unwritten = self.positions.not_durable()
         try:
-            self.commit.wait(pin.position, None, True)
+            self.group_commit.wait(pin.position, None, True)
             return pin, mark_of(unwritten, pin.position)
         except BaseException:
             self.release(pin)
@@ -311,12 +324,12 @@ class Store:
         if self.closed is not None:
             return  # everything it pinned is gone
         lock = self.lock
-        self.commit.dropped.append(snapshot)
+        self.writer.dropped.append(snapshot)
         if lock.is_mine():
             return
         try:
             if lock.acquire(blocking=False):
-                self.commit.release_dropped()
+                self.writer.release_dropped()
         finally:
             if lock.is_mine():
                 lock.release()
@@ -347,7 +360,7 @@ class Store:
         """Hold so much at most from now on, and evict by these rules."""
         with self.lock:
             self.eviction.follow(rules)
-            self.commit.refuse(self.read_only)
+            self.writer.refuse(self.read_only)
 
     def evict(self) -> bool:
         """Delete some keys if the store holds more than it may; whether it still does, and there
@@ -355,14 +368,14 @@ class Store:
         """
         with self.lock:
             self.eviction.keep_up(self.engine)
-            return not self.read_only and self.eviction.shrink(self.commit)
+            return not self.read_only and self.eviction.shrink(self.writer)
 
     def why_full(self, size_bytes: int) -> str:
         """Why a batch of that size would find no room in the log now; "" if it would find some."""
         with self.lock:
             try:
                 if self.closed is None and self.failure is None:
-                    self.commit._reserve(size_bytes, None)
+                    self.writer.reserve(size_bytes, None)
             except (StoreFull, StoreFailed) as error:
                 return str(error)
         return ""
@@ -373,7 +386,7 @@ class Store:
         Raises StoreFull, StoreFailed.
         """
         with self.lock:
-            return self.expiry.delete_due(self.commit, limit)
+            return self.expiry.delete_due(self.writer, limit)
 
     @shielded_if_plain
     def expire_key(self, keyspace: int, key: bytes) -> int:
@@ -381,7 +394,7 @@ class Store:
 
         Raises Reentered.
         """
-        self.commit.check_outermost()
+        self.group_commit.check_outermost()
         with self.lock:
             held = self.engine.spaces[keyspace].get(key)
             if held is None or not is_gone(held, self.now_ms()) or self.read_only:
@@ -403,12 +416,12 @@ class Store:
                 self.check_open()
             if not self.read_only:
                 # What a replica was told before counts, not what the clock here says.
-                is_untouched = self.commit.last == self.recovered.last_sequence
+                is_untouched = self.positions.last == self.recovered.last_sequence
                 now_ms = self.now_ms()
                 self.clock.follow(self.recovered.time_ms if is_untouched else now_ms)
                 if not is_untouched:
                     self.clock.hear_now(now_ms)
-                self.commit.refuse("the store follows another one, whose writes alone change it")
+                self.writer.refuse("the store follows another one, whose writes alone change it")
 
     def lead(self) -> None:
         """Take writes from now on; the clock runs. Raise the epoch first.
@@ -421,10 +434,10 @@ class Store:
         with self.lock:
             self.check_open()
             if self.read_only:
-                self.commit.refuse("")
+                self.writer.refuse("")
                 self.clock.lead()
                 self.watch_clocks()
-            if self.last and self.commit.newest_epoch < self.epoch:
+            if self.last and self.positions.newest_epoch < self.epoch:
                 self.write(Batch(None, []))
 
     def hear_clock(self, time_ms: int, ahead_ms: int) -> None:
@@ -435,7 +448,7 @@ class Store:
 
     def write_frame(self, frame: Frame) -> int:
         """Write batches as a primary wrote them (commit.py); the clock hears of their time."""
-        sequence = self.commit.write_frame(frame)
+        sequence = self.writer.write_frame(frame)
         self.clock.hear(frame.time_ms)
         return sequence
 
@@ -445,19 +458,19 @@ class Store:
         Raises InvalidArgument: it is not higher; StoreFull, StoreFailed, Closed.
         """
         self.check_open()
-        self.generations.raise_epoch(epoch)
+        self.logs.raise_epoch(epoch)
 
     @contextlib.contextmanager
     def refusing(self, reason: str) -> Iterator[None]:
         """Refuse all writes for a while (ReadOnly); for an installation."""
         with self.lock:
             before = self.read_only
-            self.commit.refuse(reason)
+            self.writer.refuse(reason)
         try:
             yield
         finally:
             with self.lock:
-                self.commit.refuse(before)
+                self.writer.refuse(before)
 
     def taken_over(self, origin: Origin) -> None:
         """An installation switched the store to the state of `origin`."""
@@ -477,20 +490,20 @@ class Store:
 
     def checkpoint_due(self) -> bool:
         """Whether the log has outgrown both the option's bytes and its ratio to the data."""
-        return self.generations.due()
+        return self.checkpointer.is_due()
 
     def start_checkpoint(self) -> bool:
         """Checkpoint in the background; False where one is under way already."""
         if self.closed is not None:
             return False
-        return self.generations.start()
+        return self.checkpointer.start()
 
     def checkpoint(self, progress: Progress | None = None) -> None:
         """Start a new generation from the present state. Blocks the caller, not the writers.
 
         Raises StoreFull: no room for it, the old generation goes on; StoreFailed; Closed.
         """
-        self.generations.checkpoint(progress, self.check_open)
+        self.checkpointer.run(progress, self.check_open)
 
     def compact(self, where: Range | None = None, progress: Progress | None = None) -> None:
         """Flush, and take out of the files what is of no use any more; where: only in that range.
@@ -505,11 +518,11 @@ class Store:
     def sync(self) -> None:
         """Make everything written so far durable, whatever the durability. Raises StoreFailed."""
         self.check_open()
-        self.commit.wait(self.commit.last, None, True)
+        self.group_commit.wait(self.positions.last, None, True)
         try:
-            self.generations.sync_log()
+            self.logs.sync()
         except OSError:
-            self.commit.check()
+            self.group_commit.check_not_failed()
 
     def close(self) -> None:
         """Sync, leave a closing note, give the directory up; idempotent."""
@@ -517,21 +530,36 @@ class Store:
             if self.closed is not None:
                 return
             self.watch_clocks()
-            self.commit.closed = Closed("the store is closed")
-            self.commit.wait_queue.notify()
-            self.commit.wait_queue.notify()
+            self.group_commit.closed = Closed("the store is closed")
+            self.group_commit.wait_queue.notify_listeners()
         if self.installation is not None:
             self.installation.abort()
         try:
-            note = self.generations.close()
+            note = self._close_log()
             if note is not None:
                 self._leave_note(note)
         finally:
             self.engine.close()
-            self.commit.engine = _ClosedEngine(Closed("the store is closed"))
-            if self.commit.version_writer is not None:
-                self.commit.version_writer.close()
+            self.writer.engine = _ClosedEngine(Closed("the store is closed"))
+            if self.writer.version_writer is not None:
+                self.writer.version_writer.close()
             self._directory_lock.release()
+
+    def _close_log(self) -> CloseNote | None:
+        """End the background work and the log; return the log's end, None if it was not synced.
+
+        Raises StoreFailed if it could not be made durable.
+        """
+        self.checkpointer.close()
+        self.logs.stop_syncing()
+        try:
+            with self.generations.held():  # a checkpoint in another thread gives up first
+                if self.failure is not None or self.options.read_only:
+                    return None
+                return self.logs.finish()
+        finally:
+            with contextlib.suppress(OSError):  # the directory must be unlocked all the same
+                self.group_commit.log.close()
 
     def forget_note(self) -> None:
         """Remove what the last clean close promised, for the log gets shorter. Raises OSError."""
@@ -541,8 +569,8 @@ class Store:
         try:
             self._directory_lock.write_note(note)
         except OSError as error:
-            self.commit.fail(error)
-            self.commit.check()
+            self.group_commit.fail(error)
+            self.group_commit.check_not_failed()
 
     def after_fork(self) -> None:
         """In a forked child: every use raises, and the parent's lock and files are left alone."""
@@ -550,16 +578,16 @@ class Store:
             "the store was opened before fork(), and one process owns a directory: open it with "
             "shared=True, which works in all of them, or after the fork in one of them"
         )
-        self.commit.after_fork(error)
-        self.commit.engine = _ClosedEngine(error)
+        self.group_commit.after_fork(error)
+        self.writer.engine = _ClosedEngine(error)
         # These have locks of their own, which threads may have held that are not in this process.
-        self.generations = self.history = _Absent(error)  # type: ignore[assignment]
+        absent: Any = _Absent(error)
+        self.history = self.logs = self.generations = self.checkpointer = absent
 
     def __del__(self) -> None:
         # Nothing that runs in the background refers to the store itself, so a handle that nobody
         # has any more ends here, also in the middle of a checkpoint.
-        commit = getattr(self, "commit", None)
-        if commit is None or commit.closed is not None:
+        if not hasattr(self, "group_commit") or self.closed is not None:
             return
         if not sys.is_finalizing():  # else the process gives it up in a moment
             self._directory_lock.leave(self.close)
@@ -570,10 +598,10 @@ class Store:
 
     def stats(self) -> dict[str, Any]:
         """Figures about the store, nested, plain values, units in the names."""
-        commit, spaces = self.commit, self.engine.spaces
+        positions, spaces = self.positions, self.engine.spaces
         with self.lock:
             eviction = self.eviction.stats(self.engine)
-        figures = commit.figures
+        figures = self.group_commit.figures
         return {
             "engine": self.engine.name,
             "durability": self.options.durability,
@@ -581,8 +609,8 @@ class Store:
             "num_keys": sum(space.about() for space in spaces[:DATABASES]),
             "data_bytes": self.engine.data_bytes(),
             "position": self.position._asdict(),
-            "unsettled_batches": commit.last - commit.committed,
-            "durable_sequence": commit.durable,
+            "unsettled_batches": positions.last - positions.committed,
+            "durable_sequence": positions.durable,
             "read_only": self.read_only,
             "keyspaces": {
                 str(number): {
@@ -597,10 +625,10 @@ class Store:
             "eviction": eviction,
             "generation": self.generations.number,
             "log": {
-                "number": commit.log.number,
-                "bytes": self.generations.log_bytes(),
-                "groups": self.commit.groups,
-                "batches": commit.committed - self.recovered.last_sequence,
+                "number": self.group_commit.log.number,
+                "bytes": self.logs.live_bytes(),
+                "groups": self.positions.group_count,
+                "batches": positions.committed - self.recovered.last_sequence,
             },
             "history": self.history.stats(),
             "stalls": {"count": figures.stalls, "ms": figures.stall_ns // 1_000_000},
@@ -609,12 +637,12 @@ class Store:
                 "mean_us": figures.sync_sum_ns // max(1, figures.syncs) // 1000,
                 "max_us": figures.sync_max_ns // 1000,
             },
-            "checkpoint": self.generations.stats(),
+            "checkpoint": self.checkpointer.stats(),
             "recovery": {
                 "replayed_batches": self.recovered.replayed_batches,
                 "cut_bytes": self.recovered.cut_bytes,
             },
-            "failure": None if commit.failure is None else str(commit.failure),
+            "failure": None if self.failure is None else str(self.failure),
             **self.engine.stats(),
         }
 

@@ -1,12 +1,7 @@
-"""Keys whose newest value is on disk here, and not yet on as many replicas as was asked for.
+"""The keys of groups that are durable here, but not yet on as many replicas as were asked for.
 
-Owns which positions settle them; not when they are settled (commit.py).
-
-H1  committed_at() of a key is the position of the newest batch that changed it, of those that were
-    added and are not settled; or a later one, where a whole range was changed since.
-
-Threading: add() and settle() under the commit queue's lock; committed_at() without it: a group is
-added here before it is forgotten there, so a reader that looks there first misses nothing.
+Not here: when a group is committed (positions.py).
+Threading: add() and forget() under the store's lock, committed_at() without it.
 """
 
 from __future__ import annotations
@@ -16,18 +11,18 @@ from collections import deque
 from marram.foundation.native.marks import Marks
 
 
-class HeldKeys:
-    """The keys of groups that are durable here and not committed."""
+class ReplicatingKeys:
+    """For each such key, the position that commits its newest value."""
 
     __slots__ = ("_everything", "_groups", "_positions")
 
     def __init__(self) -> None:
-        self._positions: dict[int, int] = {}  # of each key's hash, the newest
-        self._groups: deque[tuple[int, list[int]]] = deque()  # last position, keys; oldest first
-        self._everything = 0  # the newest position that changed a range or a keyspace
+        self._positions: dict[int, int] = {}  # by the key's hash
+        self._groups: deque[tuple[int, list[int]]] = deque()  # last position, hashes; oldest first
+        self._everything = 0  # the newest position that changed a range or a whole keyspace
 
     def add(self, last: int, keys: Marks, everything: bool) -> None:
-        """Hold the keys of a group that ends at position `last`, later than all before."""
+        """Add the newest group, which ends at position `last`."""
         numbers = keys.numbers()
         self._positions.update(dict.fromkeys(numbers, last))
         if everything:
@@ -35,17 +30,17 @@ class HeldKeys:
         self._groups.append((last, numbers))
 
     def committed_at(self, key: bytes) -> int:
-        """The position that settles the key's newest value, 0 where it is settled (H1)."""
+        """Return the end of the newest group that may have changed the key; 0 if there is none."""
         return max(self._positions.get(hash(key), 0), self._everything)
 
-    def settle(self, upto: int) -> bool:
-        """Everything up to this position is settled; returns whether nothing is held any more."""
+    def forget(self, committed: int) -> bool:
+        """Forget the groups up to this position; return whether none is left."""
         groups, positions = self._groups, self._positions
-        while groups and groups[0][0] <= upto:
+        while groups and groups[0][0] <= committed:
             last, numbers = groups.popleft()
             for number in numbers:
                 if positions[number] == last:
                     del positions[number]
-        if self._everything <= upto:
+        if self._everything <= committed:
             self._everything = 0
         return not groups

@@ -3,7 +3,8 @@ cimport cython
 from marram.foundation.coding.collections cimport Hash, remaining
 from marram.foundation.coding.entry cimport entry_of, is_expired
 from marram.storage.store.random_numbers cimport Random
-from marram.storage.store.commit cimport CommitQueue
+from marram.storage.store.positions cimport LogPositions
+from marram.storage.store.writer cimport Writer
 from marram.storage.store.key_usage cimport KeyUsage
 from marram.storage.engines.memory.engine cimport MemoryEngine
 from marram.storage.engines.memory.space cimport Space
@@ -14,8 +15,8 @@ cdef int _HASH
 
 cdef class View:
     cdef object _engine
-    cdef object _settling
-    cdef CommitQueue _commit
+    cdef Writer _writer
+    cdef LogPositions _positions
     cdef MemoryEngine _memory
     cdef public Py_ssize_t keyspace
     cdef public long long now_ms
@@ -50,7 +51,7 @@ cdef class View:
     @cython.locals(space=Space, deadline_ms="long long")
     cpdef bint exists(self, key)
     cpdef View at(self, Py_ssize_t keyspace)
-    @cython.locals(commit=CommitQueue, position="long long")
+    @cython.locals(position="long long")
     cdef _note(self, key)
     cdef _note_all(self)
     cpdef Py_ssize_t random_below(self, Py_ssize_t count) except -1

@@ -29,9 +29,10 @@ from marram.foundation.coding.slots import slot_of
 from marram.storage.engines.contract import Engine
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
-from marram.storage.store.commit import CommitQueue
 from marram.storage.store.key_usage import KeyUsage
+from marram.storage.store.positions import LogPositions
 from marram.storage.store.random_numbers import Random
+from marram.storage.store.writer import Writer
 
 _HASH = HASH  # again, which compiled code has without a look-up by name
 _LIVE_BYTES: Final = 16 << 20  # of the tables' collections that are kept, as they lie there
@@ -45,13 +46,13 @@ class View:
     """
 
     __slots__ = (
-        "_commit",
         "_engine",
         "_live",
         "_live_bytes",
         "_memory",
+        "_positions",
         "_random",
-        "_settling",
+        "_writer",
         "ahead_ms",
         "expired",
         "keyspace",
@@ -60,16 +61,14 @@ class View:
         "served",
     )  # fmt: skip
 
-    def __init__(
-        self, engine: Engine, settling: CommitQueue, keyspace: int, random: Random
-    ) -> None:
+    def __init__(self, engine: Engine, writer: Writer, keyspace: int, random: Random) -> None:
         """chance: what draw() asks."""
         self._engine = engine
-        self._settling = settling
+        self._writer = writer
+        self._positions: LogPositions = writer.positions
         # HOT: the same again where they are of these types, and None where not: compiled, what is
         # asked of them takes no look-up by name then.
         self._memory: MemoryEngine | None = engine if type(engine) is MemoryEngine else None
-        self._commit: CommitQueue | None = settling if type(settling) is CommitQueue else None
         self.keyspace: int = keyspace
         self.now_ms: int = 0
         self.ahead_ms: int = 0
@@ -110,7 +109,7 @@ class View:
                 held = space.map.get(key)
         if self._is_unsettled():
             self._note(key)
-        usage = None if self._commit is None else self._commit.usage
+        usage = self._writer.usage
         if usage is not None and held is not None:
             usage.touch(key)
         if held is None or type(held) is bytes:
@@ -124,7 +123,7 @@ class View:
 
     def stored(self, key: bytes) -> Stored | None:
         """What the map holds at `key`: a string without a deadline as its bytes, or an Entry."""
-        usage = None if self._commit is None else self._commit.usage
+        usage = self._writer.usage
         held = self._stored(key)
         if usage is not None and held is not None:
             usage.touch(key)
@@ -182,8 +181,8 @@ class View:
             if live is not None:
                 if self._is_unsettled():
                     self._note(key)
-                if self._commit is not None and self._commit.usage is not None:
-                    self._commit.usage.touch(key)
+                if self._writer.usage is not None:
+                    self._writer.usage.touch(key)
                 if type_ == _HASH:
                     fields: Hash = live
                     if fields.deadlines is not None:
@@ -219,7 +218,7 @@ class View:
 
     def usage(self) -> KeyUsage:
         """When, or how often, keys are used. The first who asks begins it if no policy needs it."""
-        usage: KeyUsage = self._settling.eviction.remember(self._settling)
+        usage: KeyUsage = self._writer.eviction.remember(self._writer)
         usage.tell_time(self.now_ms)
         return usage
 
@@ -322,23 +321,16 @@ class View:
         return space.map.get(key)  # type: ignore[no-any-return]  # HOT: get(), without a call
 
     def _is_unsettled(self) -> bool:
-        commit = self._commit
-        if commit is None:
-            return self._settling.committed != self._settling.last
-        return commit.committed != commit.last
+        return self._positions.committed != self._positions.last
 
     def _note(self, key: bytes) -> None:
-        commit = self._commit
-        if commit is None:
-            position = self._settling.committed_at(key)
-        else:  # HOT
-            position = commit.committed_at(key)
+        position = self._positions.committed_at(key)
         if position > self.reads_at:  # noqa: PLR1730 - max() is a call
             self.reads_at = position
 
     def _note_all(self) -> None:
         if self._is_unsettled():
-            self.reads_at = self._settling.last
+            self.reads_at = self._positions.last
 
 
 def _onward(last: bytes, reverse: bool) -> bytes:
@@ -354,7 +346,7 @@ class _Sibling(View):
     def __init__(self, origin: View, keyspace: int) -> None:
         self._origin = origin
         view = self._origin
-        super().__init__(view._engine, view._settling, keyspace, view._random)
+        super().__init__(view._engine, view._writer, keyspace, view._random)
         self.now_ms = origin.now_ms
         self.ahead_ms = origin.ahead_ms
         self.served = origin.served

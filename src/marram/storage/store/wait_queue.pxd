@@ -6,58 +6,63 @@ from marram.storage.store.clock cimport ask
 
 
 @cython.final
-cdef class Turn:
+cdef class Waiter:
     cdef public int64_t sequence
     cdef public bint is_local
     cdef public int64_t deadline_ns
-    cdef public bint has_waited
+    cdef public int64_t delay_until_ns
+    cdef public bint has_delayed
     cdef public Gate gate
     cdef public bint is_lost
     cdef public bint may_be_busy
     cdef public unsigned long thread
 
-    cpdef bint sleep(self, int64_t timeout_ns) except -1
+    cpdef bint wants_log(self) noexcept
 
-    @cython.locals(deadline_ns=int64_t)
-    cpdef bint rest(self, object monotonic_ns) except -1
+    cpdef bint is_asleep(self) noexcept
 
-    cpdef check_hope(self, object failure, int64_t last)
+    @cython.locals(gate=Gate, until_ns=int64_t)
+    cpdef bint sleep(self, object monotonic_ns) except -1
+
+    cpdef check_reachable(self, object failure, int64_t last)
 
 
 @cython.final
 cdef class WaitQueue:
+    cdef readonly list waiters
     cdef readonly dict listeners
-    cdef readonly list turns
     cdef unsigned long _main
     cdef Py_ssize_t _expected
     cdef int64_t _served_ns
     cdef int64_t _return_ns
 
-    @cython.locals(other=Turn)
-    cpdef add(self, Turn turn)
+    @cython.locals(other=Waiter)
+    cpdef add(self, Waiter waiter)
 
-    cpdef notify(self)
+    cpdef remove(self, Waiter waiter)
+
+    @cython.locals(waiter=Waiter)
+    cpdef lose_after(self, int64_t sequence)
+
+    cpdef notify_listeners(self)
+
+    @cython.locals(
+        waiters=list, asleep=list, woken=list, holder=Waiter, waiter=Waiter, reached=int64_t
+    )
+    cpdef Waiter wake(self, int64_t durable, int64_t committed, bint is_free, bint is_over)
+
+    @cython.locals(holder=Waiter, waiter=Waiter, can_write=bint)
+    cdef Waiter _next_holder(self, int64_t durable)
 
     cpdef note_served(self, object monotonic_ns)
 
-    cpdef bint lacks_some(self, bint is_writing, object monotonic_ns) except -1
+    cpdef bint expects_more(self, bint is_writing, object monotonic_ns) except -1
 
     @cython.locals(most_ns=int64_t, until_ns=int64_t)
-    cpdef bint is_to_wait(self, Turn turn, object figures, object monotonic_ns) except -1
+    cpdef bint begin_delay(self, Waiter waiter, object figures, object monotonic_ns) except -1
 
     cdef _note_return(self, object monotonic_ns)
 
-    cpdef remove(self, Turn turn)
 
-    @cython.locals(turn=Turn)
-    cpdef lose_after(self, int64_t sequence)
-
-    @cython.locals(turns=list, asleep=list, woken=list, heir=Turn, turn=Turn, reached=int64_t)
-    cpdef Turn wake(self, int64_t durable, int64_t committed, bint is_free, bint is_over)
-
-    @cython.locals(heir=Turn, turn=Turn)
-    cdef Turn _heir(self, int64_t durable)
-
-
-@cython.locals(turn=Turn)
-cdef _wake_all(list turns)
+@cython.locals(waiter=Waiter)
+cdef _wake_all(list waiters)

@@ -1,20 +1,24 @@
-"""Who waits for a position, for the log, or for whatever comes next.
+"""The threads that sleep until their batches are committed, and the listeners for new commits.
 
-Owns who sleeps and who is woken; not positions, nor what is done with the log (commit.py).
+When a group has become durable, wake() wakes the threads whose batches have got far enough. If
+other threads still need the log, it is handed to one of them, which writes the next group.
 
-I1  whoever waits is woken by what it waits for; and if that leaves batches to be written, the log
-    is handed to one of those who wait for them.
-I2  a thread that may be busy while it sleeps is never handed the log: one that runs signal
-    handlers, and one that sleeps twice, because a finalizer waits within a call that waits. It is
-    woken to look, and takes the log if that is still free.
-I3  whoever waits for whatever comes next has a bell, which is rung whenever anything was committed,
-    or another history is here, or nothing more will come.
-I4  whoever is interrupted while it sleeps, or when it was just handed the log, passes it on.
-I5  where each group is synced: if those who shared one were back soon before, whoever could write
-    the next one first waits until as many are there again, for no longer than two syncs take. So 16
-    threads share one sync, and not two by turns. A lone one waits for nobody.
+A thread that may be running other code while it "sleeps" is never handed the log, because all
+writers would wait for that code. That is the main thread, which runs signal handlers, and a thread
+in which a finalizer has called the store during a wait. Such a thread is woken, and takes the log
+if it is still free.
 
-Threading: everything under the store's lock, but Turn.sleep().
+Commit delay: if every group is synced, a thread that could write the next group first waits until
+as many threads are back as shared the last one. It does so only if they came back quickly before,
+and for two sync times at most. So 16 threads share one sync, instead of forming two groups that
+take turns. A single writer never waits.
+
+A listener waits for news, and not for a certain batch. It is notified after every commit, when the
+store has taken over another server's history, and when the store closes or fails.
+
+Not here: the positions (positions.py), and what the log holder does (group_commit.py).
+Threading: under the store's lock, except for the calls that block, Waiter.sleep() and
+ThreadListener.listen(). Listeners are added and removed without it.
 """
 
 from __future__ import annotations
@@ -31,88 +35,97 @@ from marram.storage.store.clock import ask
 
 
 class CommitListener(Protocol):
-    """What is told that there may be more (I3). notify() never waits, whatever it interrupts."""
+    """Is notified when there may be new commits."""
 
     def notify(self) -> None:
-        """There may be more."""
+        """Must never block, whatever code it interrupts."""
         ...
 
 
 class ThreadListener:
-    """CommitListener for a thread."""
+    """A CommitListener that wakes a thread, much like threading.Event."""
 
     __slots__ = ("_silence",)
 
     def __init__(self) -> None:
-        self._silence = Lock()  # held until it rings
+        self._silence = Lock()  # locked until there is a notification
 
     def notify(self) -> None:
-        """Wake whoever listens, or comes to listen before the next clear()."""
-        with suppress(RuntimeError):  # it rang already
+        """Wake the thread that is in listen(), or that calls it before the next clear()."""
+        with suppress(RuntimeError):  # notified already
             self._silence.release()
 
     def clear(self) -> None:
-        """Forget that it rang. Then look whether there is more, then listen()."""
+        """Forget earlier notifications. To miss none: clear(), check for news, then listen()."""
         self._silence.acquire(blocking=False)
 
     def listen(self, timeout_s: float | None) -> bool:
-        """Block until it rings; False if the time was over first. timeout_s: None for no limit."""
+        """Block until notified; return False after `timeout_s` seconds, unless that is None."""
         return self._silence.acquire(timeout=-1 if timeout_s is None else timeout_s)
 
 
-class Turn:
-    """A thread that waits: it sleeps at its gate, or has the log.
+class Waiter:
+    """One wait of one thread, for a batch or for the log itself. It is in one of four states:
 
-    sequence: what it waits for; 0: for the log itself. is_local: until that is durable here,
-    whatever replicas have. deadline_ns: when it wakes by itself; 0 for never. thread: whose it is.
-    gate: where it sleeps; None while it is awake. may_be_busy: it is not to be handed the log (I2).
-    is_lost: another history took the place of the one with that sequence. has_waited: for others,
-    with the log (I5).
+        awake      it decides on its next step, under the lock
+        asleep     in the WaitQueue, until its batch is done or it is handed the log
+        delaying   asleep in its commit delay; it holds the log, but any writer may take that over
+        writing    it holds the log, and uses it
+
+    sequence: the batch that it waits for; 0 if it wants the log, to flush or to change it.
+    is_local: it waits only until the batch is durable on this node.
+    deadline_ns: when the wait times out; 0 for never.
+    delay_until_ns: when its commit delay ends; 0 if it has none.
+    has_delayed: it has had the one commit delay that a wait may have.
+    gate: where it sleeps; None while it is awake or writing.
+    may_be_busy: its thread may be running other code, so it must not be handed the log.
+    is_lost: its batch was discarded, because the store took over another server's history.
     """
 
     __slots__ = (
-        "deadline_ns", "gate", "has_waited", "is_local", "is_lost", "may_be_busy", "sequence",
-        "thread",
+        "deadline_ns", "delay_until_ns", "gate", "has_delayed", "is_local", "is_lost",
+        "may_be_busy", "sequence", "thread",
     )  # fmt: skip
 
     def __init__(self, sequence: int, is_local: bool, deadline_ns: int = 0) -> None:
         self.sequence: int = sequence
         self.is_local: bool = is_local
         self.deadline_ns: int = deadline_ns
-        self.has_waited: bool = False
+        self.delay_until_ns: int = 0
+        self.has_delayed: bool = False
         self.thread: int = get_ident()
         self.gate: Gate | None = None
         self.may_be_busy: bool = False
         self.is_lost: bool = False
 
-    def sleep(self, timeout_ns: int) -> bool:
-        """Sleep until woken; False if the time was over first. timeout_ns: -1 for no limit."""
-        gate = self.gate
+    def wants_log(self) -> bool:
+        """Whether it waits for the log itself, and not for a batch."""
+        return self.sequence == 0
+
+    def is_asleep(self) -> bool:
+        """Whether it was put into the WaitQueue, and has not noticed a wake-up since."""
+        return self.gate is not None
+
+    def sleep(self, monotonic_ns: Callable[[], int]) -> bool:
+        """Sleep until woken, or until the commit delay ends; return False if the wait timed out."""
+        gate, until_ns = self.gate, self.deadline_ns or self.delay_until_ns
         assert gate is not None
-        woken = gate.sleep(timeout_ns)
-        if woken:
+        if gate.sleep(max(0, until_ns - monotonic_ns()) if until_ns else -1):
             self.gate = None
-        return woken
-
-    def rest(self, monotonic_ns: Callable[[], int]) -> bool:
-        """Sleep until woken, or as long as it waits for others; False: its deadline came first."""
-        deadline_ns = self.deadline_ns
-        if self.sleep(max(0, deadline_ns - monotonic_ns()) if deadline_ns else -1):
             return True
-        if self.has_waited:
-            self.deadline_ns = 0
-        return self.has_waited
+        self.delay_until_ns = 0
+        return self.has_delayed  # a wait with a timeout has no commit delay
 
-    def check_hope(self, failure: BaseException | None, last: int) -> None:
-        """Raises OutcomeUnknown: what it waits for will never come; Forked: not in this process.
+    def check_reachable(self, failure: BaseException | None, last: int) -> None:
+        """Raise OutcomeUnknown if the batch can no longer be committed; Forked in a forked child.
 
-        failure: what the log failed of; last: the last batch there is.
+        failure: the error that stopped the log, or None. last: the store's newest batch.
         """
         if isinstance(failure, Forked):
             raise Forked(str(failure))
         if failure is not None:
             raise OutcomeUnknown(
-                f"the log failed before this was known to be durable: {told(failure)}"
+                f"the log failed before this was known to be durable: {describe(failure)}"
             ) from failure
         if self.is_lost or self.sequence > last:
             raise OutcomeUnknown(
@@ -122,130 +135,136 @@ class Turn:
 
 
 class WaitQueue:
-    """All turns that sleep, in the order in which they went to sleep; and the bells (I3)."""
+    """The sleeping waiters, in the order in which they fell asleep; and the listeners."""
 
-    __slots__ = ("_expected", "_main", "_return_ns", "_served_ns", "listeners", "turns")
+    __slots__ = ("_expected", "_main", "_return_ns", "_served_ns", "listeners", "waiters")
 
     def __init__(self) -> None:
-        self._main = main_thread().ident  # which runs signal handlers
-        self._expected = 0  # how many threads waited when the last group was durable
-        self._served_ns = 0  # when that was; 0 once as many wait again, ...
-        self._return_ns = 0  # ... and how long that takes, on average
-        self.turns: list[Turn] = []
-        self.listeners: dict[
-            CommitListener, None
-        ] = {}  # each step on it is one of C's, from any thread
+        self.waiters: list[Waiter] = []
+        # A set in which each operation is one call into C, so that it needs no lock.
+        self.listeners: dict[CommitListener, None] = {}
+        self._main = main_thread().ident
+        # For the commit delay:
+        self._expected = 0  # how many threads were waiting when the last group became durable
+        self._served_ns = 0  # when that was; 0 once as many wait again
+        self._return_ns = 0  # how long it takes until they do: a moving average
 
-    def add(self, turn: Turn) -> None:
-        """The turn is about to sleep()."""
-        turn.may_be_busy = turn.thread == self._main
-        turn.gate = Gate(not turn.may_be_busy and not turn.deadline_ns)
-        for other in self.turns:
-            if other.thread == turn.thread:
+    def add(self, waiter: Waiter) -> None:
+        """Add a waiter that is about to sleep()."""
+        waiter.may_be_busy = waiter.thread == self._main
+        waiter.gate = Gate(not (waiter.may_be_busy or waiter.deadline_ns or waiter.delay_until_ns))
+        for other in self.waiters:
+            if other.thread == waiter.thread:  # an outer wait, which this one interrupts
                 other.may_be_busy = True
-        self.turns.append(turn)
+        self.waiters.append(waiter)
 
-    def notify(self) -> None:
-        """There may be more to be had (I3)."""
+    def remove(self, waiter: Waiter) -> None:
+        """Remove a waiter that wake() did not wake: its time is up, or it was interrupted."""
+        self.waiters = [other for other in self.waiters if other is not waiter]
+        waiter.gate = None
+
+    def lose_after(self, sequence: int) -> None:
+        """Mark the waiters for batches after `sequence` as lost."""
+        for waiter in self.waiters:
+            waiter.is_lost = waiter.sequence > sequence
+
+    # -- waking ----------------------------------------------------------------------------------
+
+    def notify_listeners(self) -> None:
+        """Notify the listeners that there may be news."""
         for listener in list(self.listeners):
             listener.notify()
 
-    def remove(self, turn: Turn) -> None:
-        """The turn is awake without having been woken (I4)."""
-        self.turns = [other for other in self.turns if other is not turn]
-        turn.gate = None
+    def wake(self, durable: int, committed: int, is_free: bool, is_over: bool) -> Waiter | None:
+        """Notify the listeners, and wake the waiters whose batches have reached these positions.
 
-    def lose_after(self, sequence: int) -> None:
-        """What waits for positions beyond this one waits in vain."""
-        for turn in self.turns:
-            turn.is_lost = turn.sequence > sequence
+        is_free: no thread holds the log. If a waiter is handed it, that one is returned.
+        is_over: nothing more will be committed, so all are woken.
+        """
+        self.notify_listeners()
+        waiters = self.waiters
+        if not waiters:
+            return None
+        holder = self._next_holder(durable) if is_free and not is_over else None
+        asleep: list[Waiter] = []
+        woken: list[Waiter] = []
+        for waiter in waiters:
+            if waiter is holder:
+                continue
+            reached = durable if waiter.is_local else committed
+            if is_over or waiter.is_lost or (not waiter.wants_log() and reached >= waiter.sequence):
+                woken.append(waiter)
+            elif holder is None and is_free and (waiter.wants_log() or waiter.sequence > durable):
+                woken.append(waiter)  # none can be handed the log, so each tries to take it
+            else:
+                asleep.append(waiter)
+        self.waiters = asleep
+        _wake_all(woken)
+        if holder is not None:  # last, so that the others can add new batches to its group
+            _wake_all([holder])
+        return holder
+
+    def _next_holder(self, durable: int) -> Waiter | None:
+        """Choose a waiter that wants the log itself, or else the first whose batch is unwritten.
+
+        None if there is none, or if it may be busy.
+        """
+        holder: Waiter | None = None
+        for waiter in self.waiters:
+            if waiter.wants_log():  # before all writers, or it could starve
+                return None if waiter.may_be_busy else waiter
+            can_write = waiter.sequence > durable and not (waiter.may_be_busy or waiter.is_lost)
+            if holder is None and can_write:
+                holder = waiter
+        return holder
+
+    # -- the commit delay ------------------------------------------------------------------------
 
     def note_served(self, monotonic_ns: Callable[[], int]) -> None:
-        """A group is durable that a turn wrote which waits for it, too; wake() follows."""
+        """Record that a waiter has synced the group with its own batch. Call this before wake()."""
         if self._served_ns:
             self._note_return(monotonic_ns)
-        self._expected = len(self.turns) + 1
+        self._expected = len(self.waiters) + 1
         self._served_ns = ask(monotonic_ns)
 
-    def lacks_some(self, is_writing: bool, monotonic_ns: Callable[[], int]) -> bool:
-        """Whether fewer threads wait than did then, with the one that asks (I5).
+    def expects_more(self, is_writing: bool, monotonic_ns: Callable[[], int]) -> bool:
+        """Whether fewer threads wait than after the last group, counting the caller.
 
-        is_writing: so does one that has the log.
+        is_writing: a log holder is writing a group, and counts too.
         """
-        if len(self.turns) + 1 + is_writing < self._expected:
+        if len(self.waiters) + 1 + is_writing < self._expected:
             return True
         if self._served_ns:
             self._note_return(monotonic_ns)
         return False
 
-    def is_to_wait(self, turn: Turn, figures: Figures, monotonic_ns: Callable[[], int]) -> bool:
-        """Whether a turn that could write a group waits for those, up to its new deadline."""
-        if turn.has_waited or turn.deadline_ns or turn.thread == self._main:  # that one: I2
+    def begin_delay(
+        self, waiter: Waiter, figures: Figures, monotonic_ns: Callable[[], int]
+    ) -> bool:
+        """Start a waiter's commit delay, if that is likely to pay; return whether it did."""
+        # The main thread would hold the log while it runs signal handlers.
+        if waiter.has_delayed or waiter.deadline_ns or waiter.thread == self._main:
             return False
         most_ns = 2 * figures.recent_sync_ns
         until_ns = self._served_ns + most_ns
         if self._return_ns > most_ns or ask(monotonic_ns) >= until_ns:
             return False
-        turn.deadline_ns = until_ns
-        turn.has_waited = True
+        waiter.delay_until_ns = until_ns
+        waiter.has_delayed = True
         return True
 
     def _note_return(self, monotonic_ns: Callable[[], int]) -> None:
-        """As many wait as did then, or will not before the next group is durable."""
+        """Update the average: the threads are back, or the next group was synced without them."""
         self._return_ns += (ask(monotonic_ns) - self._served_ns - self._return_ns) // 4
         self._served_ns = 0
 
-    def wake(self, durable: int, committed: int, is_free: bool, is_over: bool) -> Turn | None:
-        """Wake whoever got what it waits for; returns who is handed the log, if that is free (I1).
 
-        CommitListener the bells, too. durable, committed: the positions reached. is_over: wake all,
-        for nothing more will come.
-
-        The new holder is woken last, so that those who were served may write again before (I5).
-        """
-        self.notify()
-        turns = self.turns
-        if not turns:
-            return None
-        heir = self._heir(durable) if is_free and not is_over else None
-        asleep: list[Turn] = []
-        woken: list[Turn] = []
-        for turn in turns:
-            if turn is heir:
-                continue
-            reached = durable if turn.is_local else committed
-            if is_over or turn.is_lost or (turn.sequence and reached >= turn.sequence):
-                woken.append(turn)
-            elif heir is None and is_free and (turn.sequence == 0 or turn.sequence > durable):
-                woken.append(turn)  # to look (I2)
-            else:
-                asleep.append(turn)
-        self.turns = asleep
-        _wake_all(woken)
-        if heir is not None:
-            _wake_all([heir])
-        return heir
-
-    def _heir(self, durable: int) -> Turn | None:
-        """Who waits for the log itself, else the first who waits for what is not in it.
-
-        None where that one may be busy, too: then all look.
-        """
-        heir: Turn | None = None
-        for turn in self.turns:
-            if turn.sequence == 0:  # first, or it might never get the log
-                return None if turn.may_be_busy else turn
-            if heir is None and turn.sequence > durable and not (turn.may_be_busy or turn.is_lost):
-                heir = turn
-        return heir
+def _wake_all(waiters: list[Waiter]) -> None:
+    open_all([waiter.gate for waiter in waiters if waiter.gate is not None])
 
 
-def _wake_all(turns: list[Turn]) -> None:
-    open_all([turn.gate for turn in turns if turn.gate is not None])
-
-
-def told(error: BaseException) -> str:
-    """What went wrong, in a message; interrupts have no text of their own."""
+def describe(error: BaseException) -> str:
+    """Return an error's text for a message. Interrupts and MemoryError have none of their own."""
     return str(error) or (
         "not enough memory" if isinstance(error, MemoryError) else type(error).__name__
     )

@@ -153,7 +153,7 @@ class Runner:
         """Changes that the server applies one by one and logs as one batch."""
         store, state, now_ms = self.db.store, self.journal.now, self._now()
         changes: list[Change] = []
-        store.commit.begin_unit(1000)
+        store.writer.begin_unit(1000)
         try:
             for specs in parts:
                 part, state = self._resolved(state, specs)
@@ -164,7 +164,7 @@ class Runner:
                     view.begin(now_ms)
                     self._answer(view.string(key), state.get(space, key, now_ms))
         finally:
-            position = store.commit.end_unit()
+            position = store.writer.end_unit()
         store.wait(position)
         self._wrote(changes)
 

@@ -33,7 +33,7 @@ KIB = 1024
 def freeze(db: DB) -> LsmGeneration:
     with db.store.lock:
         return engine_of(db).begin_generation(
-            db.store.generations.context, db.store.generations.number + 1, db.store.last
+            db.store.checkpointer.context, db.store.generations.number + 1, db.store.last
         )
 
 
@@ -220,7 +220,7 @@ def test_numbers_that_cannot_be_are_not_written_down() -> None:
 
 def test_a_flush_is_due_by_memory_by_log_and_by_ranges() -> None:
     db = open_lsm(memtable_bytes=64 * KIB)
-    engine, context = engine_of(db), db.store.generations.context
+    engine, context = engine_of(db), db.store.checkpointer.context
     assert not engine.generation_due(0, context)
     assert not engine.generation_due(128 * KIB - 1, context)
     assert engine.generation_due(128 * KIB, context)
@@ -257,7 +257,7 @@ def test_it_is_full_where_frozen_memtables_fill_the_budget() -> None:
     engine.apply(put_of(None, 0, b"k", bytes(300 * KIB)), 1)
     assert not engine.is_full(), "a flush will make room"
 
-    db.store.commit.last = 1
+    db.store.positions.last = 1
     freeze(db)
 
     assert engine.is_full()

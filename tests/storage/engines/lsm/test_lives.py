@@ -124,7 +124,7 @@ def test_verify_beside_flushes_and_compactions_finds_nothing_wrong() -> None:
 
     def progress(done: int, total: int) -> None:
         # Called with the files held at first, and without once it is at the tables.
-        if not compacted and not db.store.generations._running.locked():
+        if not compacted and not db.store.generations._lock.locked():
             compacted.append(True)
             db.compact()
 

@@ -105,7 +105,7 @@ def test_a_released_pin_lets_a_flushed_memtable_go() -> None:
     db.put(b"k", b"1")
     engine = engine_of(db)
     with db.store.lock:
-        work = engine.begin_generation(db.store.generations.context, 1, db.store.last)
+        work = engine.begin_generation(db.store.checkpointer.context, 1, db.store.last)
     pin = db.store.snapshot()
     assert pin._frozen == (work._memtables[0],)
 
@@ -171,7 +171,7 @@ def compacted(db: DB) -> None:
 
 def frozen(db: DB) -> None:
     with db.store.lock:
-        engine_of(db).begin_generation(db.store.generations.context, 9, db.store.last)
+        engine_of(db).begin_generation(db.store.checkpointer.context, 9, db.store.last)
 
 
 def flushed_twice(db: DB) -> None:

@@ -1,0 +1,285 @@
+"""When a store makes a checkpoint, and what writers do while checkpoints fall behind or fail.
+
+The engine says when a checkpoint is due, from the size of the log. It then runs in a background
+thread. If the engine cannot keep up with the writes, writers are slowed down, and finally blocked.
+
+A checkpoint that finds no room (contract.SPACE_ERRORS), or that an interrupt or a bug ends, leaves
+the old generation in use, and is tried again after a pause that doubles each time. Any other error
+of the operating system stops the store (P4).
+
+Not here: the steps of a checkpoint (generations.py).
+Threading: any thread. One checkpoint runs at a time, with Generations.held().
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from errno import EDQUOT, ENOSPC
+from typing import Any
+
+from marram.errors import Closed, ReadOnly, StoreFull
+from marram.foundation.env.api import Env, Task
+from marram.foundation.options import Options
+from marram.storage.engines.contract import SPACE_ERRORS, Engine, EngineContext, Progress
+from marram.storage.store.expiry import Expiry
+from marram.storage.store.generations import Generations
+from marram.storage.store.group_commit import GroupCommit
+from marram.storage.store.log_files import LogFiles
+from marram.storage.store.retention import Retention
+
+_logger = logging.getLogger("marram.store")
+
+_FAR_BEHIND = 4  # times as long a log
+_LATE_WAIT_S = 0.001  # the most by which a write is slowed down before it is blocked
+_STALL_WAIT_S = 0.05  # how long a blocked writer waits before it checks again
+_FIRST_PAUSE_S = 1
+_LONGEST_PAUSE_S = 64
+
+
+class Checkpointer:
+    """Starts and runs the checkpoints of one open store. It is the Writer's writer.Checkpoints.
+
+    context: what the engine gets of the store.
+    is_far_behind: this is a replica with much to catch up with. It lets its log grow longer between
+    checkpoints: it catches up sooner so, and a quick restart is of no use to it yet.
+    last_ms: when the last checkpoint ended, by the wall clock; 0 if there was none since opening.
+    """
+
+    def __init__(
+        self,
+        env: Env,
+        directory: str,
+        options: Options,
+        engine: Engine,
+        group_commit: GroupCommit,
+        expiry: Expiry,
+        generations: Generations,
+        logs: LogFiles,
+        retention: Retention,
+    ) -> None:
+        self._env = env
+        self._engine = engine
+        self._group_commit = group_commit
+        self._generations = generations
+        self._logs = logs
+        self._retention = retention
+        self.context: EngineContext = EngineContext(
+            env, directory, options, group_commit.lock, expiry.passed_ms, logs.written_bytes,
+            self._start_unless_failing,
+        )  # fmt: skip
+        self.is_far_behind: bool = False
+        self._delete_expired: Callable[[], None] | None = None  # from open() on
+        self._tasks: list[Task] = []
+        self._is_started = False  # a background checkpoint was started, and has not ended
+        # Changed with Generations.held():
+        self.last_ms: int = 0
+        self._count = 0
+        self._failures = 0
+        # Of the last checkpoint, if that failed:
+        self._last_error = ""
+        self._pause_s = 0
+        self._retry_at_ns = 0
+        self._failed_bytes = 0  # what it would have written
+
+    def open(self, delete_expired: Callable[[], None]) -> None:
+        """Allow checkpoints. Each first calls `delete_expired`.
+
+        That is a write, and a write may need a checkpoint; so the constructor cannot be given it.
+        """
+        self._delete_expired = delete_expired
+
+    # -- starting --------------------------------------------------------------------------------
+
+    def is_due(self) -> bool:
+        """Whether a checkpoint should start now.
+
+        After a failure that is so only when the pause is over, or the data has shrunk by half.
+        """
+        self._logs.disk.watch(self._group_commit.log)
+        log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
+        if self._is_started or not self._engine.generation_due(log_bytes, self.context):
+            return False
+        return (
+            not self._pause_s
+            or 2 * self._engine.generation_bytes() < self._failed_bytes
+            or self._env.monotonic_ns() >= self._retry_at_ns
+        )
+
+    def start_if_due(self) -> None:
+        """Start a checkpoint if one is due; else let the engine watch for a pause in the writes."""
+        if self.is_due():
+            self.start()
+        elif self._engine.compactor is not None:
+            self._engine.compactor.await_rest()
+
+    def start(self) -> bool:
+        """Start a checkpoint in the background; return False if one is running, or none can."""
+        if self._is_started or self._generations.is_held() or self._generations.closing.is_set():
+            return False
+        self._is_started = True
+        self._tasks = [task for task in self._tasks if not task.join(0)]
+        try:
+            self._tasks.append(self._env.start("marram-checkpoint", self._run_in_background))
+        except BaseException as error:
+            self._is_started = False  # the next write that finds one due tries again
+            if not isinstance(error, RuntimeError):  # a signal handler raised it
+                raise
+            _logger.error("background checkpoint could not be started: %s", error)
+            return False
+        return True
+
+    def _start_unless_failing(self) -> bool:
+        """start(), at the engine's request. After a failure only a due checkpoint is tried."""
+        return not self._pause_s and self.start()
+
+    # -- running ---------------------------------------------------------------------------------
+
+    def run(
+        self, progress: Progress | None = None, check_open: Callable[[], None] | None = None
+    ) -> None:
+        """Make a checkpoint in this thread, after one that is running.
+
+        check_open: called when that wait is over; raises if the store was closed meanwhile.
+        Raises StoreFull, StoreFailed, ReadOnly.
+        """
+        with self._generations.held():
+            if check_open is not None:
+                check_open()
+            if self._delete_expired is None:
+                raise ReadOnly(f"{self.context.directory} was opened for reading")
+            self._delete_expired()
+            try:
+                self._write_making_room(progress)
+            except Closed:
+                raise
+            except Exception as error:
+                self._note_failure(error)
+                if not isinstance(error, OSError):
+                    raise
+                if error.errno not in SPACE_ERRORS:
+                    self._group_commit.fail(error)
+                self._group_commit.check_not_failed()
+                raise StoreFull(f"no room for a checkpoint: {error}") from error
+            self._last_error = ""
+            self._pause_s = 0
+            self._count += 1
+            self.last_ms = self._env.wall_ms()
+
+    def _run_in_background(self) -> None:
+        try:
+            self.run()
+        except Closed:
+            pass  # the log has everything
+        except Exception:  # it would be lost with the thread
+            _logger.error(
+                "a background checkpoint failed, the next try is in %d s: %s",
+                self._pause_s, self._last_error,
+            )  # fmt: skip
+        finally:
+            self._is_started = False
+
+    def _write_making_room(self, progress: Progress | None) -> None:
+        """Write the next generation; on a full disk try again as long as space can be freed."""
+        disk = self._logs.disk
+        self._generations.check_going_on()
+        try:
+            while True:
+                disk.is_last_resort = disk.is_low()
+                try:
+                    self._generations.write_next(self.context, progress)
+                    return
+                except OSError as error:
+                    if error.errno not in SPACE_ERRORS:
+                        raise
+                    if not (
+                        self.make_room(error) or (disk.is_last_resort and self._retention.trim())
+                    ):
+                        raise
+        finally:
+            disk.is_last_resort = False
+
+    def _note_failure(self, error: Exception) -> None:
+        self._failures += 1
+        self._last_error = str(error) or type(error).__name__
+        self._failed_bytes = self._engine.generation_bytes()
+        self._pause_s = min(2 * self._pause_s or _FIRST_PAUSE_S, _LONGEST_PAUSE_S)
+        self._retry_at_ns = self._env.monotonic_ns() + self._pause_s * 10**9
+
+    # -- for writers -----------------------------------------------------------------------------
+
+    def make_room(self, error: OSError) -> bool:
+        """On a full disk, remove logs that are kept for replicas; return whether there were any.
+
+        If not, it starts a checkpoint or a compaction, which may free space later. The caller may
+        have the store's lock.
+        """
+        if error.errno not in (ENOSPC, EDQUOT):
+            return False
+        if self._retention.remove_for_space():
+            return True
+        self.start_if_due()
+        if self._engine.compactor is not None:
+            self._engine.compactor.try_again()
+        return False
+
+    def hold_back(self, adds: bool) -> bool:
+        """Slow a writer down, or block it until the engine can take more; without the store's lock.
+
+        Returns whether the engine was behind. Raises StoreFull if the engine cannot flush and the
+        write `adds` data; other writes are let through, because they make room.
+        """
+        env, engine, group_commit = self._env, self._engine, self._group_commit
+        throttle = engine.throttle()
+        if throttle <= 0.0:
+            return False
+        started_ns = env.monotonic_ns()
+        if throttle < 1.0:
+            env.wait(throttle * _LATE_WAIT_S)
+        while throttle >= 1.0 and group_commit.closed is None and group_commit.failure is None:
+            try:
+                has_waited = self._wait_for_background(_STALL_WAIT_S)
+            except StoreFull:
+                if adds:
+                    raise
+                break
+            if not has_waited:
+                engine.wait(_STALL_WAIT_S)
+                env.wait(_LATE_WAIT_S)  # another thread may be in run()
+            throttle = engine.throttle()
+        group_commit.figures.stall_ns += env.monotonic_ns() - started_ns
+        group_commit.figures.stalls += 1
+        return True
+
+    def _wait_for_background(self, timeout_s: float) -> bool:
+        """Wait for the background checkpoint, starting one that is due; False if none is running.
+
+        Raises StoreFull if the last one failed, and its pause is not over.
+        """
+        if self.is_due():
+            self.start()
+        elif self._pause_s and not self._is_started:
+            raise StoreFull(f"no checkpoint could be made: {self._last_error}")
+        tasks = self._tasks if self._is_started else []
+        for task in tasks[-1:]:
+            task.join(timeout_s)
+        return bool(tasks)
+
+    # -- closing, and figures --------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Make running checkpoints give up, and wait for the one in the background."""
+        self._generations.closing.set()
+        for task in self._tasks:
+            task.join()
+
+    def stats(self) -> dict[str, Any]:
+        """Return the figures about checkpoints, for Store.stats()."""
+        return {
+            "count": self._count,
+            "running": self._generations.is_held(),
+            "last_ms": self.last_ms,
+            "last_error": self._last_error,
+            "failures": self._failures,
+            "pause_s": self._pause_s,
+        }

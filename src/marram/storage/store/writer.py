@@ -1,0 +1,373 @@
+"""The only way to change a store: write() admits a batch, numbers it, and applies it to the map.
+
+All of a write happens in one step under the store's lock, in this order:
+
+    1. admit    is the store open and writable, and within its memory limit?
+    2. prepare  the engine reads what it needs; memory and room in the log are reserved
+    3. number   the batch gets the next sequence number, and joins the open commit group
+    4. apply    its keys are marked as uncommitted, and the engine changes the map
+    5. clean up keys are evicted or expired, by further writes
+
+Rule refuse-before-apply: only steps 1 and 2 may fail, and then nothing has changed. Half a batch
+cannot be undone, so an error in step 3 or 4 stops the store.
+
+The batch is not durable when write() returns: the caller waits for its sequence number
+(group_commit.py). As a short cut, a batch that needs no sync is stored in the log's mapped memory
+before step 4, and is committed at once.
+
+Between begin_unit() and end_unit(), as in MULTI or a script, each batch is applied at once, but all
+share one sequence number and are one batch in the log: a crash keeps all of them or none.
+
+Not here: the groups (positions.py), writing to the log (group_commit.py), the map (engines/).
+Threading: any thread. The methods take the store's lock themselves, unless they say otherwise.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Protocol
+
+from marram.compiled import state
+from marram.errors import ReadOnly, Reentered, StoreFull
+from marram.foundation.coding.batch import Batch, Put, Single, adds_data, clears, encoded, largest
+from marram.foundation.env.api import Env
+from marram.foundation.env.key_versions import KeyVersionWriter
+from marram.foundation.native.guard import Guard
+from marram.storage.engines.contract import SLICE_KEYS, SPACE_ERRORS, Engine, Pin
+from marram.storage.engines.engine import LARGE_BYTES
+from marram.storage.log.format import FRAME_HEADER_SIZE
+from marram.storage.log.tail import Frame
+from marram.storage.log.writer import LAST_RESERVE, RESERVE, LogWriter
+from marram.storage.store.eviction import Eviction
+from marram.storage.store.expiry import PAID_KEYS, Expiry
+from marram.storage.store.frames import batches_of, check_follows
+from marram.storage.store.group import Unit, check_size
+from marram.storage.store.group_commit import GroupCommit
+from marram.storage.store.invalidation import invalidate
+from marram.storage.store.key_usage import KeyUsage
+from marram.storage.store.memory import check_memory
+from marram.storage.store.positions import LogPositions
+
+# These are C constants when compiled: no look-up by name.
+_RESERVE, _LARGE_BYTES = RESERVE, LARGE_BYTES
+_DEADLINES_PER_SWEEP = PAID_KEYS // 2
+_IS_COMPILED = state() == "compiled"
+_DELETIONS = Batch(None, [])  # stands for any batch that adds no data
+
+_REENTERED = "the store cannot be changed in the middle of another change"
+
+
+class Checkpoints(Protocol):
+    """What writes need of checkpoints (checkpointer.py), which in turn need writes."""
+
+    def start_if_due(self) -> None:
+        """Start a checkpoint if one is due. Called without the lock, after the log has grown."""
+        ...
+
+    def make_room(self, error: OSError) -> bool:
+        """Try to free disk space after this error; return whether a retry is worth it."""
+        ...
+
+    def hold_back(self, adds: bool) -> bool:
+        """Block until the engine can take more writes; return whether it was behind."""
+        ...
+
+
+class Writer:
+    """Writes batches to one open store.
+
+    read_only: why writes are refused; "" if they are not. A primary's frames are still taken.
+    may_block: a write waits if the engine is behind. False on an event loop, which must not block.
+    usage: the eviction's record of used keys, for readers to update; None if there is none.
+    version_writer: invalidates the caches of processes that share the directory; None if none do.
+    dropped: snapshots that were released while the lock was taken; the next write unpins them.
+    """
+
+    __slots__ = (
+        "_checkpoints", "_env", "_has_log_grown", "_is_applying", "_is_behind",
+        "_is_limited", "_new_deadlines", "_probed_log", "_probed_until", "_unit", "dropped",
+        "engine", "eviction", "expiry", "group_commit", "lock", "may_block", "positions",
+        "read_only", "usage", "version_writer",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        env: Env,
+        engine: Engine,
+        group_commit: GroupCommit,
+        expiry: Expiry,
+        eviction: Eviction,
+        checkpoints: Checkpoints,
+    ) -> None:
+        self.group_commit: GroupCommit = group_commit
+        self.positions: LogPositions = group_commit.positions
+        self.lock: Guard = group_commit.lock
+        self.may_block: bool = True
+        self._checkpoints = checkpoints
+        self._env = env
+        # Guarded by the lock:
+        self.engine: Engine = engine
+        self.expiry: Expiry = expiry
+        self.eviction: Eviction = eviction
+        self.usage: KeyUsage | None = None
+        self.version_writer: KeyVersionWriter | None = None
+        self.read_only: str = ""
+        self._is_limited = False  # read-only, or with a memory limit: each write must be admitted
+        self._is_applying = False  # steps 2 to 4 are running
+        self._unit: Unit | None = None
+        self._new_deadlines = 0  # set by batches since expired keys were last deleted
+        self._probed_log: LogWriter | None = None  # there was memory for the batches of this log
+        self._probed_until = 0  # up to this offset
+        # Also used without the lock:
+        self.dropped: list[Pin] = []
+        self._is_behind = False  # the engine could not keep up when it was last asked
+        self._has_log_grown = False  # since look_ahead()
+
+    # -- writing ---------------------------------------------------------------------------------
+
+    def write(self, batch: Batch) -> int:
+        """Write one atomic batch; return the sequence number to wait for.
+
+        Raises StoreFull, StoreFailed, ReadOnly, Closed, Corruption, OSError: nothing was changed.
+        """
+        if self._is_behind and not self.lock.is_mine():
+            self.hold_back(adds=adds_data(batch))
+        self.lock.enter()  # not `with`, which costs a tenth of a put
+        try:
+            if self._needs_admission():
+                self.check_writable(batch)
+            if self.dropped:
+                self.release_dropped()
+            if self._is_applying:
+                raise Reentered(_REENTERED)
+            self._is_applying = True
+            try:
+                data = batch.data if isinstance(batch, Single) else encoded(batch)
+                if type(batch) is not Put:
+                    self._need_memory(self.engine.prepare(batch), batch)
+                end = self.group_commit.log.end + self.positions.open.size_bytes + len(data)
+                if end > self.group_commit.log.roomy_until or self.positions.in_flight is not None:
+                    self.reserve(len(data), batch)
+                sequence = self._number_and_apply(batch, data)
+            finally:
+                self._is_applying = False
+            if self._is_limited and self.eviction.planned:
+                self.eviction.carry_out(self)
+            if isinstance(batch, Single):
+                self._new_deadlines += batch.deadline_ms > 0
+            elif type(batch) is Batch:
+                for change in batch.changes:
+                    self._new_deadlines += change[4] > 0
+            if self._new_deadlines >= _DEADLINES_PER_SWEEP and self._unit is None:
+                self._sweep()
+        finally:
+            self.lock.leave()
+        if self._has_log_grown:
+            self.look_ahead()
+        return sequence
+
+    def _number_and_apply(self, batch: Batch, data: bytes) -> int:
+        """Steps 3 and 4, for a batch and its encoding; return its sequence number."""
+        try:
+            if self.version_writer is not None:
+                invalidate(self.version_writer, batch)
+            if self._unit is not None:
+                sequence = self.positions.append_part(self._unit, data)
+            elif (
+                self.may_block  # an event loop writes all batches of a turn as one frame
+                # No key is marked, so no reader may run between two changes of the batch.
+                and (_IS_COMPILED or isinstance(batch, Single))
+                and self.group_commit.write_through(data)
+            ):
+                self.engine.apply(batch, self.positions.last + 1)
+                self.positions.skip_stages(self.group_commit.log)
+                return self.positions.last
+            else:
+                sequence = self.positions.append(data)
+            self.positions.mark(batch, False)
+            self.engine.apply(batch, sequence)
+        except BaseException as error:  # the batch may be half numbered or half applied
+            self.group_commit.fail(error)
+            raise
+        return sequence
+
+    def _sweep(self) -> None:
+        """Delete two expired keys for each deadline that was set, so that they don't pile up."""
+        limit, self._new_deadlines = 2 * self._new_deadlines, 0
+        with suppress(StoreFull):  # the caller's batch is written, and must not seem to fail
+            self.expiry.delete_due(self, limit)
+
+    def delete_expired(self) -> None:
+        """Delete all keys that have expired by now, a slice at a time; before a checkpoint."""
+        if not self.may_block:  # an event loop does that all the time, or must not
+            return
+        now_ms, found = self.expiry.passed_ms(), 1
+        with suppress(StoreFull):
+            while found:
+                with self.lock:
+                    found = self.expiry.delete_due(self, SLICE_KEYS, now_ms)
+                self._env.pause()
+
+    def write_frame(self, frame: Frame) -> int:
+        """Write the batches of a primary's frame; return the sequence number to wait for.
+
+        They keep their epoch and time. If the frame has a history checksum, the caller has checked
+        that it continues this log. Raises ValueError if the frame is damaged, is not the next one,
+        or is of an epoch that has ended; StoreFull, Corruption, OSError. None of these changes
+        anything. Also raises StoreFailed, Closed.
+        """
+        batches = batches_of(frame, self.version_writer is not None or self.usage is not None)
+        self.hold_back()
+        with self.lock:
+            self.group_commit.check_open()
+            self.release_dropped()
+            check_follows(frame, self.positions.last, self.positions.newest_epoch)
+            # A replica has no memory limit of its own, unless the engine cannot flush.
+            if self._is_behind and self.engine.is_full():
+                raise StoreFull("the data in memory exceeds its limit, and cannot be flushed")
+            if self._is_applying:
+                raise Reentered(_REENTERED)
+            self._is_applying = True
+            try:
+                for batch in batches:
+                    self._need_memory(self.engine.prepare(batch), None)
+                self.reserve(len(frame.payload) + FRAME_HEADER_SIZE, largest(batches))
+                sequence = self._number_and_apply_frame(frame, batches)
+            finally:
+                self._is_applying = False
+        self.look_ahead()
+        return sequence
+
+    def _number_and_apply_frame(self, frame: Frame, batches: list[Batch]) -> int:
+        """Steps 3 and 4. All batches get the last one's number: no snapshot lies between them."""
+        try:
+            sequence = self.positions.append_frame(frame)
+            for batch in batches:
+                if self.version_writer is not None:
+                    invalidate(self.version_writer, batch)
+                self.positions.mark(batch, len(batches) > 1)
+                self.engine.apply(batch, sequence)
+                if self.usage is not None:
+                    self.eviction.note(batch)
+        except BaseException as error:
+            self.group_commit.fail(error)
+            raise
+        return sequence
+
+    def begin_unit(self, size_bytes: int, adds: bool = True, may_exceed: bool = False) -> None:
+        """Take the lock, and log what this thread writes until end_unit() as one batch.
+
+        size_bytes: about what the parts take in the log. adds: some part may add data.
+        may_exceed: admit the unit even above the memory limit. Raises what write() raises.
+        """
+        if self._is_behind:
+            self.hold_back(adds=adds)
+        try:
+            self.lock.enter()  # inside `try`: an interrupt may come right after it
+            if self._needs_admission():
+                self.check_writable(None)
+                if adds and not may_exceed:
+                    self.eviction.admit_unit(self)
+            self.reserve(size_bytes, None if adds else _DELETIONS)
+            self._unit = Unit()
+        except BaseException:
+            if self.lock.is_mine():
+                self.lock.release()
+            raise
+
+    def end_unit(self) -> int:
+        """End the unit and release the lock; return the number to wait for, 0 if it is empty."""
+        unit, self._unit = self._unit, None
+        try:
+            sequence = 0 if unit is None else self.positions.end_unit(unit)
+            if sequence and self._is_limited:
+                self.eviction.shrink(self)
+            return sequence
+        finally:
+            self.lock.leave()
+
+    # -- admitting and preparing: the caller has the lock ----------------------------------------
+
+    def refuse(self, reason: str) -> None:
+        """Refuse all writes for this reason; "" takes them again. Also applies new limits."""
+        self.read_only = reason
+        self.eviction.recount()
+        self.usage = self.eviction.usage
+        self._is_limited = bool(reason or self.usage or self.eviction.max_bytes)
+
+    def _needs_admission(self) -> bool:
+        if self._is_limited or self._is_behind:
+            return True
+        return self.group_commit.closed is not None or self.group_commit.failure is not None
+
+    def check_writable(self, batch: Batch | None) -> None:
+        """Raise Closed, Forked, StoreFailed, ReadOnly; StoreFull if the batch exceeds a limit."""
+        self.group_commit.check_open()
+        if self.read_only:
+            raise ReadOnly(self.read_only)
+        if batch is not None:
+            self.eviction.admit(self, batch, self._unit is not None)
+
+    def reserve(self, size_bytes: int, batch: Batch | None) -> None:
+        """Make sure of memory, and of room in the log, for one more batch of this size.
+
+        A batch that adds no data may use the log's reserve, so that a full disk can be emptied;
+        None stands for one that does add. Raises StoreFull, StoreFailed, InvalidArgument.
+        """
+        log, unit, in_flight = self.group_commit.log, self._unit, self.positions.in_flight
+        pending = self.positions.open.size_bytes + size_bytes
+        check_size(size_bytes if unit is None or unit.frame is None else pending)
+        if in_flight is not None:
+            pending += in_flight.size_bytes
+        if log is not self._probed_log or log.end + pending > self._probed_until:
+            # For the value, for its frame, and for the small batches until the next probe.
+            self._need_memory(2 * size_bytes + _LARGE_BYTES, batch)
+            self._probed_log, self._probed_until = log, log.end + pending + _LARGE_BYTES
+        spare = _RESERVE
+        while True:
+            try:
+                self._has_log_grown = log.reserve(pending, spare) or self._has_log_grown
+                log.roomy_until = min(log.roomy_until, self._probed_until)
+                return
+            except OSError as error:
+                if error.errno not in SPACE_ERRORS:
+                    self.group_commit.fail(error)
+                    self.group_commit.check_not_failed()
+                if self._checkpoints.make_room(error):
+                    continue
+                if spare < _RESERVE or batch is None or adds_data(batch):
+                    why = f"no room for {size_bytes} bytes in the log: {error}"
+                    raise StoreFull(why) from error
+                spare = 0 if clears(batch) else LAST_RESERVE
+
+    def _need_memory(self, size_bytes: int, batch: Batch | None) -> None:
+        """Raise OutOfMemory if a large allocation would fail. reserve() covers the small ones."""
+        if size_bytes >= _LARGE_BYTES:
+            check_memory(self._env.has_memory, self.engine, batch, size_bytes)
+
+    def release_dropped(self) -> None:
+        """Unpin the snapshots that were released while the lock was taken."""
+        while self.dropped:
+            self.engine.release(self.dropped.pop())
+
+    # -- keeping pace with checkpoints: without the lock -----------------------------------------
+
+    def look_ahead(self) -> None:
+        """If the log has grown, start a checkpoint that is due, and see if the engine keeps up.
+
+        A write that is part of a longer section under the lock leaves this to the wait after it.
+        """
+        if self._has_log_grown and not self.lock.is_mine():
+            self._has_log_grown = False
+            self._checkpoints.start_if_due()
+            self._is_behind = self.engine.throttle() > 0.0
+
+    def hold_back(self, *, adds: bool = True) -> None:
+        """If the engine is behind, slow the caller down, or block it until the engine catches up.
+
+        Raises StoreFull if the engine cannot flush, and the write `adds` data.
+        """
+        if self._is_behind and self.may_block:
+            self._is_behind = self._checkpoints.hold_back(adds)
+        elif self._is_behind:
+            self._is_behind = self.engine.throttle() > 0.0
