@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 import marram
 from marram.api.client import calls
 from marram.api.client.foreign.etcd import LACKS
-from marram.api.client.foreign.etcd_link import refusal
+from marram.api.client.foreign.etcd_channels import refusal
 from marram.api.client.foreign.keys import Changes
 from marram.api.client.foreign.url import parse_place
 from marram.foundation.env.posix import PosixEnv
@@ -380,7 +380,7 @@ def test_a_handle_is_not_for_a_forked_child_and_pickles_to_its_url(db, monkeypat
 
 def test_without_grpc_the_error_says_what_to_install(monkeypatch):
     monkeypatch.setitem(sys.modules, "grpc", None)
-    for name in ("etcd", "etcd_link"):
+    for name in ("etcd", "etcd_channels"):
         monkeypatch.delitem(sys.modules, f"marram.api.client.foreign.{name}")
     with pytest.raises(marram.Unsupported, match=r'grpc: pip install "marram\[grpc\]"'):
         marram.connect("etcd://127.0.0.1")

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import marram
-from marram.api.client.pool import Asked, Pool
-from marram.api.client.shared_connection import Line, LoneStream
+from marram.api.client.pool import DedicatedSocket, Pool
+from marram.api.client.shared_connection import DedicatedStream, SharedConnection
 from marram.storage.store.feed import Feed
 from marram.storage.store.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, opened
@@ -154,11 +154,13 @@ def test_what_a_signal_handler_interrupts_is_told_later(tmp_path, monkeypatch):
         assert next(watch).key == b"k"
 
 
-@pytest.mark.parametrize("where", ["lone", "answer"])
+@pytest.mark.parametrize("where", ["dedicated", "receive"])
 @pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
-def test_what_is_interrupted_while_it_asks_is_asked_anew(face, where, tmp_path, monkeypatch):
+def test_what_is_interrupted_while_it_asks_is_asked_again(face, where, tmp_path, monkeypatch):
     # Once: it waited for the answer to a question that it had never sent.
-    link, lone = (Pool, Asked) if face == "RemoteDB" else (Line, LoneStream)
+    transport, connection = (
+        (Pool, DedicatedSocket) if face == "RemoteDB" else (SharedConnection, DedicatedStream)
+    )
 
     async def interrupted(*_: Any) -> None:
         raise InterruptedError
@@ -172,7 +174,7 @@ def test_what_is_interrupted_while_it_asks_is_asked_anew(face, where, tmp_path, 
             watch = db._thing.watch(after=position)
             step = lambda: db._loop.run(awaited(watch.__anext__()))  # noqa: E731
         with monkeypatch.context() as patch, pytest.raises(InterruptedError):
-            patch.setattr(link if where == "lone" else lone, where, interrupted)
+            patch.setattr(transport if where == "dedicated" else connection, where, interrupted)
             step()
         assert step().key == b"k"
 

@@ -26,16 +26,16 @@ from marram.api.client.feeds import places_of
 from marram.api.client.foreign import is_foreign
 from marram.api.client.near_cache import Unknown
 from marram.api.client.pool import Pool
-from marram.api.client.router import Held, Links
+from marram.api.client.router import Router, SnapshotConnection
 from marram.api.client.shards import only
-from marram.api.client.shared_connection import Line
+from marram.api.client.shared_connection import SharedConnection
 from marram.api.client.url import Target, parse_url
 from marram.api.client.views import (
     AsyncRemoteBatch,
     AsyncRemoteSnapshot,
     AsyncRemoteTransaction,
     ScannedChunks,
-    held_by,
+    snapshot_of,
 )
 from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
@@ -67,28 +67,31 @@ def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncR
     target = parse_url(url)
 
     async def connected() -> AsyncRemoteDB:
-        db = over_lines(target, timeout_s)
+        db = async_handle(target, timeout_s)
         await db.ping()
         return db
 
     return Opening(connected)
 
 
-def over_lines(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
+def async_handle(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
     """A handle for the running loop, which connects when it is used."""
-    links = Links(target, timeout_s, Line)
-    return AsyncRemoteDB(links, target.keyspace)
+    router = Router(target, timeout_s, SharedConnection)
+    return AsyncRemoteDB(router, target.keyspace)
+
+
+over_lines = async_handle  # the name that shared/opening.py imports
 
 
 class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
     """A server's store, or one of its sixteen keyspaces, on an event loop."""
 
-    __slots__ = ("_home", "_links")
+    __slots__ = ("_home", "_router")
 
-    def __init__(self, links: Links, keyspace: int) -> None:
+    def __init__(self, router: Router, keyspace: int) -> None:
         """Use marram.connect_async()."""
-        self._links = links
-        self._home = links.link(links.groups.home, keyspace)
+        self._router = router
+        self._home = router.transport(router.groups.home, keyspace)
 
     @property
     def target(self) -> Target:
@@ -103,7 +106,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
     @property
     def timeout_s(self) -> float | None:
         """The longest silence to bear, seconds; None for any."""
-        return self._links.timeout_s
+        return self._router.timeout_s
 
     # -- points ----------------------------------------------------------------------------------
 
@@ -192,7 +195,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
     async def popitem(self) -> Pair:
         """Remove and return the first pair in key order. Raises NotFound where there is none."""
         while True:
-            found = await self._links.everywhere(calls.first_key(), self._home)
+            found = await self._router.everywhere(calls.first_key(), self._home)
             keys = [key for key in found if key is not None]
             if not keys:
                 raise NotFound("the keyspace is empty")
@@ -218,7 +221,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
         Those of some groups may be set, then, when it raises.
         """
-        pairs = calls.pairs_of(items, ttl, are_apart=self._links.groups.slots is not None)
+        pairs = calls.pairs_of(items, ttl, are_apart=self._router.groups.slots is not None)
 
         async def put(part: list[int]) -> None:
             chosen = pairs if len(part) == len(pairs) else [pairs[index] for index in part]
@@ -229,7 +232,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
                 for key, value in chosen:
                     batch.put(key, value, ttl)
 
-        await self._links.by_group([key for key, _ in pairs], self._home, put)
+        await self._router.by_group([key for key, _ in pairs], self._home, put)
 
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
@@ -242,7 +245,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         found: list[bytes | None] = [None] * len(wanted)
         if at_least is not None:
             await self.read(calls.ping(), at_least)
-            self._links.groups.check_position(at_least)  # it may only know since then
+            self._router.groups.check_position(at_least)  # it may only know since then
 
         async def get(part: list[int]) -> None:
             chosen = wanted if len(part) == len(wanted) else [wanted[index] for index in part]
@@ -253,28 +256,28 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
             for index, value in zip(part, values, strict=True):
                 found[index] = value
 
-        await self._links.by_group(wanted, self._home, get)
+        await self._router.by_group(wanted, self._home, get)
         return found
 
     async def count(self) -> int:
         """How many keys there are."""
-        return sum(await self._links.everywhere(calls.count(), self._home))
+        return sum(await self._router.everywhere(calls.count(), self._home))
 
     async def clear(self) -> None:
         """Remove every key of this keyspace, in one step; or in one for each group."""
-        await self._links.everywhere(calls.clear(), self._home)
+        await self._router.everywhere(calls.clear(), self._home)
 
     def batch(self, *, acks: int | Acks = 0) -> AsyncBatch:
         """`async with db.batch() as b`: its puts and deletes become one atomic batch."""
-        return AsyncRemoteBatch(self._links, self._home, acks)
+        return AsyncRemoteBatch(self._router, self._home, acks)
 
     def snapshot(self, *, at_least: Position | None = None) -> Opening[AsyncSnapshot]:
         """`async with db.snapshot() as s`: a read view of the state now."""
 
-        async def held() -> AsyncSnapshot:
-            return AsyncRemoteSnapshot(await self._hold(at_least))
+        async def opened() -> AsyncSnapshot:
+            return AsyncRemoteSnapshot(await self._open_snapshots(at_least))
 
-        return Opening(held)
+        return Opening(opened)
 
     def source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
@@ -282,19 +285,19 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         """What a watch() reads."""
         prefix = to_bytes(prefix, "prefix")
         places = places_of(after)
-        return AsyncRemoteSource(self._links, self._home, prefix, places, copies=copies)
+        return AsyncRemoteSource(self._router, self._home, prefix, places, copies=copies)
 
     def transaction(self, *, acks: int | Acks = 0) -> Opening[AsyncTransaction]:
         """`async with db.transaction() as t`; raises Conflict at its end where it lost a race."""
 
-        async def held() -> AsyncTransaction:
-            return AsyncRemoteTransaction(await self._hold(None), acks)
+        async def opened() -> AsyncTransaction:
+            return AsyncRemoteTransaction(await self._open_snapshots(None), acks)
 
-        return Opening(held)
+        return Opening(opened)
 
     def keyspace(self, number: int) -> AsyncRemoteDB:
         """Another of the server's sixteen keyspaces; it shares this handle's life."""
-        return AsyncRemoteDB(self._links, check_keyspace(number))
+        return AsyncRemoteDB(self._router, check_keyspace(number))
 
     # -- the server ------------------------------------------------------------------------------
 
@@ -326,7 +329,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
     async def checkpoint(self) -> None:
         """Have the server write its state to a new generation; returns when that is done."""
-        await self._links.everywhere(calls.checkpoint(), self._home)
+        await self._router.everywhere(calls.checkpoint(), self._home)
 
     async def compact(self, start: bytes | None = None, stop: bytes | None = None) -> None:
         """Have the server take out of its tables what is of no use any more (engine "lsm").
@@ -335,32 +338,32 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         A server with the memory engine makes a checkpoint. Raises ServerError: compactions are
         paused there, or another was asked for and runs.
         """
-        await self._links.everywhere(calls.compact(start, stop), self._home)
+        await self._router.everywhere(calls.compact(start, stop), self._home)
 
     async def backup(self, name: str) -> Position:
         """Have the server copy its store to a new directory of that name, below its backup_dir.
 
         Returns the position the copy holds. Raises ServerError: backups are off there.
         """
-        only(await self._links.everywhere(calls.ping(), self._home))
+        only(await self._router.everywhere(calls.ping(), self._home))
         return await self.call(calls.backup(name))
 
     async def verify(self) -> Report:
         """Have the server read every byte of its files and check it."""
-        only(await self._links.everywhere(calls.ping(), self._home))
+        only(await self._router.everywhere(calls.ping(), self._home))
         return await self.call(calls.verify())
 
     async def sync(self) -> None:
         """Make everything written so far durable, whatever the server's durability."""
-        await self._links.everywhere(calls.sync(), self._home)
+        await self._router.everywhere(calls.sync(), self._home)
 
     async def stats(self) -> dict[str, Any]:
         """Figures about the server's store, nested, with units in the names."""
-        return only(await self._links.everywhere(calls.stats(), self._home))
+        return only(await self._router.everywhere(calls.stats(), self._home))
 
     async def close(self) -> None:
         """Close the connections; idempotent."""
-        await self._links.close()
+        await self._router.close()
 
     async def __aenter__(self) -> Self:
         self._home.check()
@@ -379,17 +382,17 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
     def call(self, call: Call[T]) -> Coroutine[Any, Any, T]:
         """Run one call (calls.py), as links.py says; in a group where its leader is."""
-        return self._links.run(call, self._home)
+        return self._router.run(call, self._home)
 
     def again(self, call: Call[T], error: Error) -> Coroutine[Any, Any, T]:
         """call(), after a first try that raised ConnectionLost or Elsewhere."""
-        return self._links.again(call, self._home, error)
+        return self._router.again(call, self._home, error)
 
     async def each(
         self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
     ) -> list[Reply]:
         """The replies to a command for each key, as Links.each()."""
-        return await self._links.each(keys, self._home, command)
+        return await self._router.each(keys, self._home, command)
 
     async def by_group(
         self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
@@ -399,26 +402,26 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         async def run(part: list[int]) -> None:
             await self.call(call_of(part))
 
-        await self._links.by_group(keys, self._home, run)
+        await self._router.by_group(keys, self._home, run)
 
     async def everywhere(self, call: Call[T]) -> list[T]:
         """What each group answers."""
-        return await self._links.everywhere(call, self._home)
+        return await self._router.everywhere(call, self._home)
 
     async def read(self, call: Call[T], at_least: Position | None) -> T:
         """Run a read of a state that holds a position, if one is given. Raises Behind."""
         if at_least is None:
             return await self.call(call)
-        self._links.groups.check_position(at_least)
+        self._router.groups.check_position(at_least)
         with suppress(Behind):  # other tasks wait for this: what may take long is asked aside
             return await self.call(reached(call, at_least, 1))
-        return await self._home.run_aside(reached(call, at_least, wait_ms_of(self.timeout_s)))
+        return await self._home.run_alone(reached(call, at_least, wait_ms_of(self.timeout_s)))
 
     def _chunks(self, wanted: Wanted, at_least: Position | None) -> ScannedChunks:
-        return ScannedChunks(Slices(*wanted), partial(self._hold, at_least))
+        return ScannedChunks(Slices(*wanted), partial(self._open_snapshots, at_least))
 
-    async def _hold(self, at_least: Position | None) -> list[Held]:
+    async def _open_snapshots(self, at_least: Position | None) -> list[SnapshotConnection]:
         """A snapshot of each group. Raises Behind."""
         if at_least is not None:
             await self.read(calls.ping(), at_least)
-        return await self._links.whole(self._home, held_by)
+        return await self._router.whole(self._home, snapshot_of)

@@ -87,7 +87,7 @@ class Connection:
         "_target",
         "address",
         "forks",
-        "seat",
+        "permit",
         "timeout_s",
         "told",
         "versions",
@@ -105,7 +105,7 @@ class Connection:
         self.address: str = target.address
         self.timeout_s: float | None = timeout_s
         self.forks: int = forks  # of the pool, when this was made (pools.py N3)
-        self.seat: Any = None  # while it is in use
+        self.permit: Any = None  # while it is in use
         self.versions: tuple[int, int] | None = None  # the pool's, when this was made
         self._socket = _connected(target, timeout_s)
         self._poll = select.poll()

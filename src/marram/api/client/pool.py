@@ -36,7 +36,7 @@ from marram.foundation.coding.slots import Slots
 T = TypeVar("T")
 
 
-class _Seat:
+class _Permit:
     """The right to use a connection. Whoever loses it, by an exception too, has given it back."""
 
     __slots__ = ("_forks", "_pool")
@@ -48,7 +48,7 @@ class _Seat:
     def __del__(self) -> None:
         pool = self._pool()
         if pool is not None and pool.forks == self._forks:  # else it was the parent's
-            pool.free(_Seat(self._pool, self._forks))
+            pool.free(_Permit(self._pool, self._forks))
 
 
 class Pool:
@@ -86,13 +86,13 @@ class Pool:
 
     def _set_up(self) -> None:
         """Have `size` free seats, and nobody's lone connections."""
-        self.seats: SimpleQueue[_Seat] = SimpleQueue()
-        self.waiting: deque[SimpleQueue[_Seat]] = deque()
+        self.permits: SimpleQueue[_Permit] = SimpleQueue()
+        self.waiting: deque[SimpleQueue[_Permit]] = deque()
         """Who waits for a seat in turn, the longest first, each with a queue of its own."""
         pool = weakref.ref(self)
         for _ in range(self.size):
-            self.seats.put(_Seat(pool, self.forks))
-        self.lones: set[Connection] = set()
+            self.permits.put(_Permit(pool, self.forks))
+        self.dedicated_connections: set[Connection] = set()
 
     def take(self, *, writes: bool, fresh: bool) -> tuple[Connection, bool]:
         """A connection for one call, and whether it was used before. give() or drop() it.
@@ -101,41 +101,41 @@ class Pool:
         Raises ConnectionLost: no server, or all are in use for longer than the time limit; Closed.
         """
         try:
-            seat = self.seats.get_nowait()
+            permit = self.permits.get_nowait()
         except Empty:
-            seat = self._wait()
+            permit = self._wait()
         try:
             if self.closed:  # which has woken whoever waited
                 self.check()
             # A Unix socket tells when it is written to (Unsent): that saves a look before.
             idle = None if fresh else self._pop(quiet=writes and self.route.target.way is None)
             if idle is not None:
-                idle.seat = seat
+                idle.permit = permit
                 return idle, True
             target = self.target
             made = self._met(Connection(target, self.timeout_s, self.forks))
-            made.seat = seat
+            made.permit = permit
         except BaseException:
-            del seat  # which whoever keeps the error would keep, too
+            del permit  # which whoever keeps the error would keep, too
             raise
         return made, False
 
     def give(self, connection: Connection) -> None:
         """Take back a connection that is in order."""
-        seat, connection.seat = connection.seat, None
+        permit, connection.permit = connection.permit, None
         self.adopt(connection)
-        self.free(seat)
+        self.free(permit)
 
-    def free(self, seat: Any) -> None:
+    def free(self, permit: Any) -> None:
         """Somebody else may have the seat: who waits in turn, before anybody who comes now."""
-        self.seats.put(seat)
+        self.permits.put(permit)
         if self.waiting:
             self._hand_out()
 
     def drop(self, connection: Connection) -> None:
         """Take back a connection that is not in order."""
         connection.close()
-        connection.seat = None
+        connection.permit = None
 
     def lend(self) -> tuple[Connection, bool]:
         """A connection for as long as its owner likes, and whether it was used before.
@@ -172,14 +172,14 @@ class Pool:
         self._set_up()
         self._close_idle()
 
-    # -- links.Link --------------------------------------------------------------------------------
+    # -- links.Transport --------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """As links.Link says."""
+        """As links.Transport says."""
         if self.closed:
             raise Closed("the connection was closed")
 
-    def ask_now(self, call: Call[T], *, fresh: bool = False) -> T:
+    def run_blocking(self, call: Call[T], *, fresh: bool = False) -> T:
         """run(), for a thread. fresh: on a new connection."""
         # HOT: no coroutine, and few functions: between two calls the processor has forgotten them.
         connection, was_used = self.take(writes=call.writes, fresh=fresh)
@@ -200,18 +200,18 @@ class Pool:
         else:
             self.give(connection)
             return answer_of(call, replies)
-        return self.ask_now(call, fresh=True)
+        return self.run_blocking(call, fresh=True)
 
     async def run(self, call: Call[T]) -> T:
-        """As links.Link says."""
-        return self.ask_now(call)
+        """As links.Transport says."""
+        return self.run_blocking(call)
 
-    async def run_aside(self, call: Call[T]) -> T:
-        """As links.Link says: each call has its connection in any case."""
+    async def run_alone(self, call: Call[T]) -> T:
+        """As links.Transport says: each call has its connection in any case."""
         return await self.run(call)
 
-    async def hold(self) -> PoolSnapshot:
-        """As links.Link says."""
+    async def open_snapshot(self) -> PoolSnapshot:
+        """As links.Transport says."""
         while True:
             snapshot = PoolSnapshot(self)
             try:
@@ -222,26 +222,28 @@ class Pool:
             else:
                 return snapshot
 
-    async def lone(self) -> Asked:
-        """As links.Link says."""
+    async def dedicated(self) -> DedicatedSocket:
+        """As links.Transport says."""
         self.check()
         made = Connection(self.target, self.timeout_s, self.forks)
         self.groups.learn(made.told, self.route)
-        asked = Asked(self, made)
+        dedicated = DedicatedSocket(self, made)
         self.check()  # close() may have come before it could see this one
-        return asked
+        return dedicated
 
-    async def answering(self, lones: Sequence[Asked]) -> Sequence[Asked]:
-        """As links.Link says; one that is silent for too long is among them, and says so."""
+    async def wait_for_replies(
+        self, connections: Sequence[DedicatedSocket]
+    ) -> Sequence[DedicatedSocket]:
+        """As links.Transport says; one that is silent for too long is among them, and says so."""
         poll, found = select.poll(), {}
-        for lone in lones:
-            found[lone.connection.fileno()] = lone
-            poll.register(lone.connection, select.POLLIN)
+        for each in connections:
+            found[each.connection.fileno()] = each
+            poll.register(each.connection, select.POLLIN)
         ready = poll.poll(None if self.timeout_s is None else self.timeout_s * 1000)
-        return [found[fileno] for fileno, _ in ready] or lones[:1]
+        return [found[fileno] for fileno, _ in ready] or connections[:1]
 
-    async def ask(self, target: Target) -> None:
-        """As links.Link says."""
+    async def discover(self, target: Target) -> None:
+        """As links.Transport says."""
         connection = Connection(target, self.timeout_s, leads=False)
         connection.close()
         self.groups.learn(connection.told)
@@ -249,14 +251,14 @@ class Pool:
     async def close(self) -> None:
         """Close the idle ones now, the others when they come back; idempotent.
 
-        Whoever waits for one is woken, and passes that on. So is who waits on one of lone().
+        Whoever waits for one is woken, and passes that on. So is who waits on one of each().
         """
         self.closed = True
         self.near = None
         self._close_idle()
-        for connection in list(self.lones):
+        for connection in list(self.dedicated_connections):
             connection.hang_up()
-        self.free(_Seat(weakref.ref(self), self.forks))
+        self.free(_Permit(weakref.ref(self), self.forks))
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -276,9 +278,9 @@ class Pool:
         near = self.near
         return None if near is None else near.versions.identity
 
-    def _wait(self) -> _Seat:
+    def _wait(self) -> _Permit:
         """A seat, in turn. Raises ConnectionLost: all are in use for longer than the time limit."""
-        own: SimpleQueue[_Seat] = SimpleQueue()
+        own: SimpleQueue[_Permit] = SimpleQueue()
         self.waiting.append(own)
         try:
             self._hand_out()
@@ -295,13 +297,13 @@ class Pool:
         """Give free seats to those who wait: after a seat came, and after somebody did."""
         while self.waiting:
             try:
-                seat = self.seats.get_nowait()
+                permit = self.permits.get_nowait()
             except Empty:
                 return
             try:
-                self.waiting.popleft().put(seat)
+                self.waiting.popleft().put(permit)
             except IndexError:  # another thread was quicker
-                self.seats.put(seat)
+                self.permits.put(permit)
 
     def _close_idle(self) -> None:
         while (connection := self._pop()) is not None:
@@ -322,8 +324,8 @@ class Pool:
             connection.close()
 
 
-class Asked:
-    """A connection that is asked now and read later: links.Lone."""
+class DedicatedSocket:
+    """A connection that is asked now and read later: links.DedicatedConnection."""
 
     __slots__ = ("_call", "_pool", "connection")
 
@@ -331,33 +333,33 @@ class Asked:
         self._pool = pool
         self.connection: Connection = connection
         self._call: Call[Any] = calls.ping()
-        pool.lones.add(connection)
+        pool.dedicated_connections.add(connection)
 
-    def ask(self, call: Call[Any]) -> None:
-        """As links.Lone says; Forked: it belongs to the parent process."""
+    def send(self, call: Call[Any]) -> None:
+        """As links.DedicatedConnection says; Forked: it belongs to the parent process."""
         self._pool.check_owner(self.connection)
         self._call = call
         self.connection.send(request_of(call))
 
-    async def answer(self) -> Any:
-        """As links.Lone says."""
+    async def receive(self) -> Any:
+        """As links.DedicatedConnection says."""
         call = self._call
         return answer_of(call, self.connection.exchange(b"", len(call.commands)))
 
     def hang_up(self) -> None:
-        """As links.Lone says."""
+        """As links.DedicatedConnection says."""
         self.connection.hang_up()
 
     def close(self) -> None:
-        """As links.Lone says."""
-        self._pool.lones.discard(self.connection)
+        """As links.DedicatedConnection says."""
+        self._pool.dedicated_connections.discard(self.connection)
         self.connection.close()
 
     def __del__(self) -> None:
         self.close()
 
 
-class Lent:
+class LeasedConnection:
     """A connection for one caller; it is closed with this, unless it was given back."""
 
     __slots__ = ("_connection", "_pool", "told", "was_used")
@@ -370,7 +372,7 @@ class Lent:
         self.told: ClusterView | None = self._connection.told
 
     async def run(self, call: Call[T]) -> T:
-        """As links.Held says; Forked: it belongs to the parent process."""
+        """As links.SnapshotConnection says; Forked: it belongs to the parent process."""
         connection = self.check()
         if not call.commands:
             return call.read([])
@@ -400,8 +402,8 @@ class Lent:
             connection.close()
 
 
-class PoolSnapshot(Lent):
-    """A snapshot of a group's keys, on a connection of its own: links.Held."""
+class PoolSnapshot(LeasedConnection):
+    """A snapshot of a group's keys, on a connection of its own: links.SnapshotConnection."""
 
     __slots__ = ("opened", "slots")
 
@@ -414,7 +416,7 @@ class PoolSnapshot(Lent):
         self.opened, self.slots = await self.run(call)
 
     async def end(self, call: Call[None]) -> None:
-        """As links.Held says; refused, the snapshot stays."""
+        """As links.SnapshotConnection says; refused, the snapshot stays."""
         try:
             await self.run(call)
         except Conflict:
@@ -423,7 +425,7 @@ class PoolSnapshot(Lent):
         self._give_back()
 
     async def close(self) -> None:
-        """As links.Held says."""
+        """As links.SnapshotConnection says."""
         connection = self._connection
         if connection is None:
             return

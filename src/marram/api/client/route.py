@@ -158,7 +158,7 @@ class Search:
         groups: Groups | None = None,
         key: bytes | None = None,
     ) -> None:
-        self.ask: Target | None = None
+        self.discover_at: Target | None = None
         self._route = route
         self._groups = groups
         self._key = key
@@ -175,12 +175,12 @@ class Search:
         if self._now_ns() > self._until_ns:
             return None
         if groups is not None:
-            self.ask = groups.whom_to_ask(route, error, is_lost=route.is_tried(self._tried))
-        if self.ask is None and not route.go_on(error):
+            self.discover_at = groups.whom_to_ask(route, error, is_lost=route.is_tried(self._tried))
+        if self.discover_at is None and not route.go_on(error):
             return None
-        following = (self.ask or route.target).address
+        following = (self.discover_at or route.target).address
         if following not in self._tried:
-            self._tried.update([following] if self.ask else [])
+            self._tried.update([following] if self.discover_at else [])
             return 0.0
         self._tried.clear()
         return _PAUSE_S

@@ -35,7 +35,7 @@ T = TypeVar("T")
 A = TypeVar("A", bound=Answer)
 
 
-class Held(Protocol):
+class SnapshotConnection(Protocol):
     """A snapshot of a group's keys, and its connection: the server's snapshots end with that.
 
     opened: as the server has it; slots: those that the group had. Dropped, it is closed.
@@ -61,14 +61,14 @@ class Held(Protocol):
         ...
 
 
-class Lone(Protocol):
+class DedicatedConnection(Protocol):
     """A connection for one caller, who asks on it and does other things until the answer comes."""
 
-    def ask(self, call: Call[Any]) -> None:
+    def send(self, call: Call[Any]) -> None:
         """Send a call, one at a time. Raises ConnectionLost."""
         ...
 
-    async def answer(self) -> Any:
+    async def receive(self) -> Any:
         """What the call that was sent gives. Raises ConnectionLost, and as the call."""
         ...
 
@@ -81,7 +81,7 @@ class Lone(Protocol):
         ...
 
 
-class Link(Protocol):
+class Transport(Protocol):
     """The connections to one group and keyspace: SELECT is a property of a connection.
 
     groups: hear what each new server says of them. timeout_s: the longest silence to bear. near:
@@ -108,23 +108,23 @@ class Link(Protocol):
         """Run a call at the group's leader (R1, R2). Raises ConnectionLost, Elsewhere."""
         ...
 
-    async def run_aside(self, call: Call[T]) -> T:
+    async def run_alone(self, call: Call[T]) -> T:
         """Run a call that may take long: others do not wait for it. Raises as run()."""
         ...
 
-    async def hold(self) -> Held:
+    async def open_snapshot(self) -> SnapshotConnection:
         """Open a snapshot. Raises as run()."""
         ...
 
-    async def lone(self) -> Lone:
+    async def dedicated(self) -> DedicatedConnection:
         """A connection to the leader for this caller, after one try. Raises as run()."""
         ...
 
-    async def answering(self, lones: Sequence[Any]) -> Sequence[Lone]:
-        """Those of some connections of lone(), of any group, that have an answer; waits for one."""
+    async def wait_for_replies(self, connections: Sequence[Any]) -> Sequence[DedicatedConnection]:
+        """Those of some connections of connection(), of any group, that have an answer; waits for one."""
         ...
 
-    async def ask(self, target: Target) -> None:
+    async def discover(self, target: Target) -> None:
         """Hear from a server which group has what. Raises ConnectionLost."""
         ...
 
@@ -133,37 +133,39 @@ class Link(Protocol):
         ...
 
 
-Make = Callable[[Groups, Route, int, float | None], Link]
+Make = Callable[[Groups, Route, int, float | None], Transport]
 
 
-class Links:
+class Router:
     """A link for each group and keyspace in use. make: a new one."""
 
-    __slots__ = ("_links", "_make", "groups", "timeout_s")
+    __slots__ = ("_make", "_transports", "groups", "timeout_s")
 
     def __init__(self, target: Target, timeout_s: float | None, make: Make) -> None:
         self.groups: Groups = Groups(target)
         self.timeout_s: float | None = timeout_s
         self._make = make
-        self._links: dict[tuple[Route, int], Link] = {}
+        self._transports: dict[tuple[Route, int], Transport] = {}
 
-    def link(self, route: Route, keyspace: int) -> Link:
+    def transport(self, route: Route, keyspace: int) -> Transport:
         """The link of a group and keyspace."""
-        link = self._links.get((route, keyspace))
-        if link is None:
+        transport = self._transports.get((route, keyspace))
+        if transport is None:
             # Of two threads that get here, both go on with the one that was first.
             made = self._make(self.groups, route, keyspace, self.timeout_s)
-            link = self._links.setdefault((route, keyspace), made)
-        return link
+            transport = self._transports.setdefault((route, keyspace), made)
+        return transport
+
+    link = transport  # the name that the shell uses
 
     async def close(self) -> None:
         """Close them all."""
-        for link in list(self._links.values()):
-            await link.close()
+        for transport in list(self._transports.values()):
+            await transport.close()
 
     # -- one group ---------------------------------------------------------------------------------
 
-    async def run(self, call: Call[T], home: Link) -> T:
+    async def run(self, call: Call[T], home: Transport) -> T:
         """Run a call where its key is, or at `home`; in a group, by its leader."""
         if not call.commands:
             return call.read([])
@@ -174,31 +176,31 @@ class Links:
         except LOST as error:
             return await self.again(call, home, error)
 
-    async def again(self, call: Call[T], home: Link, last: Error) -> T:
+    async def again(self, call: Call[T], home: Transport, last: Error) -> T:
         """run(), after a first try that raised ConnectionLost or Elsewhere."""
         search = Search(home.route, self.timeout_s, self.groups, call.key)
         while (pause_s := search.pause_s(last)) is not None:
             await pause(pause_s)
             try:
-                if search.ask is not None:
-                    await home.ask(search.ask)
+                if search.discover_at is not None:
+                    await home.discover(search.discover_at)
                 return await self._run(call, home)
             except LOST as error:
                 last = error
         raise last
 
-    async def _run(self, call: Call[T], home: Link) -> T:
+    async def _run(self, call: Call[T], home: Transport) -> T:
         groups = self.groups
         if groups.slots is None:
             return await home.run(call)
         home.check()
         groups.check_keyspace(home.keyspace)
-        return await self.link(groups.route_of(call.key), home.keyspace).run(call)
+        return await self.transport(groups.route_of(call.key), home.keyspace).run(call)
 
     # -- several -----------------------------------------------------------------------------------
 
     async def by_group(
-        self, keys: Sequence[bytes], home: Link, run: Callable[[list[int]], Awaitable[None]]
+        self, keys: Sequence[bytes], home: Transport, run: Callable[[list[int]], Awaitable[None]]
     ) -> None:
         """run() with the indexes of the keys that each group has.
 
@@ -216,11 +218,11 @@ class Links:
             parts = []
             for part in refused:
                 with suppress(*LOST):
-                    await home.ask(groups.route_of(keys[part[0]]).target)
+                    await home.discover(groups.route_of(keys[part[0]]).target)
                 parts += groups.split_again(keys, part)
 
     async def each(
-        self, keys: Sequence[bytes], home: Link, command: Callable[[int], Sequence[bytes]]
+        self, keys: Sequence[bytes], home: Transport, command: Callable[[int], Sequence[bytes]]
     ) -> list[Reply]:
         """The replies to a command for each key, by the group that has it; not atomic.
 
@@ -238,7 +240,7 @@ class Links:
     async def _each(
         self,
         keys: Sequence[bytes],
-        home: Link,
+        home: Transport,
         command: Callable[[int], Sequence[bytes]],
         wanted: list[int],
         replies: list[Reply],
@@ -262,7 +264,7 @@ class Links:
         commands = [command(index) for index in asked]
         left += await self.run(Call(commands, read, writes=True, key=keys[asked[0]]), home)
 
-    async def everywhere(self, call: Call[T], home: Link) -> list[T]:
+    async def everywhere(self, call: Call[T], home: Transport) -> list[T]:
         """What each group answers (groups.py G2)."""
         groups = self.groups
         if not groups.is_known:
@@ -270,9 +272,11 @@ class Links:
         if not groups.is_elected:
             return [await self.run(call, home)]
         asked = partly(call, is_elected=True)
-        return [part.value for part in await self.whole(home, lambda link: link.run(asked))]
+        return [
+            part.value for part in await self.whole(home, lambda transport: transport.run(asked))
+        ]
 
-    async def whole(self, home: Link, ask: Callable[[Link], Awaitable[A]]) -> list[A]:
+    async def whole(self, home: Transport, ask: Callable[[Transport], Awaitable[A]]) -> list[A]:
         """Ask each group, until the answers are of all slots. Raises ConnectionLost."""
         groups, patience = self.groups, Patience(self.timeout_s)
         while True:
@@ -281,7 +285,7 @@ class Links:
             found: list[A] = []
             for route in groups.routes:
                 try:
-                    found.append(await ask(self.link(route, home.keyspace)))
+                    found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
                     if not groups.is_elected:
                         raise
@@ -294,11 +298,11 @@ class Links:
                 patience.lost(not_whole())
                 for route in groups.routes:
                     with suppress(*LOST):
-                        await home.ask(route.target)
+                        await home.discover(route.target)
             await pause(PAUSE_S)
 
     async def _look_around(
-        self, home: Link, route: Route, error: ConnectionLost | Redirected
+        self, home: Transport, route: Route, error: ConnectionLost | Redirected
     ) -> None:
         """After an error of a group: go to another member, and hear what others know."""
         target = self.groups.whom_to_ask(route, error, is_lost=True)
@@ -306,7 +310,7 @@ class Links:
             route.go_on(error)
         if target is not None:
             with suppress(*LOST):
-                await home.ask(target)
+                await home.discover(target)
 
 
 def request_of(call: Call[T]) -> bytes:
@@ -331,3 +335,6 @@ def answer_of(call: Call[T], replies: list[Reply]) -> T:
 def in_doubt(error: ConnectionLost) -> OutcomeUnknown:
     """What a connection that broke during a write means to it (R1)."""
     return OutcomeUnknown(f"{error}; the write may or may not have happened")
+
+
+Links = Router  # the name that the shell imports

@@ -35,14 +35,14 @@ T = TypeVar("T")
 _SNAPSHOTS = 16  # a connection may have, by a server's defaults
 
 
-class Line:
+class SharedConnection:
     """The connection to one server and keyspace, made anew when it is gone.
 
     groups: hear what each new server says of them.
     """
 
     __slots__ = (
-        "_connecting", "_lones", "_more", "_stream", "closed", "groups", "keyspace", "near",
+        "_connecting", "_dedicated", "_more", "_stream", "closed", "groups", "keyspace", "near",
         "route", "timeout_s",
     )  # fmt: skip
 
@@ -57,7 +57,7 @@ class Line:
         self.near: NearCache | None = None
         self._stream: Stream | None = None
         self._more: list[Stream] = []  # for more snapshots than one connection may have
-        self._lones: WeakSet[Stream] = WeakSet()
+        self._dedicated: WeakSet[Stream] = WeakSet()
         self._connecting: asyncio.Task[Stream] | None = None
 
     @property
@@ -79,7 +79,7 @@ class Line:
         # Shielded: a caller that gives up must not take the connection from the others.
         return await asyncio.shield(self._connecting)
 
-    async def roomy(self) -> Stream:
+    async def _stream_for_snapshot(self) -> Stream:
         """A connection that may have one more snapshot, which is counted. Raises as stream()."""
         self._more = [stream for stream in self._more if not stream.closed]
         for stream in (await self.stream(), *self._more):
@@ -94,17 +94,17 @@ class Line:
         self._more.append(stream)
         return stream
 
-    # -- links.Link --------------------------------------------------------------------------------
+    # -- links.Transport --------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """As links.Link says."""
+        """As links.Transport says."""
         if self.closed:
             raise Closed("the connection was closed")
 
     async def run(self, call: Call[T]) -> T:
-        """As links.Link says."""
+        """As links.Transport says."""
         if call.patient:
-            return await self.run_aside(call)
+            return await self.run_alone(call)
         stream = await self.stream()
         was_used = stream.was_used
         try:
@@ -119,8 +119,8 @@ class Line:
             self.check()
         return await run_on(await self.stream(), call)
 
-    async def run_aside(self, call: Call[T]) -> T:
-        """As links.Link says."""
+    async def run_alone(self, call: Call[T]) -> T:
+        """As links.Transport says."""
         self.check()
         stream = await Stream.connect(self.target, None if call.patient else self.timeout_s)
         try:
@@ -129,10 +129,10 @@ class Line:
             stream.close()
             await stream.wait_closed()
 
-    async def hold(self) -> StreamSnapshot:
-        """As links.Link says."""
+    async def open_snapshot(self) -> StreamSnapshot:
+        """As links.Transport says."""
         while True:
-            stream = await self.roomy()
+            stream = await self._stream_for_snapshot()
             was_used = stream.was_used
             call = partly(calls.open_snapshot(), is_elected=stream.told is not None)
             opening = asyncio.ensure_future(run_on(stream, call))
@@ -151,32 +151,34 @@ class Line:
                 stream.snapshots -= 1
                 raise
 
-    async def lone(self) -> LoneStream:
-        """As links.Link says."""
+    async def dedicated(self) -> DedicatedStream:
+        """As links.Transport says."""
         self.check()
         stream = await Stream.connect(self.target, self.timeout_s)
         self.groups.learn(stream.told, self.route)
         if self.closed:
             stream.close()
         self.check()
-        self._lones.add(stream)
-        return LoneStream(stream)
+        self._dedicated.add(stream)
+        return DedicatedStream(stream)
 
-    async def answering(self, lones: Sequence[LoneStream]) -> Sequence[LoneStream]:
-        """As links.Link says."""
-        asked = [lone.asked for lone in lones]
-        await asyncio.wait(asked, return_when=asyncio.FIRST_COMPLETED)
-        return [lone for lone in lones if lone.asked.done()]
+    async def wait_for_replies(
+        self, connections: Sequence[DedicatedStream]
+    ) -> Sequence[DedicatedStream]:
+        """As links.Transport says."""
+        replies = [each.reply for each in connections]
+        await asyncio.wait(replies, return_when=asyncio.FIRST_COMPLETED)
+        return [each for each in connections if each.reply.done()]
 
-    async def ask(self, target: Target) -> None:
-        """As links.Link says."""
+    async def discover(self, target: Target) -> None:
+        """As links.Transport says."""
         stream = await Stream.connect(target, self.timeout_s, leads=False)
         stream.close()
         await stream.wait_closed()
         self.groups.learn(stream.told)
 
     async def close(self) -> None:
-        """As links.Link says."""
+        """As links.Transport says."""
         self.closed = True
         self.near = None
         connecting = self._connecting
@@ -184,7 +186,7 @@ class Line:
             connecting.cancel()
             with suppress(asyncio.CancelledError, ConnectionLost):
                 await connecting
-        for stream in (self._stream, *self._more, *self._lones):
+        for stream in (self._stream, *self._more, *self._dedicated):
             if stream is not None:
                 stream.close()
                 await stream.wait_closed()
@@ -213,7 +215,7 @@ def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
 
 
 class StreamSnapshot:
-    """A snapshot of a group's keys, on a connection that has others: links.Held."""
+    """A snapshot of a group's keys, on a connection that has others: links.SnapshotConnection."""
 
     __slots__ = ("_stream", "closed", "opened", "slots")
 
@@ -270,32 +272,32 @@ class StreamSnapshot:
         self._stream.post_soon(request_of(call), len(call.commands))
 
 
-class LoneStream:
-    """A connection for one task: links.Lone."""
+class DedicatedStream:
+    """A connection for one task: links.DedicatedConnection."""
 
-    __slots__ = ("_stream", "asked")
+    __slots__ = ("_stream", "reply")
 
-    asked: asyncio.Future[Any]
+    reply: asyncio.Future[Any]
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
 
-    def ask(self, call: Call[Any]) -> None:
-        """As links.Lone says."""
-        self.asked = asyncio.ensure_future(run_on(self._stream, call))
+    def send(self, call: Call[Any]) -> None:
+        """As links.DedicatedConnection says."""
+        self.reply = asyncio.ensure_future(run_on(self._stream, call))
         # Where nobody waits for it any more, an error is no reason for a complaint.
-        self.asked.add_done_callback(lambda asked: asked.cancelled() or asked.exception())
+        self.reply.add_done_callback(lambda reply: reply.cancelled() or reply.exception())
 
-    async def answer(self) -> Any:
-        """As links.Lone says."""
-        return await asyncio.shield(self.asked)
+    async def receive(self) -> Any:
+        """As links.DedicatedConnection says."""
+        return await asyncio.shield(self.reply)
 
     def hang_up(self) -> None:
-        """As links.Lone says."""
+        """As links.DedicatedConnection says."""
         self.close()
 
     def close(self) -> None:
-        """As links.Lone says."""
+        """As links.DedicatedConnection says."""
         self._stream.close()
 
     def __del__(self) -> None:

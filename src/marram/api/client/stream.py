@@ -28,7 +28,7 @@ from marram.foundation.protocol.replies import Push, Reply
 from marram.foundation.protocol.resp_client import ReplyParser
 
 
-class _Waiting:
+class _PendingReply:
     """A request whose replies are not all here."""
 
     __slots__ = ("future", "missing", "replies")
@@ -52,7 +52,7 @@ class Stream(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._parser = ReplyParser()
         self._transport: asyncio.Transport | None = None
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[_PendingReply] = deque()
         self._unsent: list[bytes] = []  # the requests of the last ones that wait
         self._flush_due = False
         self._writable: asyncio.Future[None] | None = None  # while the server takes nothing
@@ -182,7 +182,7 @@ class Stream(asyncio.Protocol):
         if not self._waiting:
             self._heard_at = self._loop.time()
             self._start_watch()
-        waiting = _Waiting(self._loop.create_future(), count)
+        waiting = _PendingReply(self._loop.create_future(), count)
         self._waiting.append(waiting)
         self._unsent.append(request)
         if not self._flush_due:

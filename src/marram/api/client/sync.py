@@ -25,7 +25,7 @@ from marram.api.client.elements import in_one_step
 from marram.api.client.foreign import is_foreign
 from marram.api.client.pool import Pool
 from marram.api.client.route import LOST
-from marram.api.client.router import Links
+from marram.api.client.router import Router
 from marram.api.client.url import Target, parse_url
 from marram.api.client.waiting import now
 from marram.api.client.watch import Waited
@@ -78,8 +78,8 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
 
         return RemoteDB(opened(to, timeout_s), max_connections)
     target = parse_url(to) if isinstance(to, str) else to
-    links = Links(target, timeout_s, partial(Pool, size=max_connections))
-    return RemoteDB(AsyncRemoteDB(links, target.keyspace), max_connections)
+    router = Router(target, timeout_s, partial(Pool, size=max_connections))
+    return RemoteDB(AsyncRemoteDB(router, target.keyspace), max_connections)
 
 
 class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
@@ -120,7 +120,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         if home is None or home.groups.slots is not None or not call.commands:
             return now(self._db.call(call))
         try:
-            return home.ask_now(call)  # as Links.run() does, without its coroutines
+            return home.run_blocking(call)  # as Links.run() does, without its coroutines
         except LOST as error:
             return now(self._own().again(call, error))
 

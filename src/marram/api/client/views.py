@@ -23,7 +23,7 @@ from marram.api.client.ack_levels import Acks, acked, checked_acks
 from marram.api.client.calls import Pair, Slices, Writes
 from marram.api.client.reads import Overlay, ReadsAndWrites
 from marram.api.client.route import LOST, Redirected
-from marram.api.client.router import Held, Link, Links
+from marram.api.client.router import Router, SnapshotConnection, Transport
 from marram.api.client.shards import (
     Merge,
     apart,
@@ -43,21 +43,23 @@ _TRIES: Final = 5
 """How often a scan begins, each time at whoever leads then."""
 
 
-async def held_by(link: Link) -> Held:
+async def snapshot_of(transport: Transport) -> SnapshotConnection:
     """A snapshot of a link's group."""
-    return await link.hold()
+    return await transport.open_snapshot()
 
 
 class ScannedChunks:
     """The chunks of a scan over all groups, at snapshots that last as long as the scan."""
 
-    __slots__ = ("_held", "_merge", "_open", "_ready", "_wanted")
+    __slots__ = ("_merge", "_open", "_ready", "_snapshots", "_wanted")
 
-    def __init__(self, wanted: Slices, open_: Callable[[], Awaitable[list[Held]]]) -> None:
+    def __init__(
+        self, wanted: Slices, open_: Callable[[], Awaitable[list[SnapshotConnection]]]
+    ) -> None:
         """open_: a snapshot of each group."""
         self._wanted = wanted
         self._open = open_
-        self._held: list[Held] = []
+        self._snapshots: list[SnapshotConnection] = []
         self._merge: Merge | None = None
         self._ready: deque[list[Pair]] = deque()
 
@@ -80,8 +82,8 @@ class ScannedChunks:
     async def _begin(self) -> Merge:
         """Open the snapshots, and take the first rows of each (V3)."""
         for left in reversed(range(_TRIES)):
-            self._held = await self._open()
-            merge = Merge(self._wanted, [held.slots for held in self._held])
+            self._snapshots = await self._open()
+            merge = Merge(self._wanted, [snapshot.slots for snapshot in self._snapshots])
             try:
                 await self._add(merge)
             except LOST:
@@ -95,16 +97,16 @@ class ScannedChunks:
 
     async def _add(self, merge: Merge) -> None:
         for part in merge.lacking:
-            slices, held = merge.slices[part], self._held[part]
-            merge.add(part, await held.run(slices.call(held.opened)))
+            slices, snapshot = merge.slices[part], self._snapshots[part]
+            merge.add(part, await snapshot.run(slices.call(snapshot.opened)))
             if slices.done:  # nothing stays open while the caller works on the last rows
                 with suppress(*LOST):
-                    await held.close()
+                    await snapshot.close()
 
     async def _close(self) -> None:
-        for held in self._held:
+        for snapshot in self._snapshots:
             with suppress(*LOST):
-                await held.close()
+                await snapshot.close()
 
 
 class RemoteChunks:
@@ -123,8 +125,8 @@ class RemoteChunks:
         slices = self._slices
         if slices.done:
             return None
-        held = await self._snapshot.holder([self._slot])
-        return slices.taken(await _of_snapshot(held.run(slices.call(held.opened))))
+        snapshot = await self._snapshot.connection_for([self._slot])
+        return slices.taken(await _of_snapshot(snapshot.run(slices.call(snapshot.opened))))
 
 
 class Overlaid:
@@ -172,11 +174,11 @@ async def _of_transaction(reading: Awaitable[T]) -> T:
 class AsyncRemoteBatch(AsyncBatch):
     """A batch that goes to the group that has its keys."""
 
-    __slots__ = ("_acks", "_has_ended", "_home", "_links", "_writes")
+    __slots__ = ("_acks", "_has_ended", "_home", "_router", "_writes")
 
-    def __init__(self, links: Links, home: Link, acks: int | Acks = 0) -> None:
+    def __init__(self, router: Router, home: Transport, acks: int | Acks = 0) -> None:
         """Use AsyncRemoteDB.batch()."""
-        self._links = links
+        self._router = router
         self._home = home
         self._acks = checked_acks(acks)
         self._writes = Writes()
@@ -194,58 +196,58 @@ class AsyncRemoteBatch(AsyncBatch):
         if not commits or not writes:
             return
         if writes.ranges:
-            held = await self._links.whole(self._home, held_by)
-            await AsyncRemoteTransaction(held, self._acks).commit_writes(writes)
+            snapshots = await self._router.whole(self._home, snapshot_of)
+            await AsyncRemoteTransaction(snapshots, self._acks).commit_writes(writes)
             return
         now_ms = (
-            await self._links.run(calls.time_ms(writes.first_key), self._home)
+            await self._router.run(calls.time_ms(writes.first_key), self._home)
             if writes.needs_time
             else 0
         )
-        await self._links.run(acked(writes.commit_if(now_ms), self._acks), self._home)
+        await self._router.run(acked(writes.commit_if(now_ms), self._acks), self._home)
 
 
 class AsyncRemoteSnapshot(AsyncSnapshot):
     """A snapshot that servers hold."""
 
-    __slots__ = ("_held",)
+    __slots__ = ("_snapshots",)
 
-    def __init__(self, held: list[Held]) -> None:
+    def __init__(self, snapshots: list[SnapshotConnection]) -> None:
         """Use AsyncRemoteDB.snapshot(). held: of each group."""
-        self._held = held
+        self._snapshots = snapshots
 
     @property
     def position(self) -> Position:
         """The position it shows."""
-        if len(self._held) > 1:
+        if len(self._snapshots) > 1:
             raise apart("positions")
-        position = self._held[0].opened.position
-        return position if self._held[0].slots == ALL_SLOTS else PartPosition(*position)
+        position = self._snapshots[0].opened.position
+        return position if self._snapshots[0].slots == ALL_SLOTS else PartPosition(*position)
 
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """The values of `keys` at the position, None for missing ones. Raises WrongType."""
         wanted = [to_bytes(key, "key") for key in keys]
-        held = await self.holder(map(slot_of, wanted))
-        return await _of_snapshot(held.run(calls.snapshot_get(held.opened, wanted)))
+        snapshot = await self.connection_for(map(slot_of, wanted))
+        return await _of_snapshot(snapshot.run(calls.snapshot_get(snapshot.opened, wanted)))
 
-    async def holder(self, slots: Iterable[int | None]) -> Held:
+    async def connection_for(self, slots: Iterable[int | None]) -> SnapshotConnection:
         """What reads these slots; None among them: of a range that may have many.
 
         Raises CrossSlot: they are not of the snapshot's group; InvalidArgument: it is closed.
         """
-        self._held[0].check()
-        if self._held[0].slots != ALL_SLOTS:
-            chosen = the_one(self._held, slots)
-            others = [held for held in self._held if held is not chosen]
-            self._held = [chosen]
-            for held in others:
-                await held.close()
-        return self._held[0]
+        self._snapshots[0].check()
+        if self._snapshots[0].slots != ALL_SLOTS:
+            chosen = the_one(self._snapshots, slots)
+            others = [snapshot for snapshot in self._snapshots if snapshot is not chosen]
+            self._snapshots = [chosen]
+            for snapshot in others:
+                await snapshot.close()
+        return self._snapshots[0]
 
     async def close(self) -> None:
         """Let the servers forget old versions; idempotent."""
-        for held in self._held:
-            await held.close()
+        for snapshot in self._snapshots:
+            await snapshot.close()
 
     async def _value(self, key: bytes) -> bytes | None:
         (value,) = await self.get_many([key])
@@ -260,10 +262,10 @@ class AsyncRemoteTransaction(AsyncTransaction):
 
     __slots__ = ("_acks", "_has_ended", "_log", "_snapshot")
 
-    def __init__(self, held: list[Held], acks: int | Acks = 0) -> None:
+    def __init__(self, snapshots: list[SnapshotConnection], acks: int | Acks = 0) -> None:
         """Use AsyncRemoteDB.transaction(). held: as AsyncRemoteSnapshot's."""
         self._acks = checked_acks(acks)
-        self._snapshot = AsyncRemoteSnapshot(held)
+        self._snapshot = AsyncRemoteSnapshot(snapshots)
         self._log = ReadsAndWrites(Writes())
         self._has_ended = False
 
@@ -289,11 +291,11 @@ class AsyncRemoteTransaction(AsyncTransaction):
             if not writes:
                 return
             deleted = [slot_of_range(b"", start, stop) for start, stop in writes.ranges]
-            held = await snapshot.holder([*deleted, slot_of(writes.first_key)])
-            now_ms = await held.run(calls.time_ms()) if writes.needs_time else 0
-            call = writes.commit_at(held.opened, keys, ranges, now_ms)
+            connection = await snapshot.connection_for([*deleted, slot_of(writes.first_key)])
+            now_ms = await connection.run(calls.time_ms()) if writes.needs_time else 0
+            call = writes.commit_at(connection.opened, keys, ranges, now_ms)
             try:
-                await held.end(acked(call, self._acks))
+                await connection.end(acked(call, self._acks))
             except Redirected as error:
                 raise Conflict(f"its keys are served elsewhere by now: {error}") from error
 

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.route import LOST, Route
-from marram.api.client.router import Link, Links, Lone
+from marram.api.client.router import DedicatedConnection, Router, Transport
 from marram.api.client.waiting import PAUSE_S, Patience, now, pause
 from marram.api.handles.aio_watch import AsyncSource
 from marram.errors import Error
@@ -25,17 +25,17 @@ class AsyncRemoteSource:
     """The servers' changes."""
 
     def __init__(
-        self, links: Links, home: Link, prefix: bytes, after: Places | None, *, copies: bool
+        self, router: Router, home: Transport, prefix: bytes, after: Places | None, *, copies: bool
     ) -> None:
-        self._links = links
+        self._router = router
         self._home = home
         self._is_now = after is None and not copies
         self._feeds = Feeds(
-            links.groups, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
+            router.groups, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
         )
         self._patience = Patience(home.timeout_s)
-        self._lones: dict[Route, Lone] = {}
-        self._asked: dict[Lone, Question] = {}
+        self._connections: dict[Route, DedicatedConnection] = {}
+        self._asked: dict[DedicatedConnection, Question] = {}
         self._is_open = True
         self._is_torn = False  # an interrupt came between asking and taking the answer
 
@@ -65,8 +65,8 @@ class AsyncRemoteSource:
     def close(self) -> None:
         """Close the connections, which ends a wait, too; idempotent."""
         self._is_open = False
-        for lone in list(self._lones.values()):
-            lone.hang_up()
+        for connection in list(self._connections.values()):
+            connection.hang_up()
 
     async def _go_on(self, wait_ms: int | None) -> None:
         """Ask what there is to ask, and take the first answers. Raises what ends the feed."""
@@ -77,12 +77,12 @@ class AsyncRemoteSource:
             await self._ask(question)
         if self._asked:
             self._is_torn = False  # whoever is interrupted here goes on waiting the next time
-            lones = await self._home.answering(list(self._asked))
+            connections = await self._home.wait_for_replies(list(self._asked))
             self._is_torn = True
-            for lone in lones:
-                question = self._asked.pop(lone)
+            for connection in connections:
+                question = self._asked.pop(connection)
                 try:
-                    found = await lone.answer()
+                    found = await connection.receive()
                 except Error as error:
                     await self._failed(question, error)
                 else:
@@ -91,25 +91,25 @@ class AsyncRemoteSource:
 
     def _ask_anew(self) -> None:
         """Forget all that was asked, and the connections that it was asked on."""
-        for route in list(self._lones):
+        for route in list(self._connections):
             self._let_go(route)
         self._feeds.forget()
 
     async def _ask(self, question: Question) -> None:
         """Send a question, on a new connection if the group's still has to answer another one."""
         route = question.route
-        if self._lones.get(route) in self._asked:
+        if self._connections.get(route) in self._asked:
             self._let_go(route)
         try:
-            if route not in self._lones:
-                link = self._links.link(route, self._home.keyspace)
-                self._lones[route] = await link.lone()
-            lone = self._lones[route]
-            lone.ask(question.call)
+            if route not in self._connections:
+                transport = self._router.transport(route, self._home.keyspace)
+                self._connections[route] = await transport.dedicated()
+            connection = self._connections[route]
+            connection.send(question.call)
         except Error as error:
             await self._failed(question, error)
         else:
-            self._asked[lone] = question
+            self._asked[connection] = question
 
     async def _failed(self, question: Question, error: Error) -> None:
         self._let_go(question.route)
@@ -119,10 +119,10 @@ class AsyncRemoteSource:
                 await pause(PAUSE_S)
 
     def _let_go(self, route: Route) -> None:
-        lone = self._lones.pop(route, None)
-        if lone is not None:
-            self._asked.pop(lone, None)
-            lone.close()
+        connection = self._connections.pop(route, None)
+        if connection is not None:
+            self._asked.pop(connection, None)
+            connection.close()
 
 
 class Begun(AsyncSource, Protocol):

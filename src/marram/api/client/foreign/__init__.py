@@ -8,7 +8,7 @@ marram's own. Nothing here is imported before a URL names the engine.
     keys.py         the keys below the prefix, and what a batch comes to
     aio.py          each method, written once; views.py: batch, snapshot, transaction
     watch.py        changes as they are committed
-    etcd.py         the engine: etcd's v3 API; etcd_link.py: its connections and errors
+    etcd.py         the engine: etcd's v3 API; etcd_channels.py: its connections and errors
 
 Another engine is another file beside etcd.py, and a row in ENGINES.
 

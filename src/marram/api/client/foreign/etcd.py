@@ -1,6 +1,6 @@
 r"""etcd as an engine, by its v3 API: Range, Txn, Watch and leases.
 
-Owns what marram asks of etcd, and what etcd cannot do; not connections nor errors (etcd_link.py).
+Owns what marram asks of etcd, and what etcd cannot do; not connections nor errors (etcd_channels.py).
 
 E1  a position is (which cluster, revision): that of another cluster is not taken for this one's.
 E2  a commit is one Txn. Its conditions are revisions: for a key it is the very one, so that a
@@ -33,7 +33,7 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.etcd_link import Link, refusal
+from marram.api.client.foreign.etcd_channels import EtcdChannels, refusal
 from marram.api.client.foreign.url import Place
 from marram.api.client.waiting import until
 from marram.errors import Conflict, Error, LogGone, ServerError
@@ -71,7 +71,7 @@ class EtcdEngine(Engine):
     lacks: Mapping[str, str] = LACKS
 
     def __init__(self, place: Place, timeout_s: float | None) -> None:
-        self._link = Link(place, timeout_s)
+        self._channels = EtcdChannels(place, timeout_s)
 
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
         if len(keys) == 1:
@@ -147,7 +147,9 @@ class EtcdEngine(Engine):
     async def grant(self, ttl_ms: int) -> int:
         request = messages.LeaseGrantRequest(ttl=-(-ttl_ms // 1000))
         # A lease that nobody knows of ends by itself: so this is no write that could be in doubt.
-        answer = await self._link.call(f"{_LEASE}/LeaseGrant", request, messages.LeaseGrantResponse)
+        answer = await self._channels.call(
+            f"{_LEASE}/LeaseGrant", request, messages.LeaseGrantResponse
+        )
         lease: int = answer.id
         return lease
 
@@ -156,7 +158,7 @@ class EtcdEngine(Engine):
             messages.LeaseTimeToLiveRequest(id=lease),
             messages.LeaseTimeToLiveResponse,
         )
-        left_s: int = (await self._link.call(f"{_LEASE}/LeaseTimeToLive", request, answer)).ttl
+        left_s: int = (await self._channels.call(f"{_LEASE}/LeaseTimeToLive", request, answer)).ttl
         return None if left_s < 0 else float(left_s)
 
     async def watch(self, within: Range, after: int) -> EtcdFeed:
@@ -171,11 +173,11 @@ class EtcdEngine(Engine):
             over.wait()  # the stream lasts as long as this side may ask for more
 
         path = "/etcdserverpb.Watch/Watch"
-        return EtcdFeed(await self._link.stream(path, asking(), messages.WatchResponse), over)
+        return EtcdFeed(await self._channels.stream(path, asking(), messages.WatchResponse), over)
 
     async def stats(self) -> dict[str, Any]:
         path = "/etcdserverpb.Maintenance/Status"
-        answer = await self._link.call(path, messages.StatusRequest(), messages.StatusResponse)
+        answer = await self._channels.call(path, messages.StatusRequest(), messages.StatusResponse)
         return {
             "durability": "sync",
             "version": answer.version,
@@ -184,20 +186,20 @@ class EtcdEngine(Engine):
         }
 
     def check_open(self) -> None:
-        self._link.check_open()
+        self._channels.check_open()
 
     def close(self) -> None:
-        self._link.close()
+        self._channels.close()
 
     async def _range(self, request: Any) -> Page:
         answer = await self._ask_range(request)
         return Page(_position(answer), [_row(pair) for pair in answer.kvs], answer.more)
 
     async def _ask_range(self, request: Any) -> Any:
-        return await self._link.call(f"{_KV}/Range", request, messages.RangeResponse)
+        return await self._channels.call(f"{_KV}/Range", request, messages.RangeResponse)
 
     async def _txn(self, request: Any, *, writes: bool) -> Any:
-        return await self._link.call(f"{_KV}/Txn", request, messages.TxnResponse, writes=writes)
+        return await self._channels.call(f"{_KV}/Txn", request, messages.TxnResponse, writes=writes)
 
 
 class EtcdFeed(Feed):

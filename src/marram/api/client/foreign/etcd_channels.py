@@ -102,7 +102,7 @@ def _closed(*, writes: bool) -> Error:
     return OutcomeUnknown(f"{closed}; what was written is in doubt") if writes else Closed(closed)
 
 
-class Link:
+class EtcdChannels:
     """The members of a cluster; calls go to one of them, as long as it answers."""
 
     def __init__(self, place: Place, timeout_s: float | None) -> None:
