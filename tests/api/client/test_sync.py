@@ -20,7 +20,7 @@ from marram.api.client.calls import Call, Opened
 from marram.api.client.connection import Connection
 from marram.api.client.pool import Pool
 from marram.api.client.route import Redirected
-from marram.api.client.shards import Groups
+from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.url import Target
 from marram.api.client.views import AsyncRemoteSnapshot
@@ -412,8 +412,8 @@ def test_threads_wait_for_one_of_the_connections(running):
 
 
 def test_who_waits_for_a_connection_is_served_before_who_comes_later(running):
-    groups = Groups(Target(*running.address()))
-    pool = Pool(groups, groups.home, 0, DEADLINE_S, 1)
+    shards = Shards(Target(*running.address()))
+    pool = Pool(shards, shards.home, 0, DEADLINE_S, 1)
     found: list[str] = []
 
     def work() -> None:

@@ -27,7 +27,7 @@ from marram.api.client.foreign import is_foreign
 from marram.api.client.near_cache import Unknown
 from marram.api.client.pool import Pool
 from marram.api.client.router import Router, SnapshotConnection
-from marram.api.client.shards import only
+from marram.api.client.shards import single_answer
 from marram.api.client.shared_connection import SharedConnection
 from marram.api.client.url import Target, parse_url
 from marram.api.client.views import (
@@ -91,7 +91,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
     def __init__(self, router: Router, keyspace: int) -> None:
         """Use marram.connect_async()."""
         self._router = router
-        self._home = router.transport(router.groups.home, keyspace)
+        self._home = router.transport(router.shards.home, keyspace)
 
     @property
     def target(self) -> Target:
@@ -221,7 +221,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
         Those of some groups may be set, then, when it raises.
         """
-        pairs = calls.pairs_of(items, ttl, are_apart=self._router.groups.slots is not None)
+        pairs = calls.pairs_of(items, ttl, is_split=self._router.shards.slots is not None)
 
         async def put(part: list[int]) -> None:
             chosen = pairs if len(part) == len(pairs) else [pairs[index] for index in part]
@@ -232,7 +232,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
                 for key, value in chosen:
                     batch.put(key, value, ttl)
 
-        await self._router.by_group([key for key, _ in pairs], self._home, put)
+        await self._router.by_shard([key for key, _ in pairs], self._home, put)
 
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
@@ -245,7 +245,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         found: list[bytes | None] = [None] * len(wanted)
         if at_least is not None:
             await self.read(calls.ping(), at_least)
-            self._router.groups.check_position(at_least)  # it may only know since then
+            self._router.shards.check_position(at_least)  # it may only know since then
 
         async def get(part: list[int]) -> None:
             chosen = wanted if len(part) == len(wanted) else [wanted[index] for index in part]
@@ -256,7 +256,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
             for index, value in zip(part, values, strict=True):
                 found[index] = value
 
-        await self._router.by_group(wanted, self._home, get)
+        await self._router.by_shard(wanted, self._home, get)
         return found
 
     async def count(self) -> int:
@@ -345,12 +345,12 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
         Returns the position the copy holds. Raises ServerError: backups are off there.
         """
-        only(await self._router.everywhere(calls.ping(), self._home))
+        single_answer(await self._router.everywhere(calls.ping(), self._home))
         return await self.call(calls.backup(name))
 
     async def verify(self) -> Report:
         """Have the server read every byte of its files and check it."""
-        only(await self._router.everywhere(calls.ping(), self._home))
+        single_answer(await self._router.everywhere(calls.ping(), self._home))
         return await self.call(calls.verify())
 
     async def sync(self) -> None:
@@ -359,7 +359,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
     async def stats(self) -> dict[str, Any]:
         """Figures about the server's store, nested, with units in the names."""
-        return only(await self._router.everywhere(calls.stats(), self._home))
+        return single_answer(await self._router.everywhere(calls.stats(), self._home))
 
     async def close(self) -> None:
         """Close the connections; idempotent."""
@@ -386,7 +386,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
 
     def again(self, call: Call[T], error: Error) -> Coroutine[Any, Any, T]:
         """call(), after a first try that raised ConnectionLost or Elsewhere."""
-        return self._router.again(call, self._home, error)
+        return self._router.retry(call, self._home, error)
 
     async def each(
         self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
@@ -402,7 +402,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         async def run(part: list[int]) -> None:
             await self.call(call_of(part))
 
-        await self._router.by_group(keys, self._home, run)
+        await self._router.by_shard(keys, self._home, run)
 
     async def everywhere(self, call: Call[T]) -> list[T]:
         """What each group answers."""
@@ -412,7 +412,7 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         """Run a read of a state that holds a position, if one is given. Raises Behind."""
         if at_least is None:
             return await self.call(call)
-        self._router.groups.check_position(at_least)
+        self._router.shards.check_position(at_least)
         with suppress(Behind):  # other tasks wait for this: what may take long is asked aside
             return await self.call(reached(call, at_least, 1))
         return await self._home.run_alone(reached(call, at_least, wait_ms_of(self.timeout_s)))
@@ -424,4 +424,4 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         """A snapshot of each group. Raises Behind."""
         if at_least is not None:
             await self.read(calls.ping(), at_least)
-        return await self._router.whole(self._home, snapshot_of)
+        return await self._router.ask_all_shards(self._home, snapshot_of)

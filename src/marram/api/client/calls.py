@@ -192,11 +192,11 @@ def get_many(keys: Iterable[bytes]) -> Call[list[bytes | None]]:
 
 
 def pairs_of(
-    items: Mapping[bytes, bytes] | Iterable[Pair], ttl: float | None, *, are_apart: bool
+    items: Mapping[bytes, bytes] | Iterable[Pair], ttl: float | None, *, is_split: bool
 ) -> list[Pair]:
-    """What put_many() takes. are_apart: it will be sent in parts, so all of it is checked first."""
+    """What put_many() takes. is_split: it will be sent in parts, so all of it is checked first."""
     pairs = list(items.items() if isinstance(items, Mapping) else items)
-    if not are_apart:
+    if not is_split:
         return pairs
     if ttl is not None:
         check_seconds(ttl, "ttl")

@@ -28,7 +28,7 @@ from marram.api.client.ack_levels import wait_ms_of
 from marram.api.client.calls import Call
 from marram.api.client.refusals import refusal
 from marram.api.client.route import LOST, Member, Redirected, Route
-from marram.api.client.shards import Groups, are_whole, not_whole, slots_in
+from marram.api.client.shards import Shards, cover_all_slots, slots_in, uncovered_slots_error
 from marram.api.client.waiting import Patience
 from marram.errors import Error, InvalidArgument, InvalidType, LogGone, ProtocolError, Unsupported
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
@@ -105,7 +105,7 @@ class Feeds:
 
     def __init__(
         self,
-        groups: Groups,
+        shards: Shards,
         keyspace: int,
         prefix: bytes,
         after: Places | None,
@@ -117,8 +117,8 @@ class Feeds:
 
         Raises Unsupported: groups share keyspace 0 alone.
         """
-        groups.check_keyspace(keyspace)
-        self._groups = groups
+        shards.check_keyspace(keyspace)
+        self._shards = shards
         self._keyspace = keyspace
         self._prefix = prefix
         self._copies = copies
@@ -218,7 +218,7 @@ class Feeds:
             route, (Patience(self._timeout_s), self._patience.now_ns())
         )
         patience.lost(error)
-        route.go_on(error)
+        route.fail_over(error)
         if question.feed is not None and question.feed.is_copying:
             self._look()  # nobody can go on with another connection's copy
         elif question.feed and self._patience.now_ns() - since_ns > self._restless_ns:
@@ -261,7 +261,7 @@ class Feeds:
             self._after = {n: at for n, at in places.items() if at} if is_whole else None
         self._feeds, self._standings, self._copied = {}, {}, None
         self._asked = {}
-        self._wanted = dict.fromkeys([self._groups.home, *self._routes.values()])
+        self._wanted = dict.fromkeys([self._shards.home, *self._routes.values()])
 
     def _begin_anew(self, error: LogGone) -> None:
         """The feed does not go on: have a first copy instead, if that is allowed."""
@@ -281,7 +281,7 @@ class Feeds:
                 self._gone.add(other)
                 self._wanted.pop(self._routes.pop(other, route), None)
             elif other not in self._routes and other not in self._gone:
-                self._routes[other] = self._groups.meet(members)
+                self._routes[other] = self._shards.meet(members)
                 self._wanted[self._routes[other]] = None
         if not self._wanted and not self._feeds:
             self._start()
@@ -333,8 +333,8 @@ class Feeds:
             for standing in before.values()
             for source, place in standing.newest.items()
         )
-        if not (is_still and has_all and are_whole(list(before.values()))):
-            self._patience.lost(not_whole())
+        if not (is_still and has_all and cover_all_slots(list(before.values()))):
+            self._patience.lost(uncovered_slots_error())
             self._look()
             return
         self._patience.heard()
@@ -398,14 +398,14 @@ class Feeds:
             return True
         standing = self._standings.get(name)
         if standing is None:  # C3: hear of it, from the giver if need be
-            self._wanted[self._routes.get(name, feed.route or self._groups.home)] = None
+            self._wanted[self._routes.get(name, feed.route or self._shards.home)] = None
             return False
         self._feeds[name] = Feed(name, self._routes[name], standing.origin or standing.place)
         return True
 
-    def _name(self, group: bytes) -> str:
+    def _name(self, shard: bytes) -> str:
         """The present name of a group."""
-        name = group.decode()[:_DIGITS]
+        name = shard.decode()[:_DIGITS]
         return next((own for own, each in self._standings.items() if name in each.ids), name)
 
     def _around(self, feed: Feed | None) -> tuple[str | None, str]:
@@ -456,10 +456,10 @@ def _read_standing(replies: list[Reply]) -> Standing:
                 for source, place in zip(newest[::2], newest[1::2], strict=True)
             },
             {
-                group.decode()[:_DIGITS]: [
+                shard.decode()[:_DIGITS]: [
                     Member(host.decode(), port, id_) for host, port, id_ in at
                 ]
-                for group, *at in others
+                for shard, *at in others
             },
         )
     except (AttributeError, TypeError, ValueError) as error:

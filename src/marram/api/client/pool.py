@@ -28,7 +28,7 @@ from marram.api.client.connection import Connection, Unsent, connect_to_leader
 from marram.api.client.near_cache import NearCache
 from marram.api.client.route import LOST, ClusterView, Route
 from marram.api.client.router import answer_of, in_doubt, request_of
-from marram.api.client.shards import Groups, partly
+from marram.api.client.shards import Shards, with_slots
 from marram.api.client.url import Target
 from marram.errors import Closed, Conflict, ConnectionLost, Forked, InvalidArgument
 from marram.foundation.coding.slots import Slots
@@ -64,10 +64,10 @@ class Pool:
     """
 
     def __init__(
-        self, groups: Groups, route: Route, keyspace: int, timeout_s: float | None, size: int
+        self, shards: Shards, route: Route, keyspace: int, timeout_s: float | None, size: int
     ) -> None:
         """Connects when first asked to."""
-        self.groups = groups
+        self.shards = shards
         self.route = route
         self.keyspace = keyspace
         self.timeout_s = timeout_s
@@ -226,7 +226,7 @@ class Pool:
         """As links.Transport says."""
         self.check()
         made = Connection(self.target, self.timeout_s, self.forks)
-        self.groups.learn(made.told, self.route)
+        self.shards.learn(made.told, self.route)
         dedicated = DedicatedSocket(self, made)
         self.check()  # close() may have come before it could see this one
         return dedicated
@@ -246,7 +246,7 @@ class Pool:
         """As links.Transport says."""
         connection = Connection(target, self.timeout_s, leads=False)
         connection.close()
-        self.groups.learn(connection.told)
+        self.shards.learn(connection.told)
 
     async def close(self) -> None:
         """Close the idle ones now, the others when they come back; idempotent.
@@ -264,7 +264,7 @@ class Pool:
 
     def _met(self, made: Connection) -> Connection:
         """A new connection, once what its server says is known here."""
-        self.groups.learn(made.told, self.route)
+        self.shards.learn(made.told, self.route)
         way = self.route.target.way
         if way is not None:
             self.near = way.near(self.near)
@@ -412,7 +412,7 @@ class PoolSnapshot(LeasedConnection):
 
     async def open(self) -> None:
         """Have the server make it."""
-        call = partly(calls.open_snapshot(), is_elected=self.told is not None)
+        call = with_slots(calls.open_snapshot(), is_clustered=self.told is not None)
         self.opened, self.slots = await self.run(call)
 
     async def end(self, call: Call[None]) -> None:

@@ -24,7 +24,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import Reply
 
 if TYPE_CHECKING:
-    from marram.api.client.shards import Groups
+    from marram.api.client.shards import Shards
 
 _PATIENCE_S: Final = 10.0  # where a call has no time limit of its own
 _PAUSE_S: Final = 0.02  # between two rounds over all addresses
@@ -42,7 +42,7 @@ class Member(NamedTuple):
     id: bytes
 
 
-class Run(NamedTuple):
+class SlotRange(NamedTuple):
     """Slots from the first to the last one, and the group that has them, its leader first."""
 
     first: int
@@ -58,7 +58,7 @@ class ClusterView(NamedTuple):
     """What a member of a group says of all groups. member: its own id."""
 
     member: bytes
-    runs: list[Run]
+    ranges: list[SlotRange]
 
 
 def read_told(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
@@ -68,17 +68,17 @@ def read_told(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
     """
     if not isinstance(hello, dict) or hello.get(b"mode") != b"cluster":
         return None
-    runs: list[Run] = []
+    ranges: list[SlotRange] = []
     if not isinstance(member, bytes) or not isinstance(slots, list):
-        return ClusterView(b"", runs)
+        return ClusterView(b"", ranges)
     try:
         for first, last, *nodes in slots:
             members = [Member(host.decode(), port, id_) for host, port, id_, _ in nodes]
             if 0 <= first <= last < SLOTS and members:
-                runs.append(Run(first, last, members))
+                ranges.append(SlotRange(first, last, members))
     except (TypeError, ValueError, AttributeError):
         return ClusterView(b"", [])
-    return ClusterView(member, runs)
+    return ClusterView(member, ranges)
 
 
 class Route:
@@ -91,7 +91,7 @@ class Route:
         self.told: ClusterView | None = None
         self._targets = [replace(target, host=host, port=port) for host, port in target.hosts]
 
-    def go_on(self, error: Error) -> bool:
+    def fail_over(self, error: Error) -> bool:
         """Whether to try again after an error, at the server that is `target` then (W1, W2)."""
         if isinstance(error, Redirected) and error.address is not None:
             self.target = self.at(error.address)
@@ -108,7 +108,7 @@ class Route:
     def leave(self, address: str, error: Error) -> None:
         """A write is in doubt, for which nobody looks on: have the next call begin elsewhere."""
         if self.target.address == address:  # else another thread was first
-            self.go_on(error)
+            self.fail_over(error)
 
     def learn(self, targets: list[Target]) -> None:
         """There are these members, too."""
@@ -155,12 +155,12 @@ class Search:
         self,
         route: Route,
         timeout_s: float | None,
-        groups: Groups | None = None,
+        shards: Shards | None = None,
         key: bytes | None = None,
     ) -> None:
         self.discover_at: Target | None = None
         self._route = route
-        self._groups = groups
+        self._shards = shards
         self._key = key
         self._now_ns = posix_env().monotonic_ns
         self._until_ns = self._now_ns() + int((timeout_s or _PATIENCE_S) * 1e9)
@@ -168,15 +168,15 @@ class Search:
 
     def pause_s(self, error: Error) -> float | None:
         """How long to wait before the next try; None: there is none, the error counts."""
-        groups, route = self._groups, self._route
-        if groups is not None and self._key is not None:
-            route = groups.route_of(self._key)
+        shards, route = self._shards, self._route
+        if shards is not None and self._key is not None:
+            route = shards.route_of(self._key)
         self._tried.add(route.target.address)
         if self._now_ns() > self._until_ns:
             return None
-        if groups is not None:
-            self.discover_at = groups.whom_to_ask(route, error, is_lost=route.is_tried(self._tried))
-        if self.discover_at is None and not route.go_on(error):
+        if shards is not None:
+            self.discover_at = shards.node_to_ask(route, error, is_lost=route.is_tried(self._tried))
+        if self.discover_at is None and not route.fail_over(error):
             return None
         following = (self.discover_at or route.target).address
         if following not in self._tried:
@@ -192,7 +192,7 @@ def check_leads(hello: Reply, told: ClusterView | None) -> None:
     """
     if told is None or (isinstance(hello, dict) and hello.get(b"role") == b"master"):
         return
-    own = (run.members[0] for run in told.runs if run.has(told.member))
+    own = (slot_range.members[0] for slot_range in told.ranges if slot_range.has(told.member))
     leader = next((address_of(host, port) for host, port, _ in own), None)
     raise Redirected("this member of the group does not lead", leader)
 

@@ -23,7 +23,13 @@ from marram.api.client.calls import Call, Opened
 from marram.api.client.near_cache import NearCache
 from marram.api.client.refusals import refusal
 from marram.api.client.route import LOST, Redirected, Route, Search
-from marram.api.client.shards import Answer, Groups, are_whole, not_whole, partly
+from marram.api.client.shards import (
+    Answer,
+    Shards,
+    cover_all_slots,
+    uncovered_slots_error,
+    with_slots,
+)
 from marram.api.client.url import Target
 from marram.api.client.waiting import PAUSE_S, Patience, outcomes, pause
 from marram.errors import ConnectionLost, CrossSlot, Error, OutcomeUnknown
@@ -88,7 +94,7 @@ class Transport(Protocol):
     the values that are remembered, if any are.
     """
 
-    groups: Groups
+    shards: Shards
     near: NearCache | None
     route: Route
     keyspace: int
@@ -133,16 +139,16 @@ class Transport(Protocol):
         ...
 
 
-Make = Callable[[Groups, Route, int, float | None], Transport]
+Make = Callable[[Shards, Route, int, float | None], Transport]
 
 
 class Router:
     """A link for each group and keyspace in use. make: a new one."""
 
-    __slots__ = ("_make", "_transports", "groups", "timeout_s")
+    __slots__ = ("_make", "_transports", "shards", "timeout_s")
 
     def __init__(self, target: Target, timeout_s: float | None, make: Make) -> None:
-        self.groups: Groups = Groups(target)
+        self.shards: Shards = Shards(target)
         self.timeout_s: float | None = timeout_s
         self._make = make
         self._transports: dict[tuple[Route, int], Transport] = {}
@@ -152,9 +158,14 @@ class Router:
         transport = self._transports.get((route, keyspace))
         if transport is None:
             # Of two threads that get here, both go on with the one that was first.
-            made = self._make(self.groups, route, keyspace, self.timeout_s)
+            made = self._make(self.shards, route, keyspace, self.timeout_s)
             transport = self._transports.setdefault((route, keyspace), made)
         return transport
+
+    @property
+    def groups(self) -> Shards:
+        """The name that the shell uses for `shards`."""
+        return self.shards
 
     link = transport  # the name that the shell uses
 
@@ -170,15 +181,15 @@ class Router:
         if not call.commands:
             return call.read([])
         try:
-            if self.groups.slots is None:  # again, which saves a coroutine
+            if self.shards.slots is None:  # again, which saves a coroutine
                 return await home.run(call)
             return await self._run(call, home)
         except LOST as error:
-            return await self.again(call, home, error)
+            return await self.retry(call, home, error)
 
-    async def again(self, call: Call[T], home: Transport, last: Error) -> T:
+    async def retry(self, call: Call[T], home: Transport, last: Error) -> T:
         """run(), after a first try that raised ConnectionLost or Elsewhere."""
-        search = Search(home.route, self.timeout_s, self.groups, call.key)
+        search = Search(home.route, self.timeout_s, self.shards, call.key)
         while (pause_s := search.pause_s(last)) is not None:
             await pause(pause_s)
             try:
@@ -190,24 +201,24 @@ class Router:
         raise last
 
     async def _run(self, call: Call[T], home: Transport) -> T:
-        groups = self.groups
-        if groups.slots is None:
+        shards = self.shards
+        if shards.slots is None:
             return await home.run(call)
         home.check()
-        groups.check_keyspace(home.keyspace)
-        return await self.transport(groups.route_of(call.key), home.keyspace).run(call)
+        shards.check_keyspace(home.keyspace)
+        return await self.transport(shards.route_of(call.key), home.keyspace).run(call)
 
     # -- several -----------------------------------------------------------------------------------
 
-    async def by_group(
+    async def by_shard(
         self, keys: Sequence[bytes], home: Transport, run: Callable[[list[int]], Awaitable[None]]
     ) -> None:
         """run() with the indexes of the keys that each group has.
 
         It returns, or raises what the first of them raised, when all have ended.
         """
-        groups = self.groups
-        parts = groups.split(keys)
+        shards = self.shards
+        parts = shards.split(keys)
         while parts:
             refused = []
             for part, outcome in zip(parts, await outcomes(run, parts), strict=True):
@@ -218,8 +229,8 @@ class Router:
             parts = []
             for part in refused:
                 with suppress(*LOST):
-                    await home.discover(groups.route_of(keys[part[0]]).target)
-                parts += groups.split_again(keys, part)
+                    await home.discover(shards.route_of(keys[part[0]]).target)
+                parts += shards.split_again(keys, part)
 
     async def each(
         self, keys: Sequence[bytes], home: Transport, command: Callable[[int], Sequence[bytes]]
@@ -234,7 +245,7 @@ class Router:
         while left:
             wanted, left = left, []
             run = partial(self._each, keys, home, command, wanted, replies, left)
-            await self.by_group([keys[index] for index in wanted], home, run)
+            await self.by_shard([keys[index] for index in wanted], home, run)
         return replies
 
     async def _each(
@@ -266,48 +277,51 @@ class Router:
 
     async def everywhere(self, call: Call[T], home: Transport) -> list[T]:
         """What each group answers (groups.py G2)."""
-        groups = self.groups
-        if not groups.is_known:
+        shards = self.shards
+        if not shards.is_known:
             await self.run(calls.ping(), home)
-        if not groups.is_elected:
+        if not shards.is_clustered:
             return [await self.run(call, home)]
-        asked = partly(call, is_elected=True)
+        asked = with_slots(call, is_clustered=True)
         return [
-            part.value for part in await self.whole(home, lambda transport: transport.run(asked))
+            part.value
+            for part in await self.ask_all_shards(home, lambda transport: transport.run(asked))
         ]
 
-    async def whole(self, home: Transport, ask: Callable[[Transport], Awaitable[A]]) -> list[A]:
+    async def ask_all_shards(
+        self, home: Transport, ask: Callable[[Transport], Awaitable[A]]
+    ) -> list[A]:
         """Ask each group, until the answers are of all slots. Raises ConnectionLost."""
-        groups, patience = self.groups, Patience(self.timeout_s)
+        shards, patience = self.shards, Patience(self.timeout_s)
         while True:
             home.check()
-            groups.check_keyspace(home.keyspace)
+            shards.check_keyspace(home.keyspace)
             found: list[A] = []
-            for route in groups.routes:
+            for route in shards.routes:
                 try:
                     found.append(await ask(self.transport(route, home.keyspace)))
                 except LOST as error:
-                    if not groups.is_elected:
+                    if not shards.is_clustered:
                         raise
                     patience.lost(error)
-                    await self._look_around(home, route, error)
+                    await self._fail_over(home, route, error)
                     break
             else:
-                if are_whole(found):
+                if cover_all_slots(found):
                     return found
-                patience.lost(not_whole())
-                for route in groups.routes:
+                patience.lost(uncovered_slots_error())
+                for route in shards.routes:
                     with suppress(*LOST):
                         await home.discover(route.target)
             await pause(PAUSE_S)
 
-    async def _look_around(
+    async def _fail_over(
         self, home: Transport, route: Route, error: ConnectionLost | Redirected
     ) -> None:
         """After an error of a group: go to another member, and hear what others know."""
-        target = self.groups.whom_to_ask(route, error, is_lost=True)
+        target = self.shards.node_to_ask(route, error, is_lost=True)
         if target is None or isinstance(error, ConnectionLost):
-            route.go_on(error)
+            route.fail_over(error)
         if target is not None:
             with suppress(*LOST):
                 await home.discover(target)

@@ -28,21 +28,21 @@ from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, sl
 T = TypeVar("T")
 
 
-class Groups:
+class Shards:
     """All groups that a client knows. home: the one that it was connected to.
 
     slots: the group of each slot; None where `home` has them all. is_known: whether any server has
-    been talked to; is_elected: whether it was in a group. routes: the groups that have slots.
+    been talked to; is_clustered: whether it was in a group. routes: the groups that have slots.
     """
 
-    __slots__ = ("_by_member", "_turn", "home", "is_elected", "is_known", "routes", "slots")
+    __slots__ = ("_by_member", "_turn", "home", "is_clustered", "is_known", "routes", "slots")
 
     def __init__(self, target: Target) -> None:
         self.home: Route = Route(target)
         self.routes: list[Route] = [self.home]
         self.slots: list[Route] | None = None
         self.is_known: bool = False
-        self.is_elected: bool = False
+        self.is_clustered: bool = False
         self._by_member: dict[bytes, Route] = {}
         self._turn = 0  # of the groups, which is asked next about slots that are not found
 
@@ -57,7 +57,7 @@ class Groups:
         """Take over what a server says (G1). None: it is in no group. route: whose it is, if that
         is known.
         """
-        self.is_elected = told is not None
+        self.is_clustered = told is not None
         if told is not None and told != (None if route is None else route.told):
             self._learn(told, route)
         self.is_known = True
@@ -88,7 +88,7 @@ class Groups:
             parts = self.split(again, by_slot=True)
         return [[part[at] for at in each] for each in parts]
 
-    def whom_to_ask(self, route: Route, error: Error, *, is_lost: bool) -> Target | None:
+    def node_to_ask(self, route: Route, error: Error, *, is_lost: bool) -> Target | None:
         """Who knows more after an error of a group. is_lost: all of its members were tried."""
         if isinstance(error, Redirected) and error.address is not None:
             return None if route.has(error.address) else route.at(error.address)
@@ -107,7 +107,7 @@ class Groups:
     def check_position(self, position: Position | None) -> None:
         """Raises CrossSlot: a position is given, and nobody can say of which group."""
         if position is not None and len(self.routes) > 1:
-            raise apart("positions")
+            raise per_shard_error("positions")
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -116,24 +116,24 @@ class Groups:
         if not self._by_member:
             own = self.home  # the first that tells is the group that the URL names
         if own is None:  # it need not be of `route`: the URL may name members of several groups
-            mine = [run for run in told.runs if run.has(told.member)]
+            mine = [slot_range for slot_range in told.ranges if slot_range.has(told.member)]
             own = self._route(mine[0].members if mine else ())
         if own is not None and told.member:
             self._by_member.setdefault(told.member, own)
         own = own or route
         found = list(self.slots or [self.home] * SLOTS)
-        groups: dict[Route, Any] = {}
-        for first, last, members in told.runs:
-            group = self._route(members)
-            assert group is not None, "whoever has slots has members"
-            groups[group] = members
-            run = found[first : last + 1]
+        shards: dict[Route, Any] = {}
+        for first, last, members in told.ranges:
+            shard = self._route(members)
+            assert shard is not None, "whoever has slots has members"
+            shards[shard] = members
+            old = found[first : last + 1]
             found[first : last + 1] = [
-                group if group is own or known is own else known for known in run
+                shard if shard is own or known is own else known for known in old
             ]
         self.routes = list(dict.fromkeys(found))
-        for group, members in groups.items():
-            group.meet(members, only=len(groups) > 1)
+        for shard, members in shards.items():
+            shard.meet(members, only=len(shards) > 1)
         if own is not None:
             own.told = told
         self.slots = None if self.routes == [self.home] else found
@@ -150,6 +150,9 @@ class Groups:
         for each in members:
             self._by_member.setdefault(each.id, known[0])
         return known[0]
+
+
+Groups = Shards  # the name that the node's tests import
 
 
 # -- answers about all keys ------------------------------------------------------------------------
@@ -172,9 +175,9 @@ class Part(NamedTuple, Generic[T]):
     slots: Slots
 
 
-def partly(call: Call[T], *, is_elected: bool) -> Call[Part[T]]:
+def with_slots(call: Call[T], *, is_clustered: bool) -> Call[Part[T]]:
     """A call, and which slots its group has before and after it; a server in no group has all."""
-    if not is_elected:
+    if not is_clustered:
         return Call(call.commands, lambda replies: Part(call.read(replies), ALL_SLOTS))
 
     def read(replies: list[Any]) -> Part[T]:
@@ -192,18 +195,18 @@ def slots_in(share: Any) -> Slots:
     return Slots.read(share.decode())
 
 
-def are_whole(parts: Iterable[Answer]) -> bool:
+def cover_all_slots(parts: Iterable[Answer]) -> bool:
     """Whether these groups had all slots between them, each once (G2)."""
     shares = [part.slots for part in parts]
     return sum(map(len, shares)) == SLOTS and union(shares) == ALL_SLOTS
 
 
-def not_whole() -> ConnectionLost:
-    """What are_whole() comes to in the end."""
+def uncovered_slots_error() -> ConnectionLost:
+    """What cover_all_slots() comes to in the end."""
     return ConnectionLost("some keys are with none of the groups that answer")
 
 
-def shown(slots: Slots, rows: list[Pair]) -> list[Pair]:
+def rows_in_slots(slots: Slots, rows: list[Pair]) -> list[Pair]:
     """Those of a snapshot's rows that were its group's: it may hold others, on their way."""
     if slots == ALL_SLOTS:
         return rows
@@ -243,7 +246,7 @@ class Merge:
 
     def add(self, part: int, found: Slice) -> None:
         """The next rows of a part."""
-        self._rows[part] = shown(self._slots[part], self.slices[part].taken(found))
+        self._rows[part] = rows_in_slots(self._slots[part], self.slices[part].taken(found))
 
     def take(self) -> list[list[Pair]]:
         """All rows that no part can have an earlier one for, in lists of a chunk at most."""
@@ -290,7 +293,7 @@ def slot_of_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> int
     return None
 
 
-def the_one(answers: Sequence[A], slots: Iterable[int | None]) -> A:
+def owner_of(answers: Sequence[A], slots: Iterable[int | None]) -> A:
     """The group's that has all these slots; None among them: it may be any.
 
     Raises CrossSlot: none has them all.
@@ -299,21 +302,21 @@ def the_one(answers: Sequence[A], slots: Iterable[int | None]) -> A:
     for answer in answers:
         if all(slot is not None and slot in answer.slots for slot in wanted):
             return answer
-    raise not_one("these keys are of several groups, or may be")
+    raise cross_shard_error("these keys are of several groups, or may be")
 
 
-def only(values: Sequence[T]) -> T:
+def single_answer(values: Sequence[T]) -> T:
     """What the one group said. Raises CrossSlot: there are several."""
     if len(values) > 1:
-        raise apart("figures and files")
+        raise per_shard_error("figures and files")
     return values[0]
 
 
-def apart(what: str) -> CrossSlot:
+def per_shard_error(what: str) -> CrossSlot:
     """The refusal of what each group has for itself."""
     return CrossSlot(f"several groups share the keys, and each has {what} of its own")
 
 
-def not_one(what: str) -> CrossSlot:
+def cross_shard_error(what: str) -> CrossSlot:
     """The refusal of what several groups would have to do together."""
     return CrossSlot(f"{what}: keys that belong together share a {{tag}}")

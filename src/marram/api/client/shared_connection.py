@@ -24,7 +24,7 @@ from marram.api.client.connection import Unsent
 from marram.api.client.near_cache import NearCache
 from marram.api.client.route import LOST, Route
 from marram.api.client.router import answer_of, in_doubt, request_of
-from marram.api.client.shards import Groups, Part, partly
+from marram.api.client.shards import Part, Shards, with_slots
 from marram.api.client.stream import Stream
 from marram.api.client.url import Target
 from marram.errors import Closed, Conflict, ConnectionLost, InvalidArgument, OutcomeUnknown
@@ -42,14 +42,22 @@ class SharedConnection:
     """
 
     __slots__ = (
-        "_connecting", "_dedicated", "_more", "_stream", "closed", "groups", "keyspace", "near",
-        "route", "timeout_s",
+        "_connecting",
+        "_dedicated",
+        "_more",
+        "_stream",
+        "closed",
+        "keyspace",
+        "near",
+        "route",
+        "shards",
+        "timeout_s",
     )  # fmt: skip
 
     def __init__(
-        self, groups: Groups, route: Route, keyspace: int, timeout_s: float | None
+        self, shards: Shards, route: Route, keyspace: int, timeout_s: float | None
     ) -> None:
-        self.groups: Groups = groups
+        self.shards: Shards = shards
         self.route: Route = route
         self.keyspace: int = keyspace
         self.timeout_s: float | None = timeout_s
@@ -134,7 +142,7 @@ class SharedConnection:
         while True:
             stream = await self._stream_for_snapshot()
             was_used = stream.was_used
-            call = partly(calls.open_snapshot(), is_elected=stream.told is not None)
+            call = with_slots(calls.open_snapshot(), is_clustered=stream.told is not None)
             opening = asyncio.ensure_future(run_on(stream, call))
             try:
                 return StreamSnapshot(stream, await asyncio.shield(opening))
@@ -155,7 +163,7 @@ class SharedConnection:
         """As links.Transport says."""
         self.check()
         stream = await Stream.connect(self.target, self.timeout_s)
-        self.groups.learn(stream.told, self.route)
+        self.shards.learn(stream.told, self.route)
         if self.closed:
             stream.close()
         self.check()
@@ -175,7 +183,7 @@ class SharedConnection:
         stream = await Stream.connect(target, self.timeout_s, leads=False)
         stream.close()
         await stream.wait_closed()
-        self.groups.learn(stream.told)
+        self.shards.learn(stream.told)
 
     async def close(self) -> None:
         """As links.Transport says."""
@@ -198,7 +206,7 @@ class SharedConnection:
         if task.cancelled() or task.exception() is not None:
             return
         stream = task.result()
-        self.groups.learn(stream.told, self.route)
+        self.shards.learn(stream.told, self.route)
         if self.closed:
             stream.close()
         else:

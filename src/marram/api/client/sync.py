@@ -117,7 +117,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     def call(self, call: Call[T]) -> T:
         """Run one call (calls.py), in a group where its leader is."""
         home = self._home
-        if home is None or home.groups.slots is not None or not call.commands:
+        if home is None or home.shards.slots is not None or not call.commands:
             return now(self._db.call(call))
         try:
             return home.run_blocking(call)  # as Links.run() does, without its coroutines

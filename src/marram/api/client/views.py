@@ -26,9 +26,9 @@ from marram.api.client.route import LOST, Redirected
 from marram.api.client.router import Router, SnapshotConnection, Transport
 from marram.api.client.shards import (
     Merge,
-    apart,
+    owner_of,
+    per_shard_error,
     slot_of_range,
-    the_one,
 )
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import Chunks, Wanted
@@ -196,7 +196,7 @@ class AsyncRemoteBatch(AsyncBatch):
         if not commits or not writes:
             return
         if writes.ranges:
-            snapshots = await self._router.whole(self._home, snapshot_of)
+            snapshots = await self._router.ask_all_shards(self._home, snapshot_of)
             await AsyncRemoteTransaction(snapshots, self._acks).commit_writes(writes)
             return
         now_ms = (
@@ -220,7 +220,7 @@ class AsyncRemoteSnapshot(AsyncSnapshot):
     def position(self) -> Position:
         """The position it shows."""
         if len(self._snapshots) > 1:
-            raise apart("positions")
+            raise per_shard_error("positions")
         position = self._snapshots[0].opened.position
         return position if self._snapshots[0].slots == ALL_SLOTS else PartPosition(*position)
 
@@ -237,7 +237,7 @@ class AsyncRemoteSnapshot(AsyncSnapshot):
         """
         self._snapshots[0].check()
         if self._snapshots[0].slots != ALL_SLOTS:
-            chosen = the_one(self._snapshots, slots)
+            chosen = owner_of(self._snapshots, slots)
             others = [snapshot for snapshot in self._snapshots if snapshot is not chosen]
             self._snapshots = [chosen]
             for snapshot in others:

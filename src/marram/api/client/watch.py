@@ -31,7 +31,7 @@ class AsyncRemoteSource:
         self._home = home
         self._is_now = after is None and not copies
         self._feeds = Feeds(
-            router.groups, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
+            router.shards, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
         )
         self._patience = Patience(home.timeout_s)
         self._connections: dict[Route, DedicatedConnection] = {}
@@ -47,7 +47,7 @@ class AsyncRemoteSource:
     async def begin(self) -> None:
         """Have it begin here and now, if nothing else was said."""
         while self._is_now and not self._feeds.has_begun:
-            await self._go_on(0)
+            await self._poll(0)
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
@@ -59,7 +59,7 @@ class AsyncRemoteSource:
             if events or (feeds.is_quiet and patience.is_over(until_ns)):
                 return events
             left_s = patience.left_s(until_ns)
-            await self._go_on(None if left_s is None else int(left_s * 1000))
+            await self._poll(None if left_s is None else int(left_s * 1000))
         return []
 
     def close(self) -> None:
@@ -68,7 +68,7 @@ class AsyncRemoteSource:
         for connection in list(self._connections.values()):
             connection.hang_up()
 
-    async def _go_on(self, wait_ms: int | None) -> None:
+    async def _poll(self, wait_ms: int | None) -> None:
         """Ask what there is to ask, and take the first answers. Raises what ends the feed."""
         if self._is_torn:
             self._ask_anew()
