@@ -36,7 +36,7 @@ MARK = "# -- made from here on --"
 
 # -- a client's methods ----------------------------------------------------------------------------
 
-BY_CLIENTS = Face("now", "_db")
+BY_CLIENTS = Face("block_on", "_db")
 NOT_FOR_THREADS = {"source", "contains", "again", "target", "pool", "timeout_s", "__iter__"}
 
 
@@ -76,7 +76,7 @@ def client_blocking() -> Iterator[str]:
     by_hand = {method.name for method in methods(classes("api/client/sync.py")["RemoteDB"])}
     store = classes("api/client/aio.py")["AsyncRemoteDB"], views["AsyncScans"]
     yield from map(by_client, methods(*store, known=by_hand | NOT_FOR_THREADS))
-    face = Face("now")
+    face = Face("block_on")
     yield face.whole(views["AsyncBatch"])
     for name, bases in ("AsyncSnapshot", "(Ordered)"), ("AsyncTransaction", "(Writable)"):
         yield face.begun(views[name], bases)

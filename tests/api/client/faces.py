@@ -17,7 +17,7 @@ from typing import Any
 
 import marram
 from marram.api.client.foreign.aio import AsyncForeignDB
-from marram.api.client.foreign.url import Place
+from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.sync import RemoteDB
 from marram.api.handles.element_methods import Keyed
 from marram.api.handles.opening import Keys, Rows
@@ -212,7 +212,7 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
             loop = LoopThread()
             stack.callback(loop.stop)
         if face == "DictDB":
-            place = Place("dict", ("here",), b"below/")
+            place = ForeignTarget("dict", ("here",), b"below/")
             yield Face(stack.enter_context(RemoteDB(AsyncForeignDB(place, DictEngine(), None), 1)))
             return
         if face == "EtcdDB":

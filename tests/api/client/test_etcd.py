@@ -19,7 +19,7 @@ from marram.api.client import calls
 from marram.api.client.foreign.etcd import LACKS
 from marram.api.client.foreign.etcd_channels import refusal
 from marram.api.client.foreign.keys import Changes
-from marram.api.client.foreign.url import parse_place
+from marram.api.client.foreign.url import parse_foreign_url
 from marram.foundation.env.posix import PosixEnv
 from marram.grpc import etcd_pb2 as messages
 from tests.api.client.etcd_server import Etcd, etcd, shared, shared_url
@@ -387,12 +387,12 @@ def test_without_grpc_the_error_says_what_to_install(monkeypatch):
 
 
 def test_a_url_names_hosts_and_a_prefix_and_masks_its_password():
-    place = parse_place("etcd://me:p%40ss@one,[::1]:7/a%20b/c?")
+    place = parse_foreign_url("etcd://me:p%40ss@one,[::1]:7/a%20b/c?")
     assert place.hosts == ("one:2379", "[::1]:7")
     assert (place.prefix, place.user, place.password) == (b"a b/c/", "me", "p@ss")
     assert str(place) == "etcd://me:***@one:2379,[::1]:7/a%20b/c/"
     assert "p@ss" not in repr(place)
-    assert parse_place(place.url) == place
+    assert parse_foreign_url(place.url) == place
     for wrong in (
         "etcd://",
         "etcd://h:0",
@@ -402,7 +402,7 @@ def test_a_url_names_hosts_and_a_prefix_and_masks_its_password():
         "x://h",
     ):
         with pytest.raises(marram.InvalidArgument):
-            parse_place(wrong)
+            parse_foreign_url(wrong)
 
 
 def test_tasks_share_a_handle_on_one_loop_after_the_other():

@@ -238,7 +238,7 @@ def test_nothing_is_lost_or_stale_while_slots_move(shards: Two) -> None:
 # -- the parts without sockets ---------------------------------------------------------------------
 
 
-def told(by: bytes, *ranges: tuple[int, int, bytes]) -> ClusterView:
+def view(by: bytes, *ranges: tuple[int, int, bytes]) -> ClusterView:
     """What a server says; groups have one member each, at the port of its letter."""
     return ClusterView(by, [SlotRange(a, b, [Member("h", ord(who), who)]) for a, b, who in ranges])
 
@@ -267,30 +267,30 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
 
 def test_a_group_is_believed_about_its_own_slots() -> None:
     shards = Shards(Target("h", ord("f")))
-    shards.learn(told(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
-    shards.learn(told(b"l", (0, 16383, b"l")))
+    shards.learn(view(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
+    shards.learn(view(b"l", (0, 16383, b"l")))
 
     def shares() -> dict[str, int]:
         slots = shards.slots or [shards.home] * SLOTS
         return {route.target.address: slots.count(route) for route in shards.routes}
 
     assert shares() == {"h:108": SLOTS}
-    shards.learn(told(b"l", (0, 99, b"m"), (100, 16383, b"l")))
+    shards.learn(view(b"l", (0, 99, b"m"), (100, 16383, b"l")))
     assert shares() == {"h:109": 100, "h:108": SLOTS - 100}
-    shards.learn(told(b"m", (0, 199, b"m"), (200, 16383, b"l")))
+    shards.learn(view(b"m", (0, 199, b"m"), (200, 16383, b"l")))
     assert shares() == {"h:109": 200, "h:108": SLOTS - 200}
-    shards.learn(told(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
+    shards.learn(view(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
     assert shares() == {"h:109": 100, "h:110": 100, "h:108": SLOTS - 200}
-    shards.learn(told(b"l", (0, 16383, b"l")))
+    shards.learn(view(b"l", (0, 16383, b"l")))
     assert shares() == {"h:108": SLOTS}
     assert [len(part) for part in shards.split([b"a", b"b"])] == [2]
 
 
 def test_a_url_may_name_members_of_several_groups() -> None:
     shards = Shards(Target("h", ord("a"), others=(("h", ord("b")),)))
-    shards.learn(told(b"a", (0, 16383, b"a")), shards.home)
-    shards.learn(told(b"b", (0, 16383, b"a")), shards.home)  # at another address of the URL
-    shards.learn(told(b"b", (0, 99, b"b"), (100, 16383, b"a")), shards.home)
+    shards.learn(view(b"a", (0, 16383, b"a")), shards.home)
+    shards.learn(view(b"b", (0, 16383, b"a")), shards.home)  # at another address of the URL
+    shards.learn(view(b"b", (0, 99, b"b"), (100, 16383, b"a")), shards.home)
     assert shards.slots is not None
     assert shards.slots.count(shards.home) == SLOTS - 100
     assert [route.target.address for route in shards.routes] == ["h:98", "h:97"]

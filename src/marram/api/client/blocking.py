@@ -15,7 +15,7 @@ from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked
 from marram.api.client.calls import MISSING, Call, Pair
 from marram.api.client.near_cache import Unknown
-from marram.api.client.waiting import each, now, rows
+from marram.api.client.waiting import block_on, each, rows
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.mapping import Ordered, Writable
 from marram.api.handles.opening import CHUNK_ROWS
@@ -63,7 +63,7 @@ class RemoteMethods(ABC):
         at_least: read a state that holds this position (a replica waits for it). Raises Behind.
         """
         if self._home is None:
-            return now(self._db.get(key, default, at_least=at_least))
+            return block_on(self._db.get(key, default, at_least=at_least))
         near = self._home.near
         if near is None or at_least is not None:
             return self.read(calls.get(key, default), at_least)
@@ -82,7 +82,7 @@ class RemoteMethods(ABC):
         Raises NoReplicas: nothing changed; OutcomeUnknown: too few had it in time.
         """
         if self._home is None:
-            now(self._db.put(key, value, ttl, acks=acks))
+            block_on(self._db.put(key, value, ttl, acks=acks))
         else:
             call = acked(calls.put(key, value, ttl), acks)
             near = self._home.near
@@ -93,7 +93,7 @@ class RemoteMethods(ABC):
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Remove `key`; returns whether it was there."""
         if self._home is None:
-            return now(self._db.delete(key, acks=acks))
+            return block_on(self._db.delete(key, acks=acks))
         return self.call(acked(calls.delete(key), acks))
 
     def compare_and_set(
@@ -101,7 +101,7 @@ class RemoteMethods(ABC):
     ) -> bool:
         """Set `key` to `new` if it holds `expected` (None: is missing); whether it did."""
         if self._home is None:
-            return now(self._db.compare_and_set(key, expected, new, acks=acks))
+            return block_on(self._db.compare_and_set(key, expected, new, acks=acks))
         return self.call(acked(calls.compare_and_set(key, expected, new), acks))
 
     def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
@@ -110,7 +110,7 @@ class RemoteMethods(ABC):
         create: False to raise NotFound if the key is missing.
         """
         if self._home is None:
-            return now(self._db.increment(key, by, create=create))
+            return block_on(self._db.increment(key, by, create=create))
         call = calls.increment(key, by)
         if create:
             return self.call(call)
@@ -125,35 +125,35 @@ class RemoteMethods(ABC):
     def ttl(self, key: bytes) -> float | None:
         """Seconds until `key` stops existing, or None. Raises NotFound."""
         if self._home is None:
-            return now(self._db.ttl(key))
+            return block_on(self._db.ttl(key))
         return self.call(calls.ttl(key))
 
     def expire(self, key: bytes, seconds: float) -> bool:
         """Let `key` stop existing in `seconds`; returns whether it was there."""
         if self._home is None:
-            return now(self._db.expire(key, seconds))
+            return block_on(self._db.expire(key, seconds))
         return self.call(calls.expire(key, seconds))
 
     def persist(self, key: bytes) -> bool:
         """Drop the deadline of `key`; returns whether it had one."""
         if self._home is None:
-            return now(self._db.persist(key))
+            return block_on(self._db.persist(key))
         return self.call(calls.persist(key))
 
     def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
         """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
         if self._home is None:
-            return now(self._db.pop(key, default))
+            return block_on(self._db.pop(key, default))
         return self.call(calls.pop(key, default))
 
     def popitem(self) -> Pair:
         """Remove and return the first pair in key order. Raises NotFound where there is none."""
-        return now(self._db.popitem())
+        return block_on(self._db.popitem())
 
     def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
         """The value of `key`, which is set to `default` first where it is missing; atomic."""
         if self._home is None:
-            return now(self._db.setdefault(key, default))
+            return block_on(self._db.setdefault(key, default))
         return self.call(calls.setdefault(key, default))
 
     def put_many(
@@ -167,7 +167,7 @@ class RemoteMethods(ABC):
 
         Those of some groups may be set, then, when it raises.
         """
-        now(self._db.put_many(items, ttl, acks=acks))
+        block_on(self._db.put_many(items, ttl, acks=acks))
 
     def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
@@ -176,15 +176,15 @@ class RemoteMethods(ABC):
 
         They are of one moment, or of one for each group where several share the keys.
         """
-        return now(self._db.get_many(keys, at_least=at_least))
+        return block_on(self._db.get_many(keys, at_least=at_least))
 
     def __len__(self) -> int:
         """How many keys there are."""
-        return now(self._db.count())
+        return block_on(self._db.count())
 
     def clear(self) -> None:
         """Remove every key of this keyspace, in one step; or in one for each group."""
-        now(self._db.clear())
+        block_on(self._db.clear())
 
     def batch(self, *, acks: int | Acks = 0) -> RemoteBatch:
         """`with db.batch() as b`: its puts and deletes become one atomic batch."""
@@ -192,11 +192,11 @@ class RemoteMethods(ABC):
 
     def snapshot(self, *, at_least: Position | None = None) -> RemoteSnapshot:
         """`with db.snapshot() as s`: a read view of the state now."""
-        return RemoteSnapshot(now(self._db.snapshot(at_least=at_least)))
+        return RemoteSnapshot(block_on(self._db.snapshot(at_least=at_least)))
 
     def transaction(self, *, acks: int | Acks = 0) -> RemoteTransaction:
         """`with db.transaction() as t`; raises Conflict at its end where it lost a race."""
-        return RemoteTransaction(now(self._db.transaction(acks=acks)))
+        return RemoteTransaction(block_on(self._db.transaction(acks=acks)))
 
     @property
     def position(self) -> Position:
@@ -204,29 +204,29 @@ class RemoteMethods(ABC):
 
         Where several groups share the keys, Positions: each has its own.
         """
-        return now(self._db.position())
+        return block_on(self._db.position())
 
     def ping(self) -> None:
         """Return when the server has answered. Raises ConnectionLost."""
         if self._home is None:
-            now(self._db.ping())
+            block_on(self._db.ping())
         else:
             self.call(calls.ping())
 
     def promote(self) -> Position:
         """Have the server take writes, in a new epoch, where it is a replica; its position then."""
-        return now(self._db.promote())
+        return block_on(self._db.promote())
 
     def follow(self, host: str, port: int) -> None:
         """Have the server be a read-only replica of the one whose frame port that is."""
         if self._home is None:
-            now(self._db.follow(host, port))
+            block_on(self._db.follow(host, port))
         else:
             self.call(calls.follow(host, port))
 
     def checkpoint(self) -> None:
         """Have the server write its state to a new generation; returns when that is done."""
-        now(self._db.checkpoint())
+        block_on(self._db.checkpoint())
 
     def compact(self, start: bytes | None = None, stop: bytes | None = None) -> None:
         """Have the server take out of its tables what is of no use any more (engine "lsm").
@@ -235,30 +235,30 @@ class RemoteMethods(ABC):
         A server with the memory engine makes a checkpoint. Raises ServerError: compactions are
         paused there, or another was asked for and runs.
         """
-        now(self._db.compact(start, stop))
+        block_on(self._db.compact(start, stop))
 
     def backup(self, name: str) -> Position:
         """Have the server copy its store to a new directory of that name, below its backup_dir.
 
         Returns the position the copy holds. Raises ServerError: backups are off there.
         """
-        return now(self._db.backup(name))
+        return block_on(self._db.backup(name))
 
     def verify(self) -> Report:
         """Have the server read every byte of its files and check it."""
-        return now(self._db.verify())
+        return block_on(self._db.verify())
 
     def sync(self) -> None:
         """Make everything written so far durable, whatever the server's durability."""
-        now(self._db.sync())
+        block_on(self._db.sync())
 
     def stats(self) -> dict[str, Any]:
         """Figures about the server's store, nested, with units in the names."""
-        return now(self._db.stats())
+        return block_on(self._db.stats())
 
     def close(self) -> None:
         """Close the connections; idempotent."""
-        now(self._db.close())
+        block_on(self._db.close())
 
     def scan(
         self,
@@ -322,7 +322,7 @@ class RemoteBatch:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        now(self._waited.__aexit__(kind, *_))
+        block_on(self._waited.__aexit__(kind, *_))
 
 
 class RemoteSnapshot(Ordered):
@@ -340,7 +340,7 @@ class RemoteSnapshot(Ordered):
 
     def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
         """The values of `keys` at the position, None for missing ones. Raises WrongType."""
-        return now(self._waited.get_many(keys))
+        return block_on(self._waited.get_many(keys))
 
     def scan_chunks(
         self,
@@ -356,10 +356,10 @@ class RemoteSnapshot(Ordered):
 
     def close(self) -> None:
         """Let go of the position; idempotent."""
-        now(self._waited.close())
+        block_on(self._waited.close())
 
     def __exit__(self, *exc: object) -> None:
-        now(self._waited.__aexit__(*exc))
+        block_on(self._waited.__aexit__(*exc))
 
     @property
     def position(self) -> Position:
@@ -376,7 +376,7 @@ class RemoteSnapshot(Ordered):
 
     def get(self, key: bytes, default: Any = None) -> Any:
         """The value of `key` as it is here, or `default`."""
-        return now(self._waited.get(key, default))
+        return block_on(self._waited.get(key, default))
 
     def scan(
         self,
@@ -418,14 +418,14 @@ class RemoteTransaction(Writable):
 
         Raises Conflict, CrossSlot: nothing was written.
         """
-        now(self._waited.commit())
+        block_on(self._waited.commit())
 
     def rollback(self) -> None:
         """Forget the writes; the context does it when an exception leaves it."""
-        now(self._waited.rollback())
+        block_on(self._waited.rollback())
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        now(self._waited.__aexit__(kind, *_))
+        block_on(self._waited.__aexit__(kind, *_))
 
     @property
     def position(self) -> Position:
@@ -442,7 +442,7 @@ class RemoteTransaction(Writable):
 
     def get(self, key: bytes, default: Any = None) -> Any:
         """The value of `key` as it is here, or `default`."""
-        return now(self._waited.get(key, default))
+        return block_on(self._waited.get(key, default))
 
     def scan(
         self,

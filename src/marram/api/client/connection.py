@@ -21,7 +21,14 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from marram.api.client.refusals import refusal
-from marram.api.client.route import LOST, ClusterView, Redirected, Route, check_leads, read_told
+from marram.api.client.route import (
+    LOST,
+    ClusterView,
+    Redirected,
+    Route,
+    check_leads,
+    read_cluster_view,
+)
 from marram.api.client.tls import connected, reason
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, ProtocolError
@@ -38,7 +45,7 @@ _NO_CERTIFICATE = "it may want a certificate: cert= and key= in the URL"
 
 
 def handshake(target: Target) -> tuple[bytes, int]:
-    """What every connection says first, as bytes, and how many replies that brings: greeted() reads
+    """What every connection says first, as bytes, and how many replies that brings: read_handshake() reads
     them.
     """
     hello = [b"HELLO", b"3"]
@@ -56,7 +63,7 @@ def handshake(target: Target) -> tuple[bytes, int]:
     return b"".join(map(encode_command, commands)), len(commands)
 
 
-def greeted(replies: list[Reply], *, leads: bool) -> ClusterView | None:
+def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
     """What a server says of the groups that share the keys; None: it is in none.
 
     leads: a member of a group will do only if it leads. Raises what the server refused HELLO or
@@ -66,10 +73,10 @@ def greeted(replies: list[Reply], *, leads: bool) -> ClusterView | None:
     for reply in (hello, *selected):
         if isinstance(reply, ErrorReply):
             raise refusal(reply)
-    told = read_told(hello, node, slots)
+    view = read_cluster_view(hello, node, slots)
     if leads:
-        check_leads(hello, told)
-    return told
+        check_leads(hello, view)
+    return view
 
 
 class Unsent(ConnectionLost):
@@ -89,8 +96,8 @@ class Connection:
         "forks",
         "permit",
         "timeout_s",
-        "told",
         "versions",
+        "view",
     )
 
     def __init__(
@@ -113,7 +120,9 @@ class Connection:
         self._parser = ReplyParser()
         greeting, count = handshake(target)
         try:
-            self.told: ClusterView | None = greeted(self.exchange(greeting, count), leads=leads)
+            self.view: ClusterView | None = read_handshake(
+                self.exchange(greeting, count), leads=leads
+            )
         except ConnectionLost as error:
             if target.tls is not None and target.tls.cert is None:
                 raise ConnectionLost(f"{error}; {_NO_CERTIFICATE}") from error
@@ -121,6 +130,11 @@ class Connection:
         except BaseException:
             self.close()
             raise
+
+    @property
+    def told(self) -> ClusterView | None:
+        """The name that the shell uses for `view`."""
+        return self.view
 
     @property
     def quiet(self) -> bool:
@@ -233,7 +247,7 @@ def _connected(target: Target, timeout_s: float | None) -> socket.socket:
         raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
 
 
-def try_on(
+def retry_at_leader(
     route: Route,
     timeout_s: float | None,
     attempt: Callable[[], T],
@@ -261,4 +275,4 @@ def connect_to_leader(
     try:
         return attempt()
     except LOST as error:
-        return try_on(route, timeout_s, attempt, error)
+        return retry_at_leader(route, timeout_s, attempt, error)

@@ -29,7 +29,7 @@ from marram.api.client.calls import Call
 from marram.api.client.refusals import refusal
 from marram.api.client.route import LOST, Member, Redirected, Route
 from marram.api.client.shards import Shards, cover_all_slots, slots_in, uncovered_slots_error
-from marram.api.client.waiting import Patience
+from marram.api.client.waiting import Timeouts
 from marram.errors import Error, InvalidArgument, InvalidType, LogGone, ProtocolError, Unsupported
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
 from marram.foundation.coding.position import PartPosition, Position, Positions
@@ -44,7 +44,7 @@ Places = Mapping[str, FeedPosition]
 """By group, the start of its id; "" for the one that had all keys when it was alone."""
 
 
-class Standing(NamedTuple):
+class ShardStatus(NamedTuple):
     """What a group says of itself, as of one of its positions (CLUSTER FEED).
 
     ids: its own, and those it had; none by a server that is in no group. origin: behind which its
@@ -96,8 +96,8 @@ class Feed:
             return True
         if self.events and self.events[0].position:  # the next to be told: all before it was
             return read_feed_position(self.events[0].position).sequence > place.sequence
-        told = self.place
-        return told is not None and told.sequence - bool(told.part) >= place.sequence
+        last = self.place
+        return last is not None and last.sequence - bool(last.part) >= place.sequence
 
 
 class Feeds:
@@ -127,16 +127,16 @@ class Feeds:
         self._restless_ns = int(min(_RESTLESS_S, (timeout_s or 10) / 3) * 1e9)
         self._after = after
         self._feeds: dict[str, Feed] = {}
-        self._standings: dict[str, Standing] = {}
+        self._statuses: dict[str, ShardStatus] = {}
         self._routes: dict[str, Route] = {}
-        self._gone: set[str] = set()
+        self._removed: set[str] = set()
         self._wanted: dict[Route, None] = {}  # whose standing is to be heard
         self._asked: dict[Route, Question] = {}
-        self._copied: dict[str, Standing] | None = None  # a first copy's, until it counts (C4)
-        self._lost: dict[Route, tuple[Patience, int]] = {}  # and since when
+        self._copied: dict[str, ShardStatus] | None = None  # a first copy's, until it counts (C4)
+        self._lost: dict[Route, tuple[Timeouts, int]] = {}  # and since when
         self._ready: list[Event] = []
-        self._patience = Patience(timeout_s)  # for a copy that counts
-        self._look()
+        self._timeouts = Timeouts(timeout_s)  # for a copy that counts
+        self._refresh()
 
     # -- for whoever asks --------------------------------------------------------------------------
 
@@ -148,8 +148,8 @@ class Feeds:
     @property
     def is_quiet(self) -> bool:
         """Whether there was nothing to tell since hurry()."""
-        is_settled = self.has_begun and self._copied is None and not self._wanted
-        return is_settled and all(feed.is_quiet or feed.events for feed in self._feeds.values())
+        is_steady = self.has_begun and self._copied is None and not self._wanted
+        return is_steady and all(feed.is_quiet or feed.events for feed in self._feeds.values())
 
     def hurry(self) -> None:
         """Count anew what is_quiet says."""
@@ -162,7 +162,7 @@ class Feeds:
         """
         wait_ms = self._wait_ms if wait_ms is None else min(wait_ms, self._wait_ms)
         found = [
-            Question(route, _STANDING, None)
+            Question(route, _STATUS, None)
             for route in self._wanted
             if route not in self._asked or self._asked[route].feed is not None
         ]
@@ -188,18 +188,18 @@ class Feeds:
         feed = question.feed
         try:
             if feed is None:
-                self._heard(question.route, found)
+                self._on_status(question.route, found)
             elif self._copied is not None:
                 changes, self._copied[feed.name] = found
-                self._came(feed, changes)
+                self._received(feed, changes)
                 if not changes.events:  # not even that a copy begins
-                    self._look()
+                    self._refresh()
                 elif len(self._copied) == len(self._feeds):
                     self._check_copy(self._copied)
             else:
-                self._came(feed, found)
+                self._received(feed, found)
         except LogGone as error:
-            self._begin_anew(error)
+            self._restart(error)
 
     def failed(self, question: Question, error: Error) -> None:
         """A question came to an error; whoever asked waits a little now. Raises what is final."""
@@ -207,43 +207,43 @@ class Feeds:
             return
         del self._asked[question.route]
         if isinstance(error, LogGone):
-            self._begin_anew(error)
+            self._restart(error)
             return
         if not isinstance(error, LOST):
             raise error
         route = question.route
         if question.feed is None and route not in self._wanted:
             return  # it is gone, as others say
-        patience, since_ns = self._lost.setdefault(
-            route, (Patience(self._timeout_s), self._patience.now_ns())
+        timeouts, since_ns = self._lost.setdefault(
+            route, (Timeouts(self._timeout_s), self._timeouts.now_ns())
         )
-        patience.lost(error)
+        timeouts.lost(error)
         route.fail_over(error)
         if question.feed is not None and question.feed.is_copying:
-            self._look()  # nobody can go on with another connection's copy
-        elif question.feed and self._patience.now_ns() - since_ns > self._restless_ns:
-            self._look()
+            self._refresh()  # nobody can go on with another connection's copy
+        elif question.feed and self._timeouts.now_ns() - since_ns > self._restless_ns:
+            self._refresh()
 
     def forget(self) -> None:
         """Nobody waits for answers any more: what was asked is to be asked anew."""
         self._asked = {}
         if self._copied is not None or any(feed.is_copying for feed in self._feeds.values()):
-            self._look()  # nobody can go on with another connection's copy
+            self._refresh()  # nobody can go on with another connection's copy
 
     def take(self) -> list[Event]:
         """All that may be told now. Raises LogGone."""
         if self._copied is not None:
             return []
         try:
-            has_told = True
-            while has_told:  # one feed may have waited for another
-                has_told = False
+            has_progressed = True
+            while has_progressed:  # one feed may have waited for another
+                has_progressed = False
                 for feed in list(self._feeds.values()):
-                    has_told = self._tell(feed) or has_told
+                    has_progressed = self._deliver(feed) or has_progressed
         except LogGone as error:
-            self._begin_anew(error)
-        told, self._ready = self._ready, []
-        return told
+            self._restart(error)
+        events, self._ready = self._ready, []
+        return events
 
     @property
     def position(self) -> str:
@@ -253,34 +253,34 @@ class Feeds:
 
     # -- where to begin ----------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _refresh(self) -> None:
         """Hear from all groups where they stand, and go on from what was told."""
         if self._feeds:
             places = {feed.name: feed.place for feed in self._feeds.values()}
             is_whole = self._copied is None and None not in places.values()
             self._after = {n: at for n, at in places.items() if at} if is_whole else None
-        self._feeds, self._standings, self._copied = {}, {}, None
+        self._feeds, self._statuses, self._copied = {}, {}, None
         self._asked = {}
         self._wanted = dict.fromkeys([self._shards.home, *self._routes.values()])
 
-    def _begin_anew(self, error: LogGone) -> None:
+    def _restart(self, error: LogGone) -> None:
         """The feed does not go on: have a first copy instead, if that is allowed."""
         if not self._copies:
             raise error
-        self._look()
+        self._refresh()
         self._after = None
 
-    def _heard(self, route: Route, standing: Standing) -> None:
+    def _on_status(self, route: Route, status: ShardStatus) -> None:
         """A group said where it stands."""
         self._wanted.pop(route, None)
-        name = standing.ids[0] if standing.ids else ""
-        self._standings[name] = standing
+        name = status.ids[0] if status.ids else ""
+        self._statuses[name] = status
         self._routes[name] = route
-        for other, members in standing.others.items():
+        for other, members in status.others.items():
             if not members:
-                self._gone.add(other)
+                self._removed.add(other)
                 self._wanted.pop(self._routes.pop(other, route), None)
-            elif other not in self._routes and other not in self._gone:
+            elif other not in self._routes and other not in self._removed:
                 self._routes[other] = self._shards.meet(members)
                 self._wanted[self._routes[other]] = None
         if not self._wanted and not self._feeds:
@@ -288,18 +288,18 @@ class Feeds:
 
     def _start(self) -> None:
         """All groups were heard."""
-        standings = self._standings
-        if self._keyspace and len(standings) > 1:
+        statuses = self._statuses
+        if self._keyspace and len(statuses) > 1:
             raise Unsupported("several groups share the keys, and they have keyspace 0 alone")
         if self._after is None and self._copies:
             self._copied = {}
-            self._feeds = {name: Feed(name, self._routes[name], None) for name in standings}
+            self._feeds = {name: Feed(name, self._routes[name], None) for name in statuses}
             return
         places = self._after
         if places is None:
-            now = {name: standing.place for name, standing in standings.items()}
-            for standing in standings.values():  # C2: what somebody took over is told by nobody
-                for source, place in standing.newest.items():
+            now = {name: status.place for name, status in statuses.items()}
+            for status in statuses.values():  # C2: what somebody took over is told by nobody
+                for source, place in status.newest.items():
                     if source in now and now[source].sequence < place.sequence:
                         now[source] = place
             places = now
@@ -308,58 +308,58 @@ class Feeds:
 
     def _feed_at(self, name: str, place: FeedPosition) -> Feed:
         """A feed that goes on from a position's place. Raises LogGone."""
-        for own, standing in self._standings.items():
-            is_first = not name and standing.origin == _FIRST
-            if is_first or name == own or any(name == each for each in standing.ids):
+        for own, status in self._statuses.items():
+            is_first = not name and status.origin == _FIRST
+            if is_first or name == own or any(name == each for each in status.ids):
                 return Feed(own, self._routes[own], place)
         feed = Feed(name, None, place)
-        ends = [each.newest[name] for each in self._standings.values() if name in each.newest]
-        if name not in self._gone or any(end.sequence > place.sequence for end in ends):
+        ends = [each.newest[name] for each in self._statuses.values() if name in each.newest]
+        if name not in self._removed or any(end.sequence > place.sequence for end in ends):
             raise LogGone(f"the group {name or 'that was the first'} is not here any more")
         return feed
 
-    def _begin_copy(self) -> Call[tuple[calls.Changes, Standing]]:
+    def _begin_copy(self) -> Call[tuple[calls.Changes, ShardStatus]]:
         """The first part of a copy, and where the group stood after that."""
         changes = calls.changes(b"", self._prefix, self._wait_ms, copies=True)
-        commands = [*changes.commands, *_STANDING.commands]
-        return Call(commands, lambda r: (changes.read(r[:1]), _STANDING.read(r[1:])))
+        commands = [*changes.commands, *_STATUS.commands]
+        return Call(commands, lambda r: (changes.read(r[:1]), _STATUS.read(r[1:])))
 
-    def _check_copy(self, after: Mapping[str, Standing]) -> None:
+    def _check_copy(self, after: Mapping[str, ShardStatus]) -> None:
         """All copies have begun: see whether they fit together (C4)."""
-        before = self._standings
+        before = self._statuses
         is_still = all(before[name][2:5] == after[name][2:5] for name in before)
         has_all = all(
             source not in before or place.sequence <= before[source].place.sequence
-            for standing in before.values()
-            for source, place in standing.newest.items()
+            for status in before.values()
+            for source, place in status.newest.items()
         )
         if not (is_still and has_all and cover_all_slots(list(before.values()))):
-            self._patience.lost(uncovered_slots_error())
-            self._look()
+            self._timeouts.lost(uncovered_slots_error())
+            self._refresh()
             return
-        self._patience.heard()
+        self._timeouts.heard()
         self._copied = None
         clearing = [feed.events.popleft() for feed in self._feeds.values()]
         for feed in self._feeds.values():
-            self._settle(feed)
+            self._advance(feed)
         self._ready.append(clearing[0]._replace(position=self.position))
 
     # -- what is told ------------------------------------------------------------------------------
 
-    def _came(self, feed: Feed, changes: calls.Changes) -> None:
+    def _received(self, feed: Feed, changes: calls.Changes) -> None:
         """The next changes of a group."""
         feed.onward = changes.onward
         feed.events.extend(changes.events)
         feed.is_quiet = not changes.events
         if self._copied is None:
-            self._settle(feed)
+            self._advance(feed)
 
-    def _settle(self, feed: Feed) -> None:
+    def _advance(self, feed: Feed) -> None:
         """If all that came was told, it is as far as the answer said."""
         if not feed.events and not feed.is_copying:
             feed.place = read_feed_position(feed.onward.decode())
 
-    def _tell(self, feed: Feed) -> bool:
+    def _deliver(self, feed: Feed) -> bool:
         """Tell what came of a group, up to where another one has to go first; whether anything
         was.
         """
@@ -370,7 +370,7 @@ class Feeds:
         while events:
             event = events[0]
             if event.kind in ("given", "taken"):
-                if not self._passes(feed, event):
+                if not self._may_pass(feed, event):
                     break
                 before, behind = self._around(feed)
             else:
@@ -381,32 +381,32 @@ class Feeds:
             if event.position:
                 feed.place = read_feed_position(event.position)
             events.popleft()
-        self._settle(feed)
+        self._advance(feed)
         return len(events) < count
 
-    def _passes(self, feed: Feed, event: Event) -> bool:
+    def _may_pass(self, feed: Feed, event: Event) -> bool:
         """Whether a feed may go on behind a change of who has slots. Raises LogGone."""
         name = self._name(event.key)
         other = self._feeds.get(name)
         if event.kind == "taken":
-            if other is None and name in self._gone:
+            if other is None and name in self._removed:
                 raise LogGone(f"the group {name} is gone, and not all that it said was read")
             return other is not None and other.has_told(
                 read_feed_position((event.value or b"").decode())
             )
-        if other is not None or name in self._gone:
+        if other is not None or name in self._removed:
             return True
-        standing = self._standings.get(name)
-        if standing is None:  # C3: hear of it, from the giver if need be
+        status = self._statuses.get(name)
+        if status is None:  # C3: hear of it, from the giver if need be
             self._wanted[self._routes.get(name, feed.route or self._shards.home)] = None
             return False
-        self._feeds[name] = Feed(name, self._routes[name], standing.origin or standing.place)
+        self._feeds[name] = Feed(name, self._routes[name], status.origin or status.place)
         return True
 
     def _name(self, shard: bytes) -> str:
         """The present name of a group."""
         name = shard.decode()[:_DIGITS]
-        return next((own for own, each in self._standings.items() if name in each.ids), name)
+        return next((own for own, each in self._statuses.items() if name in each.ids), name)
 
     def _around(self, feed: Feed | None) -> tuple[str | None, str]:
         """What stands before a group's place in a position, and behind it; None within a copy.
@@ -427,26 +427,26 @@ class Feeds:
 
     def _is_alone(self, name: str) -> bool:
         """Whether a position needs no name: there is one group, which was the first."""
-        standing = self._standings.get(name)
-        return len(self._routes) == 1 and standing is not None and standing.origin == _FIRST
+        status = self._statuses.get(name)
+        return len(self._routes) == 1 and status is not None and status.origin == _FIRST
 
 
 # -- a group's standing ----------------------------------------------------------------------------
 
 
-def _read_standing(replies: list[Reply]) -> Standing:
+def _read_status(replies: list[Reply]) -> ShardStatus:
     """What CLUSTER FEED, and CHANGES of what comes, say. Raises Elsewhere, ProtocolError."""
-    told: Any = replies[0]
-    if told is None:
+    reply: Any = replies[0]
+    if reply is None:
         raise Redirected("this member of the group does not lead", None)
-    if isinstance(told, ErrorReply):
-        if "cluster support disabled" not in told.text:
-            raise refusal(told)
+    if isinstance(reply, ErrorReply):
+        if "cluster support disabled" not in reply.text:
+            raise refusal(reply)
         now = calls.read_changes(replies[1]).onward
-        return Standing((), read_feed_position(now.decode()), ALL_SLOTS, _FIRST, {}, {})
+        return ShardStatus((), read_feed_position(now.decode()), ALL_SLOTS, _FIRST, {}, {})
     try:
-        ids, position, slots, origin, newest, others = told
-        return Standing(
+        ids, position, slots, origin, newest, others = reply
+        return ShardStatus(
             tuple(id_.decode()[:_DIGITS] for id_ in ids),
             read_feed_position(position.decode()),
             slots_in(slots),
@@ -466,7 +466,7 @@ def _read_standing(replies: list[Reply]) -> Standing:
         raise ProtocolError(f"this is no group's standing: {error}") from None
 
 
-_STANDING: Final = Call([(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW)], _read_standing)
+_STATUS: Final = Call([(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW)], _read_status)
 
 
 # -- positions -------------------------------------------------------------------------------------

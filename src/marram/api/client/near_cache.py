@@ -44,7 +44,7 @@ class Unknown:
 UNKNOWN: Final = Unknown()
 
 
-class _Remembered:
+class _Entry:
     """A value, None for a missing key, and how long it holds.
 
     That is while the counters at `index` and for all keys come to `count`, and not after until_ns,
@@ -68,7 +68,7 @@ class NearCache:
     """What was read of one keyspace."""
 
     __slots__ = (
-        "_again_ns", "_counts", "_held", "_lock", "_most_bytes", "_now_ns", "size_bytes",
+        "_again_ns", "_counts", "_entries", "_lock", "_most_bytes", "_now_ns", "size_bytes",
         "versions",
     )  # fmt: skip
 
@@ -87,21 +87,21 @@ class NearCache:
         self._most_bytes = most_bytes
         self._again_ns = int(AGAIN_S * 1e9) if tells_uses else 0
         self._now_ns = now_ns or posix_env().monotonic_ns
-        self._held: OrderedDict[bytes, _Remembered] = OrderedDict()
-        self._lock = threading.Lock()  # for changes of _held and size_bytes
+        self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
+        self._lock = threading.Lock()  # for changes of _entries and size_bytes
 
     def get(self, key: bytes) -> bytes | Unknown | None:
         """The value, None where there is none; UNKNOWN: run asked()."""
         # HOT: all that a near read does. This is touches.count_of(), without a call and a checksum.
-        held, counts = self._held.get(key), self._counts
+        entry, counts = self._entries.get(key), self._counts
         if (
-            held is None
-            or held.count != counts[held.index] + counts[ALL]
-            or (held.until_ns and held.until_ns <= self._now_ns())
+            entry is None
+            or entry.count != counts[entry.index] + counts[ALL]
+            or (entry.until_ns and entry.until_ns <= self._now_ns())
         ):
             return UNKNOWN
-        held.was_read = True
-        return held.value
+        entry.was_read = True
+        return entry.value
 
     def asked(self, key: bytes) -> Call[bytes | None]:
         """GET, whose answer is remembered."""
@@ -124,7 +124,7 @@ class NearCache:
                     return value  # it has just expired
             elif versions.has_deadlines():
                 return value  # and this key may have one: nobody has asked
-            self._keep(key, value, count, until_ns)
+            self._store(key, value, count, until_ns)
             return value
 
         return Call(commands, read, key=key)
@@ -139,24 +139,24 @@ class NearCache:
         def read(replies: list[Reply]) -> None:
             call.read(replies)
             if versions.count_of(key) == before + 1:
-                self._keep(key, value, before + 1, until_ns)
+                self._store(key, value, before + 1, until_ns)
 
         return Call(call.commands, read, writes=True, key=key)
 
-    def _keep(self, key: bytes, value: bytes | None, count: int, until_ns: int) -> None:
+    def _store(self, key: bytes, value: bytes | None, count: int, until_ns: int) -> None:
         size = _OVERHEAD_BYTES + len(key) + len(value or b"")
         if size > self._most_bytes >> _LARGE_SHIFT or not self._lock.acquire(blocking=False):
             return
         try:
-            held = self._held
-            before = held.pop(key, None)
-            held[key] = _Remembered(value, index_of(key), count, until_ns, size)
+            entries = self._entries
+            before = entries.pop(key, None)
+            entries[key] = _Entry(value, index_of(key), count, until_ns, size)
             self.size_bytes += size - (0 if before is None else before.size)
             while self.size_bytes > self._most_bytes:
-                oldest, found = held.popitem(last=False)
+                oldest, found = entries.popitem(last=False)
                 if found.was_read:
                     found.was_read = False
-                    held[oldest] = found
+                    entries[oldest] = found
                 else:
                     self.size_bytes -= found.size
         finally:

@@ -1,7 +1,7 @@
 """The pool of connections that threads share: a Link for them.
 
 Owns which connection a call has, and that none is lost; not what is asked, nor which group is
-(links.py). Its coroutines never wait for a loop: now() runs them (waiting.py).
+(links.py). Its coroutines never wait for a loop: block_on() runs them (waiting.py).
 
 N3  no connection is shared by a parent and a forked child: the child closes its copies and makes
     its own.
@@ -226,7 +226,7 @@ class Pool:
         """As links.Transport says."""
         self.check()
         made = Connection(self.target, self.timeout_s, self.forks)
-        self.shards.learn(made.told, self.route)
+        self.shards.learn(made.view, self.route)
         dedicated = DedicatedSocket(self, made)
         self.check()  # close() may have come before it could see this one
         return dedicated
@@ -246,7 +246,7 @@ class Pool:
         """As links.Transport says."""
         connection = Connection(target, self.timeout_s, leads=False)
         connection.close()
-        self.shards.learn(connection.told)
+        self.shards.learn(connection.view)
 
     async def close(self) -> None:
         """Close the idle ones now, the others when they come back; idempotent.
@@ -264,7 +264,7 @@ class Pool:
 
     def _met(self, made: Connection) -> Connection:
         """A new connection, once what its server says is known here."""
-        self.shards.learn(made.told, self.route)
+        self.shards.learn(made.view, self.route)
         way = self.route.target.way
         if way is not None:
             self.near = way.near(self.near)
@@ -362,14 +362,14 @@ class DedicatedSocket:
 class LeasedConnection:
     """A connection for one caller; it is closed with this, unless it was given back."""
 
-    __slots__ = ("_connection", "_pool", "told", "was_used")
+    __slots__ = ("_connection", "_pool", "view", "was_used")
 
     def __init__(self, pool: Pool) -> None:
         """Raises ConnectionLost, Closed."""
         self._pool = pool
         self._connection: Connection | None = None
         self._connection, self.was_used = pool.lend()
-        self.told: ClusterView | None = self._connection.told
+        self.view: ClusterView | None = self._connection.view
 
     async def run(self, call: Call[T]) -> T:
         """As links.SnapshotConnection says; Forked: it belongs to the parent process."""
@@ -412,7 +412,7 @@ class PoolSnapshot(LeasedConnection):
 
     async def open(self) -> None:
         """Have the server make it."""
-        call = with_slots(calls.open_snapshot(), is_clustered=self.told is not None)
+        call = with_slots(calls.open_snapshot(), is_clustered=self.view is not None)
         self.opened, self.slots = await self.run(call)
 
     async def end(self, call: Call[None]) -> None:

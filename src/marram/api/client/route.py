@@ -26,7 +26,7 @@ from marram.foundation.protocol.replies import Reply
 if TYPE_CHECKING:
     from marram.api.client.shards import Shards
 
-_PATIENCE_S: Final = 10.0  # where a call has no time limit of its own
+_DEFAULT_TIMEOUT_S: Final = 10.0  # where a call has no time limit of its own
 _PAUSE_S: Final = 0.02  # between two rounds over all addresses
 
 
@@ -61,7 +61,7 @@ class ClusterView(NamedTuple):
     ranges: list[SlotRange]
 
 
-def read_told(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
+def read_cluster_view(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
     """What was answered to HELLO, CLUSTER MYID and CLUSTER SLOTS; None by a server in no group.
 
     Who may not ask that is told nothing by a member, which is not None.
@@ -81,14 +81,17 @@ def read_told(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
     return ClusterView(member, ranges)
 
 
+read_told = read_cluster_view  # the name that the node's tests import
+
+
 class Route:
     """Where the leader of a group is. target: as the URL has it. told: what it said last."""
 
-    __slots__ = ("_targets", "target", "told")
+    __slots__ = ("_targets", "target", "view")
 
     def __init__(self, target: Target) -> None:
         self.target: Target = target
-        self.told: ClusterView | None = None
+        self.view: ClusterView | None = None
         self._targets = [replace(target, host=host, port=port) for host, port in target.hosts]
 
     def fail_over(self, error: Error) -> bool:
@@ -163,7 +166,7 @@ class Search:
         self._shards = shards
         self._key = key
         self._now_ns = posix_env().monotonic_ns
-        self._until_ns = self._now_ns() + int((timeout_s or _PATIENCE_S) * 1e9)
+        self._until_ns = self._now_ns() + int((timeout_s or _DEFAULT_TIMEOUT_S) * 1e9)
         self._tried: set[str] = set()
 
     def pause_s(self, error: Error) -> float | None:
@@ -186,13 +189,13 @@ class Search:
         return _PAUSE_S
 
 
-def check_leads(hello: Reply, told: ClusterView | None) -> None:
+def check_leads(hello: Reply, view: ClusterView | None) -> None:
     """See that a server leads its group, if it is in one, by what it answers to HELLO and of the
     groups. Raises Elsewhere.
     """
-    if told is None or (isinstance(hello, dict) and hello.get(b"role") == b"master"):
+    if view is None or (isinstance(hello, dict) and hello.get(b"role") == b"master"):
         return
-    own = (slot_range.members[0] for slot_range in told.ranges if slot_range.has(told.member))
+    own = (slot_range.members[0] for slot_range in view.ranges if slot_range.has(view.member))
     leader = next((address_of(host, port) for host, port, _ in own), None)
     raise Redirected("this member of the group does not lead", leader)
 

@@ -31,7 +31,7 @@ from marram.api.client.shards import (
     with_slots,
 )
 from marram.api.client.url import Target
-from marram.api.client.waiting import PAUSE_S, Patience, outcomes, pause
+from marram.api.client.waiting import PAUSE_S, Timeouts, outcomes, pause
 from marram.errors import ConnectionLost, CrossSlot, Error, OutcomeUnknown
 from marram.foundation.coding.slots import Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
@@ -292,7 +292,7 @@ class Router:
         self, home: Transport, ask: Callable[[Transport], Awaitable[A]]
     ) -> list[A]:
         """Ask each group, until the answers are of all slots. Raises ConnectionLost."""
-        shards, patience = self.shards, Patience(self.timeout_s)
+        shards, timeouts = self.shards, Timeouts(self.timeout_s)
         while True:
             home.check()
             shards.check_keyspace(home.keyspace)
@@ -303,13 +303,13 @@ class Router:
                 except LOST as error:
                     if not shards.is_clustered:
                         raise
-                    patience.lost(error)
+                    timeouts.lost(error)
                     await self._fail_over(home, route, error)
                     break
             else:
                 if cover_all_slots(found):
                     return found
-                patience.lost(uncovered_slots_error())
+                timeouts.lost(uncovered_slots_error())
                 for route in shards.routes:
                     with suppress(*LOST):
                         await home.discover(route.target)

@@ -53,13 +53,13 @@ class Shards:
             return self.home
         return self.routes[0] if key is None else slots[slot_of(key)]
 
-    def learn(self, told: ClusterView | None, route: Route | None = None) -> None:
+    def learn(self, view: ClusterView | None, route: Route | None = None) -> None:
         """Take over what a server says (G1). None: it is in no group. route: whose it is, if that
         is known.
         """
-        self.is_clustered = told is not None
-        if told is not None and told != (None if route is None else route.told):
-            self._learn(told, route)
+        self.is_clustered = view is not None
+        if view is not None and view != (None if route is None else route.view):
+            self._learn(view, route)
         self.is_known = True
 
     def meet(self, members: Sequence[Member]) -> Route:
@@ -111,19 +111,19 @@ class Shards:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _learn(self, told: ClusterView, route: Route | None) -> None:
-        own = self._by_member.get(told.member)
+    def _learn(self, view: ClusterView, route: Route | None) -> None:
+        own = self._by_member.get(view.member)
         if not self._by_member:
             own = self.home  # the first that tells is the group that the URL names
         if own is None:  # it need not be of `route`: the URL may name members of several groups
-            mine = [slot_range for slot_range in told.ranges if slot_range.has(told.member)]
+            mine = [slot_range for slot_range in view.ranges if slot_range.has(view.member)]
             own = self._route(mine[0].members if mine else ())
-        if own is not None and told.member:
-            self._by_member.setdefault(told.member, own)
+        if own is not None and view.member:
+            self._by_member.setdefault(view.member, own)
         own = own or route
         found = list(self.slots or [self.home] * SLOTS)
         shards: dict[Route, Any] = {}
-        for first, last, members in told.ranges:
+        for first, last, members in view.ranges:
             shard = self._route(members)
             assert shard is not None, "whoever has slots has members"
             shards[shard] = members
@@ -135,7 +135,7 @@ class Shards:
         for shard, members in shards.items():
             shard.meet(members, only=len(shards) > 1)
         if own is not None:
-            own.told = told
+            own.view = view
         self.slots = None if self.routes == [self.home] else found
 
     def _route(self, members: Sequence[Any]) -> Route | None:

@@ -142,7 +142,7 @@ class SharedConnection:
         while True:
             stream = await self._stream_for_snapshot()
             was_used = stream.was_used
-            call = with_slots(calls.open_snapshot(), is_clustered=stream.told is not None)
+            call = with_slots(calls.open_snapshot(), is_clustered=stream.view is not None)
             opening = asyncio.ensure_future(run_on(stream, call))
             try:
                 return StreamSnapshot(stream, await asyncio.shield(opening))
@@ -163,7 +163,7 @@ class SharedConnection:
         """As links.Transport says."""
         self.check()
         stream = await Stream.connect(self.target, self.timeout_s)
-        self.shards.learn(stream.told, self.route)
+        self.shards.learn(stream.view, self.route)
         if self.closed:
             stream.close()
         self.check()
@@ -183,7 +183,7 @@ class SharedConnection:
         stream = await Stream.connect(target, self.timeout_s, leads=False)
         stream.close()
         await stream.wait_closed()
-        self.shards.learn(stream.told)
+        self.shards.learn(stream.view)
 
     async def close(self) -> None:
         """As links.Transport says."""
@@ -206,7 +206,7 @@ class SharedConnection:
         if task.cancelled() or task.exception() is not None:
             return
         stream = task.result()
-        self.shards.learn(stream.told, self.route)
+        self.shards.learn(stream.view, self.route)
         if self.closed:
             stream.close()
         else:

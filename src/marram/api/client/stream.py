@@ -19,10 +19,10 @@ from collections import deque
 from contextlib import suppress
 from typing import cast
 
-from marram.api.client.connection import Unsent, greeted, handshake
+from marram.api.client.connection import Unsent, handshake, read_handshake
 from marram.api.client.route import ClusterView
 from marram.api.client.tls import arguments, reason
-from marram.api.client.url import Target, Way
+from marram.api.client.url import Connector, Target
 from marram.errors import ConnectionLost, ProtocolError
 from marram.foundation.protocol.replies import Push, Reply
 from marram.foundation.protocol.resp_client import ReplyParser
@@ -47,7 +47,7 @@ class Stream(asyncio.Protocol):
         self.was_used: bool = False
         self.snapshots = 0  # that live on it; lines.py counts them
         self.address = address
-        self.told: ClusterView | None = None  # of the groups, when it was greeted
+        self.view: ClusterView | None = None  # of the groups, when it was greeted
         self._timeout_s = timeout_s
         self._loop = asyncio.get_running_loop()
         self._parser = ReplyParser()
@@ -57,7 +57,7 @@ class Stream(asyncio.Protocol):
         self._flush_due = False
         self._writable: asyncio.Future[None] | None = None  # while the server takes nothing
         self._heard_at = 0.0
-        self._watch: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._gone: asyncio.Future[None] = self._loop.create_future()
 
     @classmethod
@@ -90,7 +90,7 @@ class Stream(asyncio.Protocol):
             raise ConnectionLost(f"cannot connect to {target.address}: {reason(error)}") from error
         try:
             greeting, count = handshake(target)
-            stream.told = greeted(await stream.exchange(greeting, count), leads=leads)
+            stream.view = read_handshake(await stream.exchange(greeting, count), leads=leads)
         except BaseException:
             stream.close()
             await stream.wait_closed()
@@ -181,7 +181,7 @@ class Stream(asyncio.Protocol):
     def _send(self, request: bytes, count: int) -> asyncio.Future[list[Reply]]:
         if not self._waiting:
             self._heard_at = self._loop.time()
-            self._start_watch()
+            self._start_timer()
         waiting = _PendingReply(self._loop.create_future(), count)
         self._waiting.append(waiting)
         self._unsent.append(request)
@@ -199,18 +199,18 @@ class Stream(asyncio.Protocol):
         if not transport.is_closing():  # else the socket took nothing
             self._unsent = []
 
-    def _start_watch(self) -> None:
-        if self._timeout_s is not None and self._watch is None:
-            self._watch = self._loop.call_later(self._timeout_s, self._look)
+    def _start_timer(self) -> None:
+        if self._timeout_s is not None and self._timer is None:
+            self._timer = self._loop.call_later(self._timeout_s, self._check_timeout)
 
-    def _look(self) -> None:
+    def _check_timeout(self) -> None:
         """The time limit of the longest wait may be over."""
-        self._watch = None
+        self._timer = None
         if not self._waiting or self._timeout_s is None:
             return
         left_s = self._heard_at + self._timeout_s - self._loop.time()
         if left_s > 0:
-            self._watch = self._loop.call_later(left_s, self._look)
+            self._timer = self._loop.call_later(left_s, self._check_timeout)
         else:
             error = ConnectionLost(f"the connection to {self.address} broke: no answer in time")
             error.__cause__ = TimeoutError()
@@ -223,8 +223,8 @@ class Stream(asyncio.Protocol):
         self.closed = True
         if self._transport is not None:
             self._transport.abort()
-        if self._watch is not None:
-            self._watch.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         self.resume_writing()
         waiting, self._waiting = self._waiting, deque()
         sent = len(waiting) - len(self._unsent)
@@ -241,7 +241,7 @@ class Stream(asyncio.Protocol):
                 each.future.exception()
 
 
-async def _connected(way: Way) -> socket.socket:
+async def _connected(way: Connector) -> socket.socket:
     """What way.connect() gives, which may take long; raises as it does."""
     connecting = asyncio.get_running_loop().run_in_executor(None, way.connect)
     try:

@@ -27,8 +27,8 @@ from marram.api.client.pool import Pool
 from marram.api.client.route import LOST
 from marram.api.client.router import Router
 from marram.api.client.url import Target, parse_url
-from marram.api.client.waiting import now
-from marram.api.client.watch import Waited
+from marram.api.client.waiting import block_on
+from marram.api.client.watch import BlockingSource
 from marram.api.handles.element_methods import Run
 from marram.api.handles.elements import Elements
 from marram.api.handles.mapping import WholeStore
@@ -106,7 +106,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         As DB.watch(). It goes on where it was if its connection breaks, and where another server
         leads by then. Iterating raises LogGone, ConnectionLost: nobody answers for timeout_s.
         """
-        return Watch(Waited(self._db.source(prefix, after, copies=snapshot)), timeout_s)
+        return Watch(BlockingSource(self._db.source(prefix, after, copies=snapshot)), timeout_s)
 
     def keyspace(self, number: int) -> RemoteDB:
         """Another of the server's sixteen keyspaces; it shares this handle's life."""
@@ -118,23 +118,23 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         """Run one call (calls.py), in a group where its leader is."""
         home = self._home
         if home is None or home.shards.slots is not None or not call.commands:
-            return now(self._db.call(call))
+            return block_on(self._db.call(call))
         try:
             return home.run_blocking(call)  # as Links.run() does, without its coroutines
         except LOST as error:
-            return now(self._own().again(call, error))
+            return block_on(self._own().again(call, error))
 
     def each(self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]) -> list[Reply]:
         """The replies to a command for each key, as Links.each()."""
-        return now(self._own().each(keys, command))
+        return block_on(self._own().each(keys, command))
 
     def by_group(self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]) -> None:
         """Run a call for each group's part of some keys. call_of: makes it, of their indexes."""
-        now(self._own().by_group(keys, call_of))
+        block_on(self._own().by_group(keys, call_of))
 
     def everywhere(self, call: Call[T]) -> list[T]:
         """What each group answers."""
-        return now(self._own().everywhere(call))
+        return block_on(self._own().everywhere(call))
 
     def _own(self) -> AsyncRemoteDB:
         """Raises Unsupported: it is another engine's."""
@@ -144,7 +144,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
 
     def read(self, call: Call[T], at_least: Position | None) -> T:
         """Run a read of a state that holds a position, if one is given. Raises Behind."""
-        return self.call(call) if at_least is None else now(self._own().read(call, at_least))
+        return self.call(call) if at_least is None else block_on(self._own().read(call, at_least))
 
     def _runs(self, key: bytes) -> tuple[Run, bytes]:
         _, key = self._db._runs(key)

@@ -41,7 +41,7 @@ _HOSTS_MAX = 64
 _FILES = ("ca", "cert", "key")
 
 
-class Way(Protocol):
+class Connector(Protocol):
     """How a server is reached that has no host and port, and that comes back when it is gone: by a
     Unix socket.
     """
@@ -78,7 +78,7 @@ class Target:
     password: str = field(default="", repr=False)
     others: tuple[tuple[str, int], ...] = ()
     tls: Tls | None = None
-    way: Way | None = field(default=None, repr=False)
+    way: Connector | None = field(default=None, repr=False)
     address: str = field(init=False, repr=False, compare=False)
     """host:port, as people write it; or what the way is called."""
 

@@ -1,7 +1,7 @@
 """Coroutines that a thread runs to their end, without an event loop.
 
 Owns how one coroutine serves both kinds of handles: an event loop awaits it, a thread gives it to
-now(). It waits by until() and pause() alone, which block the thread then. And how long a server
+block_on(). It waits by until() and pause() alone, which block the thread then. And how long a server
 that is lost is looked for.
 
 Threading: any.
@@ -39,7 +39,7 @@ class Pending(Protocol[T_co]):
 
 
 class _Driven(threading.local):
-    """Whether now() is at work on this thread."""
+    """Whether block_on() is at work on this thread."""
 
     blocks = False
 
@@ -47,7 +47,7 @@ class _Driven(threading.local):
 _driven = _Driven()
 
 
-def now(work: Awaitable[T]) -> T:
+def block_on(work: Awaitable[T]) -> T:
     """What an awaitable gives, on this thread and without a loop."""
     if _get_running_loop() is None:  # HOT: nearly always, and blocks() can tell
         return finished(work)
@@ -59,16 +59,19 @@ def now(work: Awaitable[T]) -> T:
         _driven.blocks = before
 
 
+now = block_on  # the name that the shell imports
+
+
 def _blocks() -> bool:
-    """Whether now() is at work on this thread."""
+    """Whether block_on() is at work on this thread."""
     return _get_running_loop() is None or _driven.blocks
 
 
 def each(items: AsyncIterator[T]) -> Iterator[T]:
-    """An asynchronous iteration, by now()."""
+    """An asynchronous iteration, by block_on()."""
     while True:
         try:
-            item = now(items.__anext__())
+            item = block_on(items.__anext__())
         except StopAsyncIteration:
             return
         yield item
@@ -86,11 +89,11 @@ async def until(pending: Pending[T], wait_s: float | None = None) -> T:
     loop = asyncio.get_running_loop()
     came = asyncio.Event()
 
-    def ring(_: object) -> None:
+    def wake(_: object) -> None:
         with suppress(RuntimeError):  # the loop has ended, and who waited with it
             loop.call_soon_threadsafe(came.set)
 
-    pending.add_done_callback(ring)
+    pending.add_done_callback(wake)
     async with asyncio.timeout(wait_s):
         await came.wait()
     return pending.result()
@@ -125,14 +128,14 @@ async def outcomes(
 
 PAUSE_S: Final = 0.05
 """Between two tries to go on."""
-_PATIENCE_S: Final = 10.0  # where a handle has no time limit
+_DEFAULT_TIMEOUT_S: Final = 10.0  # where a handle has no time limit
 
 
-class Patience:
+class Timeouts:
     """How long someone waits for what may come, and how long for a server that is lost."""
 
     def __init__(self, timeout_s: float | None) -> None:
-        self._patience_ns = int((timeout_s or _PATIENCE_S) * 1e9)
+        self._timeout_ns = int((timeout_s or _DEFAULT_TIMEOUT_S) * 1e9)
         self.now_ns: Callable[[], int] = posix_env().monotonic_ns
         self._lost_ns = 0
 
@@ -155,5 +158,5 @@ class Patience:
     def lost(self, error: Exception) -> None:
         """The connection broke, or nobody answers. Raises that, after too long a time."""
         self._lost_ns = self._lost_ns or self.now_ns()
-        if self.now_ns() - self._lost_ns > self._patience_ns:
+        if self.now_ns() - self._lost_ns > self._timeout_ns:
             raise error

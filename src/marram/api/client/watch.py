@@ -15,7 +15,7 @@ from typing import Protocol
 from marram.api.client.feeds import Feeds, Places, Question
 from marram.api.client.route import LOST, Route
 from marram.api.client.router import DedicatedConnection, Router, Transport
-from marram.api.client.waiting import PAUSE_S, Patience, now, pause
+from marram.api.client.waiting import PAUSE_S, Timeouts, block_on, pause
 from marram.api.handles.aio_watch import AsyncSource
 from marram.errors import Error
 from marram.foundation.coding.event import Event
@@ -33,11 +33,11 @@ class AsyncRemoteSource:
         self._feeds = Feeds(
             router.shards, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
         )
-        self._patience = Patience(home.timeout_s)
+        self._timeouts = Timeouts(home.timeout_s)
         self._connections: dict[Route, DedicatedConnection] = {}
         self._asked: dict[DedicatedConnection, Question] = {}
         self._is_open = True
-        self._is_torn = False  # an interrupt came between asking and taking the answer
+        self._was_interrupted = False  # an interrupt came between asking and taking the answer
 
     @property
     def position(self) -> str:
@@ -51,14 +51,14 @@ class AsyncRemoteSource:
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
-        feeds, patience = self._feeds, self._patience
-        until_ns = patience.end_of(wait_s)
+        feeds, timeouts = self._feeds, self._timeouts
+        until_ns = timeouts.end_of(wait_s)
         feeds.hurry()
         while self._is_open:
             events = feeds.take()
-            if events or (feeds.is_quiet and patience.is_over(until_ns)):
+            if events or (feeds.is_quiet and timeouts.is_over(until_ns)):
                 return events
-            left_s = patience.left_s(until_ns)
+            left_s = timeouts.left_s(until_ns)
             await self._poll(None if left_s is None else int(left_s * 1000))
         return []
 
@@ -70,15 +70,17 @@ class AsyncRemoteSource:
 
     async def _poll(self, wait_ms: int | None) -> None:
         """Ask what there is to ask, and take the first answers. Raises what ends the feed."""
-        if self._is_torn:
-            self._ask_anew()
-        self._is_torn = True
+        if self._was_interrupted:
+            self._restart_requests()
+        self._was_interrupted = True
         for question in self._feeds.questions(wait_ms):
             await self._ask(question)
         if self._asked:
-            self._is_torn = False  # whoever is interrupted here goes on waiting the next time
+            self._was_interrupted = (
+                False  # whoever is interrupted here goes on waiting the next time
+            )
             connections = await self._home.wait_for_replies(list(self._asked))
-            self._is_torn = True
+            self._was_interrupted = True
             for connection in connections:
                 question = self._asked.pop(connection)
                 try:
@@ -87,19 +89,19 @@ class AsyncRemoteSource:
                     await self._failed(question, error)
                 else:
                     self._feeds.answered(question, found)
-        self._is_torn = False
+        self._was_interrupted = False
 
-    def _ask_anew(self) -> None:
+    def _restart_requests(self) -> None:
         """Forget all that was asked, and the connections that it was asked on."""
         for route in list(self._connections):
-            self._let_go(route)
+            self._disconnect(route)
         self._feeds.forget()
 
     async def _ask(self, question: Question) -> None:
         """Send a question, on a new connection if the group's still has to answer another one."""
         route = question.route
         if self._connections.get(route) in self._asked:
-            self._let_go(route)
+            self._disconnect(route)
         try:
             if route not in self._connections:
                 transport = self._router.transport(route, self._home.keyspace)
@@ -112,20 +114,20 @@ class AsyncRemoteSource:
             self._asked[connection] = question
 
     async def _failed(self, question: Question, error: Error) -> None:
-        self._let_go(question.route)
+        self._disconnect(question.route)
         if self._is_open:
             self._feeds.failed(question, error)
             if isinstance(error, LOST):
                 await pause(PAUSE_S)
 
-    def _let_go(self, route: Route) -> None:
+    def _disconnect(self, route: Route) -> None:
         connection = self._connections.pop(route, None)
         if connection is not None:
             self._asked.pop(connection, None)
             connection.close()
 
 
-class Begun(AsyncSource, Protocol):
+class StartableSource(AsyncSource, Protocol):
     """A source that begins when it is told to."""
 
     async def begin(self) -> None:
@@ -133,16 +135,16 @@ class Begun(AsyncSource, Protocol):
         ...
 
 
-class Waited:
+class BlockingSource:
     """The same source for a thread: embedded.watch.Source."""
 
-    def __init__(self, source: Begun) -> None:
+    def __init__(self, source: StartableSource) -> None:
         self._source = source
-        now(source.begin())
+        block_on(source.begin())
 
     def more(self, wait_s: float | None) -> list[Event]:
         """As Source says."""
-        return now(self._source.more(wait_s))
+        return block_on(self._source.more(wait_s))
 
     def close(self) -> None:
         """As Source says."""

@@ -28,7 +28,7 @@ from marram.api.client.calls import (
 from marram.api.client.foreign import ENGINES
 from marram.api.client.foreign.engine import Commit, Engine, Row
 from marram.api.client.foreign.keys import Changes, Keys, Pages, View, value_of
-from marram.api.client.foreign.url import Place, parse_place
+from marram.api.client.foreign.url import ForeignTarget, parse_foreign_url
 from marram.api.client.foreign.views import (
     AsyncForeignBatch,
     AsyncForeignSnapshot,
@@ -48,25 +48,25 @@ from marram.foundation.coding.position import Position
 T = TypeVar("T")
 
 
-def engine_at(place: Place, timeout_s: float | None) -> Engine:
+def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
     """The engine that a URL names. Raises InvalidArgument, Unsupported: a package is missing."""
     if timeout_s is not None and not timeout_s > 0:
         raise InvalidArgument(f"timeout_s must be positive, not {timeout_s!r}")
-    known = ENGINES[place.scheme]
+    known = ENGINES[target.scheme]
     try:
         module = import_module(known.module)
     except ModuleNotFoundError as error:
         raise Unsupported(
-            f'{place.scheme}:// needs {error.name}: pip install "marram[{known.extra}]"'
+            f'{target.scheme}:// needs {error.name}: pip install "marram[{known.extra}]"'
         ) from error
-    engine: Engine = getattr(module, known.name)(place, timeout_s)
+    engine: Engine = getattr(module, known.name)(target, timeout_s)
     return engine
 
 
 def opened(url: str, timeout_s: float | None) -> AsyncForeignDB:
     """A handle that connects when it is used. Raises as engine_at()."""
-    place = parse_place(url)
-    return AsyncForeignDB(place, engine_at(place, timeout_s), timeout_s)
+    target = parse_foreign_url(url)
+    return AsyncForeignDB(target, engine_at(target, timeout_s), timeout_s)
 
 
 def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncForeignDB]:
@@ -89,11 +89,11 @@ class AsyncForeignDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
 
     __slots__ = ("_keys", "target", "timeout_s")
 
-    def __init__(self, place: Place, engine: Engine, timeout_s: float | None) -> None:
+    def __init__(self, target: ForeignTarget, engine: Engine, timeout_s: float | None) -> None:
         """Use marram.connect_async()."""
-        self.target: Place = place
+        self.target: ForeignTarget = target
         self.timeout_s: float | None = timeout_s
-        self._keys = Keys(engine, place.prefix)
+        self._keys = Keys(engine, target.prefix)
 
     # -- points ----------------------------------------------------------------------------------
 
@@ -282,7 +282,7 @@ class AsyncForeignDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         self._keys.need("watch")
         prefix = to_bytes(prefix, "prefix")
         return AsyncForeignSource(
-            self._keys, prefix, place_of(after), copies=copies, patience_s=self.timeout_s
+            self._keys, prefix, place_of(after), copies=copies, timeout_s=self.timeout_s
         )
 
     # -- the engine ------------------------------------------------------------------------------

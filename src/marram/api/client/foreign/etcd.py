@@ -34,7 +34,7 @@ from marram.api.client.foreign.engine import (
     Row,
 )
 from marram.api.client.foreign.etcd_channels import EtcdChannels, refusal
-from marram.api.client.foreign.url import Place
+from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.waiting import until
 from marram.errors import Conflict, Error, LogGone, ServerError
 from marram.foundation.coding.position import Position
@@ -70,8 +70,8 @@ class EtcdEngine(Engine):
     name = "etcd"
     lacks: Mapping[str, str] = LACKS
 
-    def __init__(self, place: Place, timeout_s: float | None) -> None:
-        self._channels = EtcdChannels(place, timeout_s)
+    def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
+        self._channels = EtcdChannels(target, timeout_s)
 
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
         if len(keys) == 1:
@@ -210,7 +210,7 @@ class EtcdFeed(Feed):
         self._answers = answers
         self._over = over
         self._lock = Lock()
-        self._told: deque[list[Change] | Error] = deque()  # guarded by _lock
+        self._received: deque[list[Change] | Error] = deque()  # guarded by _lock
         self._arrival: Future[None] = Future()  # guarded by _lock
         self._room = Semaphore(_ANSWERS_WAITING)
         posix_env().start("marram-watch", self._read)
@@ -218,13 +218,13 @@ class EtcdFeed(Feed):
     async def more(self, wait_s: float | None) -> list[Change]:
         while True:
             with self._lock:
-                if self._told:
-                    told = self._told[0]
-                    if isinstance(told, Error):
-                        raise told  # and again for whoever asks again
-                    self._told.popleft()
+                if self._received:
+                    item = self._received[0]
+                    if isinstance(item, Error):
+                        raise item  # and again for whoever asks again
+                    self._received.popleft()
                     self._room.release()
-                    return told
+                    return item
                 if self._over.is_set():
                     return []
                 arrival = self._arrival = Future()
@@ -237,7 +237,7 @@ class EtcdFeed(Feed):
         self._over.set()
         self._answers.cancel()
         self._room.release()
-        self._ring()
+        self._wake()
 
     def _read(self) -> None:
         try:
@@ -245,22 +245,22 @@ class EtcdFeed(Feed):
                 changes = _changes(answer)
                 if changes:
                     self._room.acquire()
-                    self._tell(changes)
-            self._tell(ServerError("etcd ended the watch"))
+                    self._enqueue(changes)
+            self._enqueue(ServerError("etcd ended the watch"))
         except Error as error:
-            self._tell(error)
+            self._enqueue(error)
         except grpc.RpcError as error:
-            self._tell(refusal(error, writes=False))
+            self._enqueue(refusal(error, writes=False))
         finally:
             self._over.set()
 
-    def _tell(self, told: list[Change] | Error) -> None:
+    def _enqueue(self, item: list[Change] | Error) -> None:
         with self._lock:
             if not self._over.is_set():
-                self._told.append(told)
-        self._ring()
+                self._received.append(item)
+        self._wake()
 
-    def _ring(self) -> None:
+    def _wake(self) -> None:
         with self._lock:
             if not self._arrival.done():
                 self._arrival.set_result(None)

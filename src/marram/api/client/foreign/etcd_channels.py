@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from marram.api.client.foreign.url import Place
+from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.tls import Tls, reason
 from marram.api.client.waiting import until
 from marram.errors import (
@@ -105,14 +105,14 @@ def _closed(*, writes: bool) -> Error:
 class EtcdChannels:
     """The members of a cluster; calls go to one of them, as long as it answers."""
 
-    def __init__(self, place: Place, timeout_s: float | None) -> None:
+    def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
         """timeout_s: how long a call may take; None for any time."""
-        self._place = place
+        self._target = target
         self._timeout_s = timeout_s
-        self._credentials = None if place.tls is None else _credentials(place.tls)
+        self._credentials = None if target.tls is None else _credentials(target.tls)
         self._pid = posix_env().pid()
         self._member = 0
-        self._channels: list[grpc.Channel | None] = [None] * len(place.hosts)
+        self._channels: list[grpc.Channel | None] = [None] * len(target.hosts)
         self._login: tuple[tuple[str, str], ...] = ()
         self._is_closed = False
 
@@ -126,7 +126,7 @@ class EtcdChannels:
         while True:
             tries -= 1
             try:
-                if self._place.user and not self._login:
+                if self._target.user and not self._login:
                     await self._log_in()
                 return await self._ask(path, request, answer)
             except grpc.FutureCancelledError:
@@ -191,7 +191,9 @@ class EtcdChannels:
             raise
 
     async def _log_in(self) -> None:
-        request = messages.AuthenticateRequest(name=self._place.user, password=self._place.password)
+        request = messages.AuthenticateRequest(
+            name=self._target.user, password=self._target.password
+        )
         path = "/etcdserverpb.Auth/Authenticate"
         answer = await self._ask(path, request, messages.AuthenticateResponse)
         self._login = (("token", answer.token),)
@@ -201,7 +203,7 @@ class EtcdChannels:
         member = self._member
         channel = self._channels[member]
         if channel is None:
-            host = self._place.hosts[member]
+            host = self._target.hosts[member]
             if self._credentials is None:
                 channel = grpc.insecure_channel(host, _OPTIONS)
             else:

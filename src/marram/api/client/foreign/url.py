@@ -29,7 +29,7 @@ _URL = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ForeignTarget:
     """An engine, and which of its keys are meant. hosts: host:port of each member that is named."""
 
     scheme: str
@@ -54,12 +54,12 @@ class Place:
         return f"{scheme}://{login}{','.join(self.hosts)}/{prefix}{query_of(self.tls)}"
 
 
-def parse_place(url: str) -> Place:
+def parse_foreign_url(url: str) -> ForeignTarget:
     """The place that a URL names. Raises InvalidArgument, without repeating a password.
 
-    >>> parse_place("etcd://one,two:2479/config").hosts
+    >>> parse_foreign_url("etcd://one,two:2479/config").hosts
     ('one:2379', 'two:2479')
-    >>> parse_place("etcd://one/config").prefix
+    >>> parse_foreign_url("etcd://one/config").prefix
     b'config/'
     """
     match = _URL.fullmatch(url)
@@ -70,7 +70,7 @@ def parse_place(url: str) -> Place:
             + ("; write @ : / in a password as %40 %3A %2F" if url.count("@") > 1 else "")
         )
     prefix = unquote_to_bytes(match["prefix"] or "")
-    return Place(
+    return ForeignTarget(
         match["scheme"],
         tuple(address_of(*host) for host in hosts),
         # Else the keys of "app" would be among those of "ap".

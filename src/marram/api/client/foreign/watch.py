@@ -17,7 +17,7 @@ from __future__ import annotations
 from marram.api.client.calls import Slices
 from marram.api.client.foreign.engine import Change, Feed
 from marram.api.client.foreign.keys import Keys, Pages, View
-from marram.api.client.waiting import PAUSE_S, Patience, pause
+from marram.api.client.waiting import PAUSE_S, Timeouts, pause
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.errors import ConnectionLost, LogGone
 from marram.foundation.coding.event import Event, FeedPosition
@@ -34,14 +34,14 @@ class AsyncForeignSource:
         after: FeedPosition | None,
         *,
         copies: bool,
-        patience_s: float | None,
+        timeout_s: float | None,
     ) -> None:
         self._keys = keys
         self._prefix = prefix
         self._within = keys.within(prefix, after_prefix(prefix))
         self._after = after
         self._copies = copies
-        self._patience = Patience(patience_s)
+        self._timeouts = Timeouts(timeout_s)
         self._is_open = True
         self._feed: Feed | None = None
         self._copy: _Copy | None = None
@@ -54,25 +54,25 @@ class AsyncForeignSource:
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
-        until_ns = self._patience.end_of(wait_s)
+        until_ns = self._timeouts.end_of(wait_s)
         while self._is_open:
             try:
-                events = await self._next(self._patience.left_s(until_ns))
+                events = await self._next(self._timeouts.left_s(until_ns))
             except ConnectionLost as error:
-                self._let_go()
-                self._patience.lost(error)
+                self._close_feed()
+                self._timeouts.lost(error)
                 await pause(PAUSE_S)
                 continue
             except LogGone:
-                self._let_go()
+                self._close_feed()
                 if not self._copies:
                     raise
                 self._after = self._copy = None
                 continue
-            self._patience.heard()
-            if events or (self._copy is None and self._patience.is_over(until_ns)):
+            self._timeouts.heard()
+            if events or (self._copy is None and self._timeouts.is_over(until_ns)):
                 return events
-        self._let_go()
+        self._close_feed()
         return []
 
     def close(self) -> None:
@@ -84,9 +84,9 @@ class AsyncForeignSource:
 
     def __del__(self) -> None:
         if hasattr(self, "_feed"):
-            self._let_go()
+            self._close_feed()
 
-    def _let_go(self) -> None:
+    def _close_feed(self) -> None:
         feed, self._feed = self._feed, None
         if feed is not None:
             feed.close()
@@ -104,38 +104,38 @@ class AsyncForeignSource:
         changes = await self._feed.more(wait_s)
         if not changes and self._is_open and await self._is_behind(self._after):
             changes = await self._feed.more(None)
-        return self._told(changes, self._after) if changes else []
+        return self._events_of(changes, self._after) if changes else []
 
     async def _follow(self, after: FeedPosition) -> Feed:
         """The changes behind a place. Raises LogGone."""
         newest = await self._keys.position()
         if after.epoch != newest.epoch or after.sequence > newest.sequence:
             raise LogGone(f"{after} is not here, the newest position is {newest}")
-        return await self._keys.engine.watch(self._within, _whole(after))
+        return await self._keys.engine.watch(self._within, _last_complete(after))
 
     async def _is_behind(self, after: FeedPosition) -> bool:
         """Whether the feed owes something (W2)."""
         try:
-            since = max(_whole(after), self._equal_at)
+            since = max(_last_complete(after), self._equal_at)
             newest = await self._keys.engine.unchanged(self._within, since)
         except LogGone:
             return False  # nothing came for so long that it is not kept: the feed is not late
         self._equal_at = self._equal_at if newest is None else newest.sequence
         return newest is None
 
-    def _told(self, changes: list[Change], after: FeedPosition) -> list[Event]:
+    def _events_of(self, changes: list[Change], after: FeedPosition) -> list[Event]:
         """The events of whole commits; what `after` has of the first was told before."""
         events = []
         bare, number, last = len(self._keys.prefix), 0, len(changes) - 1
         for at, (key, value, sequence) in enumerate(changes):
             number += 1
             is_last = at == last or changes[at + 1].sequence != sequence
-            place = FeedPosition(after.epoch, sequence, 0 if is_last else number)
+            position = FeedPosition(after.epoch, sequence, 0 if is_last else number)
             if sequence > after.sequence or number > after.part:
                 kind = "delete" if value is None else "put"
-                events.append(Event(kind, key[bare:], value, 0, str(place)))
+                events.append(Event(kind, key[bare:], value, 0, str(position)))
             number = 0 if is_last else number
-            self._after = place
+            self._after = position
         return events
 
 
@@ -147,20 +147,20 @@ class _Copy:
         self._view = View()
         self._pages = Pages(keys, Slices(prefix, None, None, False, None, CHUNK_ROWS), self._view)
         # One is held back: the last one has the position from which the changes go on.
-        self._held = Event("delete_range", prefix, stop, 0, "", "")
+        self._last = Event("delete_range", prefix, stop, 0, "", "")
 
     async def next(self) -> tuple[list[Event], FeedPosition | None]:
         """The next events, and with the last ones where to go on."""
         rows = await self._pages.fetch()
         if rows is None:
             assert self._view.position is not None
-            place = FeedPosition(*self._view.position)
-            return [self._held._replace(position=str(place))], place
-        events = [self._held, *(Event("put", key, value, 0, "") for key, value in rows)]
-        self._held = events.pop()
+            position = FeedPosition(*self._view.position)
+            return [self._last._replace(position=str(position))], position
+        events = [self._last, *(Event("put", key, value, 0, "") for key, value in rows)]
+        self._last = events.pop()
         return events, None
 
 
-def _whole(after: FeedPosition) -> int:
+def _last_complete(after: FeedPosition) -> int:
     """The newest commit that was told whole."""
     return after.sequence - 1 if after.part else after.sequence
