@@ -1,8 +1,9 @@
-"""The methods of hashes, lists, sets and sorted sets. Made from element_calls.py: change that.
+"""The methods of hashes, lists, sets and sorted sets, generated from element_calls.py.
 
-tests/repo/test_made.py makes this file, and says when it is stale. What Python's protocols add is
-in elements.py, and for asyncio in aio_elements.py.
+Edit that file, then run `python tools/generate.py`. Only the part above the marked line is written
+by hand.
 
+Not here: Python's container protocols (elements.py), and iteration for asyncio (aio_elements.py).
 Threading: as the handle that a collection came from.
 """
 
@@ -20,28 +21,28 @@ R = TypeVar("R")
 
 
 class Run(Protocol):
-    """Gives the value of a call."""
+    """A function that runs a call."""
 
     def __call__(self, call: Call[T], /) -> T:
-        """Raises what the call's replies mean."""
+        """Return the call's value, or raise the error that its replies stand for."""
         ...
 
 
 class AsyncRun(Protocol):
-    """The same, awaited."""
+    """A coroutine function that runs a call."""
 
     async def __call__(self, call: Call[T], /) -> T:
-        """Raises what the call's replies mean."""
+        """Return the call's value, or raise the error that its replies stand for."""
         ...
 
 
 class Keyed(Generic[R]):
-    """A collection at a key, whether it is there or not. R: what runs its calls."""
+    """A collection at a key, which need not exist. R: the type of what runs its calls."""
 
     __slots__ = ("_run", "key")
 
     def __init__(self, run: R, key: bytes) -> None:
-        """Use db.hash(key) and its like."""
+        """Use db.hash(), db.list(), db.set() or db.sorted_set()."""
         self._run = run
         self.key: bytes = key
 
@@ -49,11 +50,11 @@ class Keyed(Generic[R]):
         return f"<marram {type(self).__name__} {self.key!r}>"
 
 
-# -- made from here on --
+# -- generated from here on --
 
 
 class HashMethods(Keyed[Run]):
-    """What Hash asks."""
+    """The generated methods of Hash."""
 
     __slots__ = ()
 
@@ -117,7 +118,7 @@ class HashMethods(Keyed[Run]):
 
 
 class AsyncHashMethods(Keyed[AsyncRun]):
-    """What AsyncHash asks."""
+    """The generated methods of AsyncHash."""
 
     __slots__ = ()
 
@@ -189,7 +190,7 @@ class AsyncHashMethods(Keyed[AsyncRun]):
 
 
 class ListMethods(Keyed[Run]):
-    """What List asks."""
+    """The generated methods of List."""
 
     __slots__ = ()
 
@@ -245,7 +246,7 @@ class ListMethods(Keyed[Run]):
 
 
 class AsyncListMethods(Keyed[AsyncRun]):
-    """What AsyncList asks."""
+    """The generated methods of AsyncList."""
 
     __slots__ = ()
 
@@ -321,7 +322,7 @@ class AsyncListMethods(Keyed[AsyncRun]):
 
 
 class SetMethods(Keyed[Run]):
-    """What Set asks."""
+    """The generated methods of Set."""
 
     __slots__ = ()
 
@@ -359,7 +360,7 @@ class SetMethods(Keyed[Run]):
 
 
 class AsyncSetMethods(Keyed[AsyncRun]):
-    """What AsyncSet asks."""
+    """The generated methods of AsyncSet."""
 
     __slots__ = ()
 
@@ -405,7 +406,7 @@ class AsyncSetMethods(Keyed[AsyncRun]):
 
 
 class SortedSetMethods(Keyed[Run]):
-    """What SortedSet asks."""
+    """The generated methods of SortedSet."""
 
     __slots__ = ()
 
@@ -493,7 +494,7 @@ class SortedSetMethods(Keyed[Run]):
 
 
 class AsyncSortedSetMethods(Keyed[AsyncRun]):
-    """What AsyncSortedSet asks."""
+    """The generated methods of AsyncSortedSet."""
 
     __slots__ = ()
 

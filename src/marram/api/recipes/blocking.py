@@ -1,9 +1,10 @@
-"""The shelf for threads. Made from methods.py, lock.py, queue.py and jobs.py: change those.
+"""The recipes for threads, generated from methods.py, lock.py, queue.py and jobs.py.
 
-tests/repo/test_made.py makes this file, and says when it is stale. Nothing else of the shelf is
-imported before it is used: opening a store loads no more than this.
+Edit those files, then run `python tools/generate.py`. Only the part above the marked line is
+written by hand. The other modules of this folder are imported on first use, so opening a store does
+not load them.
 
-Threading: Shelf as the handle, a queue by any thread; a lock or a job by one at a time.
+Threading: Recipes as its handle; a queue from any thread; a lock or a job by one thread at a time.
 """
 
 from __future__ import annotations
@@ -28,23 +29,23 @@ Tx = TypeVar("Tx")
 
 
 class Recipes(Generic[Tx]):
-    """For a handle whose methods return when they are done. Tx: its transactions."""
+    """The recipe methods of a blocking handle. Tx: the type of its transactions."""
 
     __slots__ = ()
 
     def run(self, function: Callable[[Tx], T], attempts: int = 50) -> T:
-        """Call `function` with a transaction and commit; again, if another writer came first.
+        """Call `function` with a transaction, commit it, and return the function's result.
 
-        Returns what the function does. It may be called several times, with a pause that grows
-        between: what it does besides the transaction should bear that. Raises Conflict: as many
-        attempts were not enough; what the function raises, and then nothing is written.
+        After a conflict the function is called again, with a growing pause between attempts, so its
+        other side effects must be safe to repeat. Raises Conflict if all `attempts` conflict. If
+        the function raises, nothing is written and the exception is passed on.
         """
         from marram.api.recipes.running import run
 
         result: T = finished(run(self, function, attempts))
         return result
 
-    # -- made from here on --
+    # -- generated from here on --
 
     def lock(self, name: str, ttl: float = 30.0) -> Lock:
         """`with db.lock("nightly") as lock`: one holder at a time, also among machines.

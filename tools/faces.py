@@ -1,7 +1,9 @@
-"""How a class for threads is made from an asynchronous one, as text.
+"""Convert an asynchronous class into its face for threads, as source text.
 
-Owns what becomes of a method's name, signature, docstring and body. Which files are made, and from
-what, is test_made.py's.
+A face is a class that wraps the asynchronous object and has the same methods in a blocking form.
+This module decides what becomes of each method's name, signature, docstring and body.
+
+Not here: which files are generated, and from what (generate.py).
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from itertools import pairwise
 from pathlib import Path
 from textwrap import indent
 
-SOURCE = Path(__file__).parents[2] / "src" / "marram"
+SOURCE = Path(__file__).parents[1] / "src" / "marram"
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
 NAMES = {
@@ -33,23 +35,23 @@ RESULTS = {
     "Lists": ("Iterator[list[Pair]]", "each"),
     "Rows": ("Iterator[Pair]", "rows"),
 }
-"""What threads get in place of a result, and what makes one of the other."""
+"""For an asynchronous result type: the type that threads get, and what converts to it."""
 
 
 def module(path: str) -> ast.Module:
-    """A file of the package."""
+    """Parse a file of the package."""
     return ast.parse((SOURCE / path).read_text())
 
 
 def classes(path: str) -> dict[str, ast.ClassDef]:
-    """Those of a file, by name."""
+    """Return the classes of a file, by name."""
     return {node.name: node for node in module(path).body if isinstance(node, ast.ClassDef)}
 
 
 def methods(*sources: ast.ClassDef, known: Iterable[str] = ()) -> Iterator[Method]:
-    """The public ones and Python's own. known: those that need no other form."""
+    """Yield the public and special methods of some classes, except those named in `known`."""
     taken = {"__init__", *known}
-    for source in sources:  # a class's own one counts, not that of its base
+    for source in sources:  # a method hides one of the same name in a later class
         found = [each for each in source.body if isinstance(each, Method)]
         for method in found:
             is_hidden = method.name.startswith("_") and not method.name.startswith("__")
@@ -59,17 +61,17 @@ def methods(*sources: ast.ClassDef, known: Iterable[str] = ()) -> Iterator[Metho
 
 
 def doc_of(node: ast.ClassDef | Method) -> str:
-    """Its docstring, for threads."""
+    """Return the docstring of a class or method, adapted for threads."""
     return for_threads(ast.get_docstring(node, clean=False) or "")
 
 
 def for_threads(doc: str) -> str:
-    """A docstring without labels of rules, which are another file's."""
+    """Turn `async with` and `async for` in a docstring into `with` and `for`."""
     return re.sub(r" \([A-Z]\d+\)", "", doc.replace("async ", ""))
 
 
 def passed(arguments: ast.arguments, first: str = "") -> str:
-    """The arguments as they are handed on. first: in place of self."""
+    """Return the argument list that passes all parameters on. first: passed in place of self."""
     given = [first] if first else []
     given += [each.arg for each in arguments.args[1:]]
     given += [f"*{arguments.vararg.arg}"] if arguments.vararg else []
@@ -77,14 +79,14 @@ def passed(arguments: ast.arguments, first: str = "") -> str:
 
 
 def method_text(head: str, doc: str, body: str, decorators: Iterable[str] = ()) -> str:
-    """A method as it stands in its class."""
+    """Return the text of a method, indented for a class body."""
     lines = [*(f"@{each}" for each in decorators), f"{head}:"]
     lines += [f'    """{doc}"""'] if doc else []
     return "\n" + indent("\n".join(lines) + "\n", "    ") + indent(body + "\n", " " * 8)
 
 
 def use_of(source: ast.ClassDef) -> str:
-    """How one comes to an object of a class."""
+    """Return the sentence that says how to get an instance: the docstring of __init__()."""
     for method in source.body:
         if isinstance(method, ast.FunctionDef) and method.name == "__init__":
             return doc_of(method).partition(". ")[0].removesuffix(".") + "."
@@ -92,7 +94,7 @@ def use_of(source: ast.ClassDef) -> str:
 
 
 def attributes(source: ast.ClassDef) -> Iterator[tuple[str, str, str]]:
-    """(name, type, docstring) of the attributes that have the latter."""
+    """Yield (name, type, docstring) for each attribute that has a docstring."""
     for method in source.body:
         if isinstance(method, ast.FunctionDef) and method.name == "__init__":
             for node, after in pairwise(method.body):
@@ -102,9 +104,10 @@ def attributes(source: ast.ClassDef) -> Iterator[tuple[str, str, str]]:
 
 
 class Face:
-    """Makes methods for threads. wait: the function that gives what an awaitable does in the end.
+    """Generates blocking methods.
 
-    waited: the attribute that has the asynchronous object.
+    wait: the name of the function that runs an awaitable to its end.
+    waited: the name of the attribute that refers to the asynchronous object.
     """
 
     def __init__(self, wait: str, waited: str = "_waited") -> None:
@@ -112,11 +115,11 @@ class Face:
         self.waited = waited
 
     def whole(self, source: ast.ClassDef, bases: str = "", known: Iterable[str] = ()) -> str:
-        """A class for all that an asynchronous one does. known: what it has no method for."""
-        return self.begun(source, bases) + "".join(map(self.method, methods(source, known=known)))
+        """Return the whole face of a class. known: methods to leave out."""
+        return self.head(source, bases) + "".join(map(self.method, methods(source, known=known)))
 
-    def begun(self, source: ast.ClassDef, bases: str = "") -> str:
-        """Such a class as far as its attributes."""
+    def head(self, source: ast.ClassDef, bases: str = "") -> str:
+        """Return the start of a face: the class line, __init__(), and the attributes."""
         name, _ = RESULTS[source.name]
         own = f"self.{self.waited}"
         parameter = "[V]" if "Generic[V]" in map(ast.unparse, source.bases) else ""
@@ -130,7 +133,7 @@ class Face:
         return text
 
     def method(self, method: Method, body: str = "") -> str:
-        """One of them. body: in place of that which waits for the asynchronous method."""
+        """Return one blocking method. body: replaces the default, which is waits()."""
         name = NAMES.get(method.name, method.name)
         decorators = {ast.unparse(each) for each in method.decorator_list} - {"abstractmethod"}
         if name == "position":
@@ -142,7 +145,7 @@ class Face:
         return method_text(head, doc_of(method), body or self.waits(method), decorators)
 
     def waits(self, method: Method) -> str:
-        """A body: it has the asynchronous method do it."""
+        """Return a body that calls the asynchronous method and waits for its result."""
         own = f"self.{self.waited}"
         if ast.unparse(method.body) == "return self":
             return "return self"
@@ -156,7 +159,7 @@ class Face:
         return self.given(method, asked)
 
     def given(self, method: Method, found: str) -> str:
-        """What returns `found`, an expression, as threads get it."""
+        """Return the statements that return the expression `found`, converted for threads."""
         returns, make = result_of(method)
         if returns == "Self":
             return f"{found}\nreturn self"
@@ -167,12 +170,12 @@ class Face:
 
 
 def is_opening(method: Method) -> bool:
-    """Whether it gives what is awaited, or a context."""
+    """Return whether a method returns an Opening, which a thread has to wait for too."""
     return ast.unparse(method.returns or ast.Constant(None)).startswith("Opening[")
 
 
 def result_of(method: Method) -> tuple[str, str]:
-    """What a method for threads returns, and what makes that of the asynchronous result, if any."""
+    """Return the blocking method's result type, and what converts the result to it, or ""."""
     returns = ast.unparse(method.returns or ast.Constant(None))
     if is_opening(method):
         returns = returns.removeprefix("Opening[").removesuffix("]")
