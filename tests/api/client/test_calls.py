@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from marram.api.client import calls
 from marram.api.client.calls import Opened, Slices, Writes
 from marram.api.client.figures import info_sections, store_figures
+from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.client.refusals import refusal
 from marram.errors import Error, InvalidArgument, ProtocolError, ServerError
 from marram.foundation.coding.position import Position
@@ -22,17 +23,34 @@ SNAPSHOT = Opened(b"7", Position(1, 5))
 WRITES = Writes()
 WRITES.put(b"k", b"v", None)
 
+
+class Sent(Exception):
+    """Carries the call that a key method has made."""
+
+
+class Recorder(AsyncKeyMethods):
+    def call(self, call):
+        raise Sent(call)
+
+
+def call_of(method: str, *arguments: Any) -> calls.Call[Any]:
+    """The first call that a key method makes."""
+    with pytest.raises(Sent) as sent:
+        getattr(Recorder(), method)(*arguments).send(None)
+    return sent.value.args[0]
+
+
 CALLS = [
     calls.get(b"k", None),
     calls.put(b"k", b"v", 5),
     calls.delete(b"k"),
     calls.exists(b"k"),
-    calls.compare_and_set(b"k", b"a", b"b"),
-    calls.ttl(b"k"),
-    calls.expire(b"k", 5),
-    calls.persist(b"k"),
-    calls.pop(b"k", None),
-    calls.setdefault(b"k", b"v"),
+    call_of("compare_and_set", b"k", b"a", b"b"),
+    call_of("ttl", b"k"),
+    call_of("expire", b"k", 5),
+    call_of("persist", b"k"),
+    call_of("pop", b"k", None),
+    call_of("setdefault", b"k", b"v"),
     calls.get_many([b"k"]),
     calls.put_many({b"k": b"v"}),
     calls.count(),

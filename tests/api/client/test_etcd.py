@@ -16,12 +16,15 @@ from hypothesis import strategies as st
 
 import marram
 from marram.api.client import calls
+from marram.api.client.foreign.aio import AsyncForeignDB, refuses_other_key_methods
 from marram.api.client.foreign.etcd import LACKS
 from marram.api.client.foreign.etcd_channels import refusal
 from marram.api.client.foreign.keys import Changes
 from marram.api.client.foreign.url import parse_foreign_url
+from marram.api.client.sync import RemoteDB
 from marram.foundation.env.posix import PosixEnv
 from marram.grpc import etcd_pb2 as messages
+from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import Etcd, etcd, shared, shared_url
 from tests.e2e.relay import Relay
 from tests.server.serving import DEADLINE_S
@@ -414,3 +417,16 @@ def test_tasks_share_a_handle_on_one_loop_after_the_other():
 
     asyncio.run(main())
     asyncio.run(main())  # another loop
+
+
+def test_a_key_method_without_an_implementation_is_refused_by_name(monkeypatch):
+    monkeypatch.delattr(AsyncForeignDB, "persist")  # as if it had just been added for servers
+
+    @refuses_other_key_methods
+    class Handle(AsyncForeignDB):
+        pass
+
+    db = RemoteDB(Handle(parse_foreign_url("etcd://127.0.0.1/app"), DictEngine(), None), 1)
+    with pytest.raises(marram.Unsupported, match="has no persist"):
+        db.persist(b"k")
+    assert db.setdefault(b"k", b"v") == b"v"

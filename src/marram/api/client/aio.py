@@ -20,10 +20,11 @@ from typing import Any, Self, TypeVar, cast, overload
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, reached, wait_ms_of
-from marram.api.client.calls import MISSING, Call, Pair, Slices
+from marram.api.client.calls import Call, Pair, Slices
 from marram.api.client.elements import AsyncRemoteElements
 from marram.api.client.feeds import places_of
 from marram.api.client.foreign import is_foreign
+from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.client.near_cache import Unknown
 from marram.api.client.pool import Pool
 from marram.api.client.router import Router, SnapshotConnection
@@ -40,7 +41,6 @@ from marram.api.client.views import (
 from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import Opening, Wanted
-from marram.api.recipes.counting import added
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound
 from marram.foundation.arguments import check_keyspace, to_bytes
@@ -83,7 +83,9 @@ def async_handle(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
 over_lines = async_handle  # the name that shared/opening.py imports
 
 
-class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
+class AsyncRemoteDB(
+    AsyncKeyMethods, AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransaction]
+):
     """A server's store, or one of its sixteen keyspaces, on an event loop."""
 
     __slots__ = ("_home", "_router")
@@ -154,44 +156,6 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
         """Whether `key` is there."""
         return await self.call(calls.exists(key))
 
-    async def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int | Acks = 0
-    ) -> bool:
-        """Set `key` to `new` if it holds `expected` (None: is missing); whether it did."""
-        return await self.call(acked(calls.compare_and_set(key, expected, new), acks))
-
-    async def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
-        """Add to the integer that `key` holds as text, 0 if it is missing; atomic. The sum.
-
-        create: False to raise NotFound if the key is missing.
-        """
-        call = calls.increment(key, by)
-        if create:
-            return await self.call(call)
-        while True:  # INCRBY would create the key: replace the value, if it is still the one read
-            seen = await self.call(calls.get(key, None))
-            if seen is None:
-                raise NotFound(repr(key))
-            total = added(seen, by)
-            if await self.call(calls.replace(key, seen, b"%d" % total)):
-                return total
-
-    async def ttl(self, key: bytes) -> float | None:
-        """Seconds until `key` stops existing, or None. Raises NotFound."""
-        return await self.call(calls.ttl(key))
-
-    async def expire(self, key: bytes, seconds: float) -> bool:
-        """Let `key` stop existing in `seconds`; returns whether it was there."""
-        return await self.call(calls.expire(key, seconds))
-
-    async def persist(self, key: bytes) -> bool:
-        """Drop the deadline of `key`; returns whether it had one."""
-        return await self.call(calls.persist(key))
-
-    async def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
-        return await self.call(calls.pop(key, default))
-
     async def popitem(self) -> Pair:
         """Remove and return the first pair in key order. Raises NotFound where there is none."""
         while True:
@@ -203,10 +167,6 @@ class AsyncRemoteDB(AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransacti
             value = await self.pop(key, None)
             if value is not None:
                 return key, value
-
-    async def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
-        return await self.call(calls.setdefault(key, default))
 
     # -- many ------------------------------------------------------------------------------------
 

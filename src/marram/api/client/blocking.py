@@ -1,8 +1,13 @@
-"""The methods of aio.py and api/handles/aio_views.py for threads. Made from them: change those.
+"""RemoteDB's methods, and its batch, snapshot and transaction: the blocking forms.
 
-tests/repo/test_made.py makes this file, and says when it is stale.
+Generated from aio.py, key_methods.py and handles/aio_views.py. Edit those files, then run
+`python tools/generate.py`. Only the part above the marked line is written by hand.
 
-Threading: RemoteMethods by any thread; a batch, snapshot or transaction by one at a time.
+A method either waits for its asynchronous form with block_on(), or is a copy of that form without
+the `await`s, which is faster. The copies send marram's commands, so they begin by sending a handle
+on etcd (`_home is None`) down the first path.
+
+Threading: RemoteMethods from any thread; a batch, snapshot or transaction by one thread at a time.
 """
 
 from __future__ import annotations
@@ -13,16 +18,26 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked
-from marram.api.client.calls import MISSING, Call, Pair
+from marram.api.client.calls import (
+    MISSING,
+    Call,
+    Pair,
+    checked_key,
+    checked_value,
+    read_bool,
+    read_int,
+    read_value,
+)
 from marram.api.client.near_cache import Unknown
 from marram.api.client.waiting import block_on, each, rows
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.mapping import Ordered, Writable
 from marram.api.handles.opening import CHUNK_ROWS
-from marram.api.recipes.counting import added
-from marram.errors import NotFound
-from marram.foundation.arguments import to_bytes
+from marram.api.recipes.counting import added, check_step
+from marram.errors import InvalidArgument, NotFound, ServerError
+from marram.foundation.arguments import check_seconds, to_bytes
 from marram.foundation.coding.position import Position
+from marram.foundation.protocol.replies import Reply
 from marram.storage.tools.verify import Report
 
 if TYPE_CHECKING:
@@ -34,7 +49,10 @@ T = TypeVar("T")
 
 
 class RemoteMethods(ABC):
-    """What waits for an asynchronous store. _home: its connections; None: it is another engine."""
+    """The blocking methods of a RemoteDB.
+
+    _db: the asynchronous handle. _home: its connection pool; None for a foreign engine.
+    """
 
     __slots__ = ()
 
@@ -43,13 +61,13 @@ class RemoteMethods(ABC):
 
     @abstractmethod
     def call(self, call: Call[T]) -> T:
-        """Run one call (calls.py), in a group where its leader is."""
+        """Run one call (calls.py) at the leader of the shard that owns its key."""
 
     @abstractmethod
     def read(self, call: Call[T], at_least: Position | None) -> T:
-        """Run a read of a state that holds a position, if one is given. Raises Behind."""
+        """Run a read once the server has reached `at_least`, if that is given. Raises Behind."""
 
-    # -- made from here on --
+    # -- generated from here on --
 
     @overload
     def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
@@ -96,65 +114,9 @@ class RemoteMethods(ABC):
             return block_on(self._db.delete(key, acks=acks))
         return self.call(acked(calls.delete(key), acks))
 
-    def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int | Acks = 0
-    ) -> bool:
-        """Set `key` to `new` if it holds `expected` (None: is missing); whether it did."""
-        if self._home is None:
-            return block_on(self._db.compare_and_set(key, expected, new, acks=acks))
-        return self.call(acked(calls.compare_and_set(key, expected, new), acks))
-
-    def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
-        """Add to the integer that `key` holds as text, 0 if it is missing; atomic. The sum.
-
-        create: False to raise NotFound if the key is missing.
-        """
-        if self._home is None:
-            return block_on(self._db.increment(key, by, create=create))
-        call = calls.increment(key, by)
-        if create:
-            return self.call(call)
-        while True:
-            seen = self.call(calls.get(key, None))
-            if seen is None:
-                raise NotFound(repr(key))
-            total = added(seen, by)
-            if self.call(calls.replace(key, seen, b"%d" % total)):
-                return total
-
-    def ttl(self, key: bytes) -> float | None:
-        """Seconds until `key` stops existing, or None. Raises NotFound."""
-        if self._home is None:
-            return block_on(self._db.ttl(key))
-        return self.call(calls.ttl(key))
-
-    def expire(self, key: bytes, seconds: float) -> bool:
-        """Let `key` stop existing in `seconds`; returns whether it was there."""
-        if self._home is None:
-            return block_on(self._db.expire(key, seconds))
-        return self.call(calls.expire(key, seconds))
-
-    def persist(self, key: bytes) -> bool:
-        """Drop the deadline of `key`; returns whether it had one."""
-        if self._home is None:
-            return block_on(self._db.persist(key))
-        return self.call(calls.persist(key))
-
-    def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
-        if self._home is None:
-            return block_on(self._db.pop(key, default))
-        return self.call(calls.pop(key, default))
-
     def popitem(self) -> Pair:
         """Remove and return the first pair in key order. Raises NotFound where there is none."""
         return block_on(self._db.popitem())
-
-    def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
-        if self._home is None:
-            return block_on(self._db.setdefault(key, default))
-        return self.call(calls.setdefault(key, default))
 
     def put_many(
         self,
@@ -259,6 +221,114 @@ class RemoteMethods(ABC):
     def close(self) -> None:
         """Close the connections; idempotent."""
         block_on(self._db.close())
+
+    def compare_and_set(
+        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int | Acks = 0
+    ) -> bool:
+        """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
+
+        expected: None means that the key must be missing.
+        new: None deletes the key. A new value has no time to live.
+        acks: as for put().
+        """
+        if self._home is None:
+            return block_on(self._db.compare_and_set(key, expected, new, acks=acks))
+        key = checked_key(key)
+        command = [b"COMMITIF", b"1", key]
+        if expected is None:
+            command.append(b"IFNX")
+        else:
+            command += (b"IFEQ", to_bytes(expected, "expected value"))
+        if new is not None:
+            command += (b"1", b"PUT", key, checked_value(new), b"0")
+        elif expected is None:
+            command.append(b"0")
+        else:
+            command += (b"1", b"DEL", key)
+        return self.call(acked(Call([command], read_bool, writes=True, key=key), acks))
+
+    def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
+        """Add `by` to the integer that `key` stores as text, atomically; return the sum.
+
+        A missing key counts as 0, or raises NotFound with create=False. The time to live is kept.
+        Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
+        """
+        if self._home is None:
+            return block_on(self._db.increment(key, by, create=create))
+        name = checked_key(key)
+
+        def read_sum(replies: list[Reply]) -> int:
+            try:
+                return read_int(replies)
+            except ServerError as error:
+                if error.code != "ERR":
+                    raise
+                raise InvalidArgument(f"{name!r}: {str(error).partition(' ')[2]}") from None
+
+        incrby = (b"INCRBY", name, b"%d" % check_step(by))
+        if create:
+            return self.call(Call([incrby], read_sum, writes=True, key=name))
+        while True:
+            seen = self.call(calls.get(name, None))
+            if seen is None:
+                raise NotFound(repr(key))
+            total = added(seen, by)
+            cas = (b"CAS", name, seen, b"%d" % total, b"KEEPTTL")
+            if self.call(Call([cas], read_bool, writes=True, key=name)):
+                return total
+
+    def ttl(self, key: bytes) -> float | None:
+        """Return the seconds until `key` expires, or None if it has no time to live.
+
+        Raises NotFound if the key is missing.
+        """
+        if self._home is None:
+            return block_on(self._db.ttl(key))
+        key = checked_key(key)
+        left_ms = self.call(Call([(b"PTTL", key)], read_int, key=key))
+        if left_ms == -2:
+            raise NotFound(repr(key))
+        return None if left_ms == -1 else left_ms / 1000
+
+    def expire(self, key: bytes, seconds: float) -> bool:
+        """Make `key` expire in `seconds`; return whether the key exists."""
+        if self._home is None:
+            return block_on(self._db.expire(key, seconds))
+        left_ms = check_seconds(seconds, "seconds")
+        key = checked_key(key)
+        command = (b"PEXPIRE", key, b"%d" % left_ms)
+        return self.call(Call([command], read_bool, writes=True, key=key))
+
+    def persist(self, key: bytes) -> bool:
+        """Remove the time to live of `key`; return whether it had one."""
+        if self._home is None:
+            return block_on(self._db.persist(key))
+        key = checked_key(key)
+        return self.call(Call([(b"PERSIST", key)], read_bool, writes=True, key=key))
+
+    def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
+        """Delete `key` and return its value, atomically.
+
+        If the key is missing, return `default`, or raise NotFound if no default is given.
+        """
+        if self._home is None:
+            return block_on(self._db.pop(key, default))
+        key = checked_key(key)
+        value = self.call(Call([(b"GETDEL", key)], read_value, writes=True, key=key))
+        if value is not None:
+            return value
+        if default is MISSING:
+            raise NotFound(repr(key))
+        return default
+
+    def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
+        """Set `key` to `default` if it is missing, atomically; return the key's value."""
+        if self._home is None:
+            return block_on(self._db.setdefault(key, default))
+        key, default = (checked_key(key), checked_value(default))
+        command = (b"SET", key, default, b"NX", b"GET")
+        value = self.call(Call([command], read_value, writes=True, key=key))
+        return default if value is None else value
 
     def scan(
         self,

@@ -18,9 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from marram.api.client.figures import STATS_COMMAND, info_sections, store_figures
 from marram.api.client.refusals import refusal
-from marram.api.recipes.counting import check_step
 from marram.commands.call import Call as Call  # noqa: PLC0414 - for who runs them
-from marram.errors import Error, InvalidArgument, NotFound, ProtocolError, ServerError
+from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
     check_key,
     check_seconds,
@@ -79,97 +78,6 @@ def exists(key: bytes) -> Call[bool]:
     """EXISTS."""
     key = to_bytes(key, "key")
     return Call([(b"EXISTS", key)], read_bool, key=key)
-
-
-def compare_and_set(key: bytes, expected: bytes | None, new: bytes | None) -> Call[bool]:
-    """COMMITIF with one check and at most one write."""
-    key = checked_key(key)
-    command = [b"COMMITIF", b"1", key]
-    if expected is None:
-        command.append(b"IFNX")
-    else:
-        command += (b"IFEQ", to_bytes(expected, "expected value"))
-    if new is not None:
-        command += (b"1", b"PUT", key, checked_value(new), b"0")
-    elif expected is None:
-        command.append(b"0")
-    else:
-        command += (b"1", b"DEL", key)
-    return Call([command], read_bool, writes=True, key=key)
-
-
-def replace(key: bytes, expected: bytes, new: bytes) -> Call[bool]:
-    """CAS: whether the key held `expected`, and holds `new` with the same deadline now."""
-    key = checked_key(key)
-    command = (b"CAS", key, expected, checked_value(new), b"KEEPTTL")
-    return Call([command], read_bool, writes=True, key=key)
-
-
-def increment(key: bytes, by: int) -> Call[int]:
-    """INCRBY: the sum. The reading raises InvalidArgument: the key holds no integer."""
-    key = checked_key(key)
-
-    def read(replies: list[Reply]) -> int:
-        try:
-            return read_int(replies)
-        except ServerError as error:
-            if error.code != "ERR":
-                raise
-            raise InvalidArgument(f"{key!r}: {str(error).partition(' ')[2]}") from None
-
-    return Call([(b"INCRBY", key, b"%d" % check_step(by))], read, writes=True, key=key)
-
-
-def ttl(key: bytes) -> Call[float | None]:
-    """PTTL: seconds, None for no deadline. The reading raises NotFound."""
-    key = checked_key(key)
-
-    def read(replies: list[Reply]) -> float | None:
-        left_ms = read_int(replies)
-        if left_ms == -2:
-            raise NotFound(repr(key))
-        return None if left_ms == -1 else left_ms / 1000
-
-    return Call([(b"PTTL", key)], read, key=key)
-
-
-def expire(key: bytes, seconds: float) -> Call[bool]:
-    """PEXPIRE: whether the key was there."""
-    left_ms = check_seconds(seconds, "seconds")
-    key = checked_key(key)
-    return Call([(b"PEXPIRE", key, b"%d" % left_ms)], read_bool, writes=True, key=key)
-
-
-def persist(key: bytes) -> Call[bool]:
-    """PERSIST: whether there was a deadline."""
-    key = checked_key(key)
-    return Call([(b"PERSIST", key)], read_bool, writes=True, key=key)
-
-
-def pop(key: bytes, default: Any) -> Call[bytes | Any]:
-    """GETDEL: the value, or `default`; NotFound where that is MISSING."""
-    key = checked_key(key)
-
-    def read(replies: list[Reply]) -> Any:
-        value = optional_bytes(replies[0])
-        if value is not None:
-            return value
-        if default is MISSING:
-            raise NotFound(repr(key))
-        return default
-
-    return Call([(b"GETDEL", key)], read, writes=True, key=key)
-
-
-def setdefault(key: bytes, default: bytes) -> Call[bytes]:
-    """SET NX GET: what the key holds afterwards."""
-    key, default = checked_key(key), checked_value(default)
-
-    def read(replies: list[Reply]) -> bytes:
-        value = optional_bytes(replies[0])
-        return default if value is None else value
-
-    return Call([(b"SET", key, default, b"NX", b"GET")], read, writes=True, key=key)
 
 
 # -- many ------------------------------------------------------------------------------------------
@@ -638,6 +546,11 @@ def read_int(replies: list[Reply]) -> int:
 def read_bool(replies: list[Reply]) -> bool:
     """An integer as yes or no."""
     return _int(replies[0]) != 0
+
+
+def read_value(replies: list[Reply]) -> bytes | None:
+    """Read a string, or None for a null reply."""
+    return optional_bytes(replies[0])
 
 
 def _read_committed(replies: list[Reply]) -> None:

@@ -1,14 +1,11 @@
-"""A blocking connection, and the handshake of all.
+"""A blocking connection to a server, and the handshake that all connections use.
 
-Owns sockets and time limits; not what is asked (calls.py), not whether a broken call may be run
-again (links.py).
+A connection is closed after any error, so a call never reads the reply to an earlier one. While a
+large request is being sent, replies are read at the same time: otherwise both sides could block on
+full socket buffers.
 
-N1  a connection in which anything went wrong is closed: the next call never reads the reply of an
-    earlier one.
-N2  a call that has many commands reads replies while it sends: two full buffers cannot lock both
-    sides up.
-
-Threading: a connection by one thread at a time.
+Not here: which commands are sent (calls.py), and whether a failed call is retried (router.py).
+Threading: use a connection from one thread at a time.
 """
 
 from __future__ import annotations
@@ -45,8 +42,9 @@ _NO_CERTIFICATE = "it may want a certificate: cert= and key= in the URL"
 
 
 def handshake(target: Target) -> tuple[bytes, int]:
-    """What every connection says first, as bytes, and how many replies that brings: read_handshake() reads
-    them.
+    """Return the first request of every connection, and the number of replies to expect.
+
+    read_handshake() reads the replies.
     """
     hello = [b"HELLO", b"3"]
     if target.password:
@@ -58,16 +56,17 @@ def handshake(target: Target) -> tuple[bytes, int]:
         [b"CLUSTER", b"MYID"],
         [b"CLUSTER", b"SLOTS"],
     ]
-    if target.keyspace:  # a new connection is about 0, and not everybody may run SELECT
+    if target.keyspace:  # a new connection is in keyspace 0, and an ACL may forbid SELECT
         commands.append([b"SELECT", b"%d" % target.keyspace])
     return b"".join(map(encode_command, commands)), len(commands)
 
 
 def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
-    """What a server says of the groups that share the keys; None: it is in none.
+    """Return the server's view of the cluster; None if it is not a cluster node.
 
-    leads: a member of a group will do only if it leads. Raises what the server refused HELLO or
-    SELECT with; Elsewhere. The other replies are to courtesies whose failure does not matter.
+    leads: raise Redirected if the server is a cluster node, but not its shard's leader.
+    Raises the error with which the server refused HELLO or SELECT. The other commands of the
+    handshake are optional, and their errors are ignored.
     """
     hello, _, _, node, slots, *selected = replies
     for reply in (hello, *selected):
@@ -80,11 +79,11 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
 
 
 class Unsent(ConnectionLost):
-    """The connection had ended, and nothing of the request was sent."""
+    """The connection was already closed and no part of the request was sent, so a retry is safe."""
 
 
 class Connection:
-    """A connection whose server has been greeted."""
+    """A blocking connection whose handshake is complete."""
 
     __slots__ = (
         "__weakref__",
@@ -103,17 +102,18 @@ class Connection:
     def __init__(
         self, target: Target, timeout_s: float | None, forks: int = 0, *, leads: bool = True
     ) -> None:
-        """Connect and greet. timeout_s: the longest silence to bear, None for any.
+        """Connect, and do the handshake.
 
-        leads: a member of a group will do only if it leads. Raises ConnectionLost: nobody answers
-        there; ServerError: the password is wrong; Elsewhere.
+        timeout_s: how long to wait for the server, in seconds; None for no limit.
+        leads: raise Redirected if the server is a cluster node, but not its shard's leader.
+        Raises ConnectionLost if the server does not answer, ServerError if the password is wrong.
         """
         self._target = target
         self.address: str = target.address
         self.timeout_s: float | None = timeout_s
-        self.forks: int = forks  # of the pool, when this was made (pools.py N3)
-        self.permit: Any = None  # while it is in use
-        self.versions: tuple[int, int] | None = None  # the pool's, when this was made
+        self.forks: int = forks  # the pool's count of forks when this was opened
+        self.permit: Any = None  # the pool's permit, while a call uses the connection
+        self.versions: tuple[int, int] | None = None  # Pool._versions() when this was opened
         self._socket = _connected(target, timeout_s)
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
@@ -138,14 +138,15 @@ class Connection:
 
     @property
     def quiet(self) -> bool:
-        """Whether nothing has come from the server since the last reply: no data, no end."""
+        """Whether the server has sent nothing since the last reply, and has not closed the socket."""
         return not self._poll.poll(0)
 
     def exchange(self, request: bytes, count: int, *, patient: bool = False) -> list[Reply]:
-        """Send a request of `count` commands and return their replies.
+        """Send a request of `count` commands, and return their replies.
 
-        patient: wait as long as it takes. Raises ConnectionLost, ProtocolError; closed then (N1).
-        A Unix socket tells at once if the server has gone: Unsent.
+        patient: wait without a timeout.
+        Raises ConnectionLost or ProtocolError, and closes the connection in both cases. A write to
+        a Unix socket fails at once if the server has exited; that raises Unsent.
         """
         replies: list[Reply] = []
         timeout_s = None if patient else self.timeout_s
@@ -172,7 +173,7 @@ class Connection:
         return replies
 
     def send(self, request: bytes) -> None:
-        """Send a small request; exchange(b"", count) brings its replies. Raises ConnectionLost."""
+        """Send a small request; exchange(b"", count) reads its replies. Raises ConnectionLost."""
         try:
             self._socket.settimeout(self.timeout_s)
             self._socket.sendall(request)
@@ -183,13 +184,13 @@ class Connection:
             ) from error
 
     def fileno(self) -> int:
-        """Of the socket, for select.poll()."""
+        """Return the socket's file descriptor, for select.poll()."""
         return self._socket.fileno()
 
     def listen(self, request: bytes) -> Iterator[Reply]:
-        """Send a request and yield everything that comes, pushes too, for as long as it comes.
+        """Send a request, then yield every reply and push message until the connection ends.
 
-        Raises ConnectionLost. The connection is of no use for exchange() afterwards.
+        Raises ConnectionLost. The connection can't be used for exchange() afterwards.
         """
         try:
             self._socket.settimeout(None)
@@ -203,7 +204,7 @@ class Connection:
         raise ConnectionLost(f"{self._target.address} closed the connection")
 
     def hang_up(self) -> None:
-        """End the connection, also for a thread that waits for an answer on it."""
+        """Shut the socket down, which also wakes a thread that waits for a reply on it."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
@@ -212,7 +213,7 @@ class Connection:
         self._socket.close()
 
     def _send_and_read(self, request: bytes, replies: list[Reply]) -> None:
-        """Keeps N2."""
+        """Send a large request, reading replies meanwhile so that the server can keep writing."""
         left = memoryview(request)
         timeout_s = self._socket.gettimeout()
         poll = select.poll()
@@ -222,7 +223,7 @@ class Connection:
             if not events:
                 raise TimeoutError
             if events[0][1] & ~select.POLLOUT:
-                if len(left) == len(request):  # there is nothing that it could answer yet
+                if len(left) == len(request):  # nothing was sent, so this is not a reply
                     raise BrokenPipeError("the server closed it")
                 self._read(replies)
             else:
@@ -253,7 +254,10 @@ def retry_at_leader(
     attempt: Callable[[], T],
     error: ConnectionLost | Redirected,
 ) -> T:
-    """attempt() again, where the leader is by now; error: what it raised. Raises the last one."""
+    """Repeat attempt() while looking for the leader; raise the last error if it is not found.
+
+    error: what the first attempt raised.
+    """
     search = route.search(timeout_s)
     while (pause_s := search.pause_s(error)) is not None:
         posix_env().wait(pause_s)
@@ -267,7 +271,7 @@ def retry_at_leader(
 def connect_to_leader(
     route: Route, keyspace: int, timeout_s: float | None, forks: int = 0
 ) -> Connection:
-    """A connection to the server that `route` leads to. Raises as Connection does."""
+    """Return a connection to the leader of the route's shard. Raises as Connection() does."""
 
     def attempt() -> Connection:
         return Connection(replace(route.target, keyspace=keyspace), timeout_s, forks)

@@ -172,7 +172,7 @@ class Pool:
         self._set_up()
         self._close_idle()
 
-    # -- links.Transport --------------------------------------------------------------------------------
+    # -- links.Transport --
 
     def check(self) -> None:
         """As links.Transport says."""

@@ -1,14 +1,17 @@
-"""Which group's connections a call uses, and what all groups have to answer.
+"""The router: sends each call to the leader of the shard that owns its key.
 
-Owns how a call finds the group that has its key, wherever that and its leader are by now; not what
-is asked (calls.py), nor which group has which keys (groups.py). The connections to a group are a
-Link: pools.py has one for threads, lines.py one for event loops, and what is here serves both
-(waiting.py).
+The router keeps one Transport for each shard and keyspace in use. A transport holds the
+connections: it is a Pool for threads (pool.py), or a SharedConnection for an event loop
+(shared_connection.py). The router's coroutines serve both kinds (waiting.py). When a call fails
+because the leader has changed or a slot has moved, the router finds the new leader and retries,
+until the timeout.
 
-R1  a write is sent once. If its connection breaks it is in doubt: OutcomeUnknown, never a retry.
-R2  a read whose idle connection turns out to be dead is sent once more, on a new connection.
+Rule write-sent-once: a write that may have reached the server is never sent again. If its
+connection breaks, the caller gets OutcomeUnknown. A read whose idle connection turns out to be dead
+is sent once more, on a new connection.
 
-Threading: as the links.
+Not here: which commands are sent (calls.py), and which shard owns which keys (shards.py).
+Threading: as its transports.
 """
 
 from __future__ import annotations
@@ -42,24 +45,28 @@ A = TypeVar("A", bound=Answer)
 
 
 class SnapshotConnection(Protocol):
-    """A snapshot of a group's keys, and its connection: the server's snapshots end with that.
+    """A snapshot of one shard, and the connection that it was opened on.
 
-    opened: as the server has it; slots: those that the group had. Dropped, it is closed.
+    The server drops a snapshot when its connection ends. An object that is garbage-collected closes
+    its snapshot.
+
+    opened: the snapshot's id and position on the server.
+    slots: the slots that the shard owned at that time.
     """
 
     opened: Opened
     slots: Slots
 
     def check(self) -> object:
-        """Raises InvalidArgument: it is closed."""
+        """Raise InvalidArgument if the snapshot is closed."""
         ...
 
     async def run(self, call: Call[T]) -> T:
-        """Run a call where it is. Raises ConnectionLost, OutcomeUnknown, and as check()."""
+        """Run a call on this connection. Raises ConnectionLost, OutcomeUnknown, and as check()."""
         ...
 
     async def end(self, call: Call[None]) -> None:
-        """Run the call that ends the snapshot. Raises Conflict, which ends it too, and as run()."""
+        """Run a commit, which ends the snapshot. Raises as run(), or Conflict, which also ends it."""
         ...
 
     async def close(self) -> None:
@@ -68,30 +75,34 @@ class SnapshotConnection(Protocol):
 
 
 class DedicatedConnection(Protocol):
-    """A connection for one caller, who asks on it and does other things until the answer comes."""
+    """A connection for one caller, which sends a call and collects the reply later.
+
+    A watch uses one for each shard, to wait for all of them at once.
+    """
 
     def send(self, call: Call[Any]) -> None:
-        """Send a call, one at a time. Raises ConnectionLost."""
+        """Send a call; only one may be in flight. Raises ConnectionLost."""
         ...
 
     async def receive(self) -> Any:
-        """What the call that was sent gives. Raises ConnectionLost, and as the call."""
+        """Return the value of the call in flight. Raises ConnectionLost, or the call's error."""
         ...
 
     def close(self) -> None:
-        """Close it; idempotent."""
+        """Close the connection; idempotent."""
         ...
 
     def hang_up(self) -> None:
-        """End it, also for who waits for an answer on it; idempotent, from any thread."""
+        """End the connection, and wake a caller that waits on it; idempotent, from any thread."""
         ...
 
 
 class Transport(Protocol):
-    """The connections to one group and keyspace: SELECT is a property of a connection.
+    """The connections to one shard, for one keyspace: SELECT applies to a whole connection.
 
-    groups: hear what each new server says of them. timeout_s: the longest silence to bear. near:
-    the values that are remembered, if any are.
+    shards: the slot map, which is updated from the handshake of each new connection.
+    near: the client-side cache, if there is one.
+    timeout_s: how long to wait for a server, in seconds; None for no limit.
     """
 
     shards: Shards
@@ -103,19 +114,22 @@ class Transport(Protocol):
 
     @property
     def target(self) -> Target:
-        """Whom a new connection goes to."""
+        """The server that a new connection goes to."""
         ...
 
     def check(self) -> None:
-        """Raises Closed."""
+        """Raise Closed if the transport is closed."""
         ...
 
     async def run(self, call: Call[T]) -> T:
-        """Run a call at the group's leader (R1, R2). Raises ConnectionLost, Elsewhere."""
+        """Run a call at the node that is believed to lead (rule write-sent-once).
+
+        Raises ConnectionLost, or Redirected if that node is not the leader.
+        """
         ...
 
     async def run_alone(self, call: Call[T]) -> T:
-        """Run a call that may take long: others do not wait for it. Raises as run()."""
+        """Run a call that may take long, without delaying other calls. Raises as run()."""
         ...
 
     async def open_snapshot(self) -> SnapshotConnection:
@@ -123,15 +137,18 @@ class Transport(Protocol):
         ...
 
     async def dedicated(self) -> DedicatedConnection:
-        """A connection to the leader for this caller, after one try. Raises as run()."""
+        """Open a connection to the leader for the caller alone, in one try. Raises as run()."""
         ...
 
     async def wait_for_replies(self, connections: Sequence[Any]) -> Sequence[DedicatedConnection]:
-        """Those of some connections of connection(), of any group, that have an answer; waits for one."""
+        """Wait until some of these dedicated connections have a reply, and return those.
+
+        The connections may belong to any shard.
+        """
         ...
 
     async def discover(self, target: Target) -> None:
-        """Hear from a server which group has what. Raises ConnectionLost."""
+        """Ask a server which shard owns which slots, and update the map. Raises ConnectionLost."""
         ...
 
     async def close(self) -> None:
@@ -143,7 +160,13 @@ Make = Callable[[Shards, Route, int, float | None], Transport]
 
 
 class Router:
-    """A link for each group and keyspace in use. make: a new one."""
+    """Routes the calls of one handle and its keyspaces.
+
+    make: creates the transport for a shard and keyspace.
+
+    The methods take `home`, the transport to the shard that the URL names. It selects the keyspace,
+    and it runs every call as long as only one shard is known.
+    """
 
     __slots__ = ("_make", "_transports", "shards", "timeout_s")
 
@@ -154,10 +177,10 @@ class Router:
         self._transports: dict[tuple[Route, int], Transport] = {}
 
     def transport(self, route: Route, keyspace: int) -> Transport:
-        """The link of a group and keyspace."""
+        """Return the transport for a shard and keyspace, creating it on first use."""
         transport = self._transports.get((route, keyspace))
         if transport is None:
-            # Of two threads that get here, both go on with the one that was first.
+            # If two threads race here, both use the transport that was stored first.
             made = self._make(self.shards, route, keyspace, self.timeout_s)
             transport = self._transports.setdefault((route, keyspace), made)
         return transport
@@ -170,25 +193,25 @@ class Router:
     link = transport  # the name that the shell uses
 
     async def close(self) -> None:
-        """Close them all."""
+        """Close all transports."""
         for transport in list(self._transports.values()):
             await transport.close()
 
-    # -- one group ---------------------------------------------------------------------------------
+    # -- one shard ---------------------------------------------------------------------------------
 
     async def run(self, call: Call[T], home: Transport) -> T:
-        """Run a call where its key is, or at `home`; in a group, by its leader."""
+        """Run a call at the leader of the shard that owns its key."""
         if not call.commands:
             return call.read([])
         try:
-            if self.shards.slots is None:  # again, which saves a coroutine
+            if self.shards.slots is None:  # _run() checks this too; here it saves a coroutine
                 return await home.run(call)
             return await self._run(call, home)
         except LOST as error:
             return await self.retry(call, home, error)
 
     async def retry(self, call: Call[T], home: Transport, last: Error) -> T:
-        """run(), after a first try that raised ConnectionLost or Elsewhere."""
+        """Continue run() after a first attempt that raised `last`: ConnectionLost or Redirected."""
         search = Search(home.route, self.timeout_s, self.shards, call.key)
         while (pause_s := search.pause_s(last)) is not None:
             await pause(pause_s)
@@ -208,21 +231,22 @@ class Router:
         shards.check_keyspace(home.keyspace)
         return await self.transport(shards.route_of(call.key), home.keyspace).run(call)
 
-    # -- several -----------------------------------------------------------------------------------
+    # -- several shards ----------------------------------------------------------------------------
 
     async def by_shard(
         self, keys: Sequence[bytes], home: Transport, run: Callable[[list[int]], Awaitable[None]]
     ) -> None:
-        """run() with the indexes of the keys that each group has.
+        """Call run() once for each shard, with the indexes of the keys that the shard owns.
 
-        It returns, or raises what the first of them raised, when all have ended.
+        Waits until all of them have ended, and then raises the first error, if there is one. A part
+        whose slots have moved meanwhile is split up and run again.
         """
         shards = self.shards
         parts = shards.split(keys)
         while parts:
             refused = []
             for part, outcome in zip(parts, await outcomes(run, parts), strict=True):
-                if isinstance(outcome, CrossSlot):  # some of them have moved
+                if isinstance(outcome, CrossSlot):  # some of the part's slots have moved
                     refused.append(part)
                 elif outcome is not None:
                     raise outcome
@@ -235,10 +259,10 @@ class Router:
     async def each(
         self, keys: Sequence[bytes], home: Transport, command: Callable[[int], Sequence[bytes]]
     ) -> list[Reply]:
-        """The replies to a command for each key, by the group that has it; not atomic.
+        """Run one command for each key, at the shard that owns it; return the replies in order.
 
-        command: gives the one for the key at an index. Raises what a refusal means; the others may
-        have run.
+        command: returns the command for the key at an index.
+        This is not atomic: if one command is refused its error is raised, and others may have run.
         """
         replies: list[Reply] = [None] * len(keys)
         left = list(range(len(keys)))
@@ -258,7 +282,7 @@ class Router:
         left: list[int],
         part: list[int],
     ) -> None:
-        """A group's part of each(). left: gets the indexes of keys that have moved."""
+        """Run one shard's part of each(). The indexes of keys that have moved are added to `left`."""
         asked = [wanted[at] for at in part]
 
         def read(found: list[Reply]) -> list[int]:
@@ -269,14 +293,14 @@ class Router:
                     error = refusal(reply)
                     moved.append(index)
                     if not isinstance(error, Redirected) or len(moved) == len(asked):
-                        raise error  # where none has run, the call looks for the group
+                        raise error  # if all were redirected, run() retries the whole call
             return moved
 
         commands = [command(index) for index in asked]
         left += await self.run(Call(commands, read, writes=True, key=keys[asked[0]]), home)
 
     async def everywhere(self, call: Call[T], home: Transport) -> list[T]:
-        """What each group answers (groups.py G2)."""
+        """Run a call at every shard, and return their values (rule answers-cover-all-slots)."""
         shards = self.shards
         if not shards.is_known:
             await self.run(calls.ping(), home)
@@ -291,7 +315,10 @@ class Router:
     async def ask_all_shards(
         self, home: Transport, ask: Callable[[Transport], Awaitable[A]]
     ) -> list[A]:
-        """Ask each group, until the answers are of all slots. Raises ConnectionLost."""
+        """Call ask() for each shard, repeating until the answers cover all slots.
+
+        Raises ConnectionLost if that does not happen within the timeout.
+        """
         shards, timeouts = self.shards, Timeouts(self.timeout_s)
         while True:
             home.check()
@@ -318,7 +345,7 @@ class Router:
     async def _fail_over(
         self, home: Transport, route: Route, error: ConnectionLost | Redirected
     ) -> None:
-        """After an error of a group: go to another member, and hear what others know."""
+        """After an error from a shard, switch to another of its nodes, or update the slot map."""
         target = self.shards.node_to_ask(route, error, is_lost=True)
         if target is None or isinstance(error, ConnectionLost):
             route.fail_over(error)
@@ -328,15 +355,17 @@ class Router:
 
 
 def request_of(call: Call[T]) -> bytes:
-    """A call as bytes."""
+    """Encode the commands of a call."""
     if len(call.commands) == 1:
         return encode_command(call.commands[0])
     return b"".join(map(encode_command, call.commands))
 
 
 def answer_of(call: Call[T], replies: list[Reply]) -> T:
-    """What the replies come to. A read that the server leaves in doubt was not answered: as if its
-    connection had broken, it may be sent again.
+    """Return the value that a call reads from its replies.
+
+    If the server answers a read with OutcomeUnknown, raise ConnectionLost instead: the read can
+    then be retried, as after a broken connection.
     """
     try:
         return call.read(replies)
@@ -347,7 +376,7 @@ def answer_of(call: Call[T], replies: list[Reply]) -> T:
 
 
 def in_doubt(error: ConnectionLost) -> OutcomeUnknown:
-    """What a connection that broke during a write means to it (R1)."""
+    """Return the error for a write whose connection broke (rule write-sent-once)."""
     return OutcomeUnknown(f"{error}; the write may or may not have happened")
 
 

@@ -102,7 +102,7 @@ class SharedConnection:
         self._more.append(stream)
         return stream
 
-    # -- links.Transport --------------------------------------------------------------------------------
+    # -- links.Transport --
 
     def check(self) -> None:
         """As links.Transport says."""

@@ -1,10 +1,12 @@
-"""Coroutines that a thread runs to their end, without an event loop.
+"""Run the client's coroutines on a plain thread, without an event loop.
 
-Owns how one coroutine serves both kinds of handles: an event loop awaits it, a thread gives it to
-block_on(). It waits by until() and pause() alone, which block the thread then. And how long a server
-that is lost is looked for.
+The client's logic is written once, as coroutines. An event loop awaits them; a thread passes them
+to block_on(). That works because the shared coroutines wait only through until(), pause() and the
+transport, and all of these block the thread instead of suspending when block_on() is the driver.
 
-Threading: any.
+Timeouts, the other class here, limits how long a call keeps looking for a lost server.
+
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -27,19 +29,19 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Pending(Protocol[T_co]):
-    """An answer that will come, as concurrent.futures and gRPC have it."""
+    """A future, as in concurrent.futures and gRPC."""
 
     def result(self, timeout: float | None = None) -> T_co:
-        """Wait for it."""
+        """Block until the result is there, and return it."""
         ...
 
     def add_done_callback(self, fn: Callable[[Any], Any]) -> None:
-        """Call fn when it is there, on any thread."""
+        """Call fn when the result is there, on any thread."""
         ...
 
 
 class _Driven(threading.local):
-    """Whether block_on() is at work on this thread."""
+    """Whether block_on() is running on this thread, although the thread has an event loop."""
 
     blocks = False
 
@@ -48,8 +50,8 @@ _driven = _Driven()
 
 
 def block_on(work: Awaitable[T]) -> T:
-    """What an awaitable gives, on this thread and without a loop."""
-    if _get_running_loop() is None:  # HOT: nearly always, and blocks() can tell
+    """Run an awaitable to its end on this thread, and return its result."""
+    if _get_running_loop() is None:  # HOT: the usual case; _blocks() needs no flag for it
         return finished(work)
     before = _driven.blocks
     try:
@@ -63,12 +65,12 @@ now = block_on  # the name that the shell imports
 
 
 def _blocks() -> bool:
-    """Whether block_on() is at work on this thread."""
+    """Return whether the current coroutine is driven by block_on(), and so has to block."""
     return _get_running_loop() is None or _driven.blocks
 
 
 def each(items: AsyncIterator[T]) -> Iterator[T]:
-    """An asynchronous iteration, by block_on()."""
+    """Iterate over an asynchronous iterator with block_on()."""
     while True:
         try:
             item = block_on(items.__anext__())
@@ -78,19 +80,19 @@ def each(items: AsyncIterator[T]) -> Iterator[T]:
 
 
 def rows(found: Rows) -> Iterator[Pair]:
-    """The pairs of a scan, by each(), a list at a time."""
+    """Iterate over the pairs of a scan, with one block_on() for each chunk."""
     return chain.from_iterable(each(found.lists()))
 
 
 async def until(pending: Pending[T], wait_s: float | None = None) -> T:
-    """The answer. Raises what it says, and TimeoutError after wait_s; None for no limit."""
+    """Return a future's result, or raise its error; TimeoutError after wait_s, unless None."""
     if _blocks():
         return pending.result(wait_s)
     loop = asyncio.get_running_loop()
     came = asyncio.Event()
 
     def wake(_: object) -> None:
-        with suppress(RuntimeError):  # the loop has ended, and who waited with it
+        with suppress(RuntimeError):  # the loop is closed, so no task waits any more
             loop.call_soon_threadsafe(came.set)
 
     pending.add_done_callback(wake)
@@ -100,7 +102,7 @@ async def until(pending: Pending[T], wait_s: float | None = None) -> T:
 
 
 async def pause(seconds: float) -> None:
-    """Let time pass."""
+    """Sleep, on a thread or on an event loop."""
     if _blocks():
         posix_env().wait(seconds)
     else:
@@ -110,8 +112,9 @@ async def pause(seconds: float) -> None:
 async def outcomes(
     run: Callable[[T], Awaitable[None]], arguments: Sequence[T]
 ) -> list[Error | None]:
-    """Run it with each argument, and return what each raised: for a thread one after the other, on
-    a loop all at once.
+    """Call run() with each argument, and return the error that each call raised, or None.
+
+    A thread makes the calls one after the other; an event loop makes them concurrently.
     """
 
     async def outcome(argument: T) -> Error | None:
@@ -127,12 +130,12 @@ async def outcomes(
 
 
 PAUSE_S: Final = 0.05
-"""Between two tries to go on."""
-_DEFAULT_TIMEOUT_S: Final = 10.0  # where a handle has no time limit
+"""The pause between two attempts after an error."""
+_DEFAULT_TIMEOUT_S: Final = 10.0  # for a handle without a timeout
 
 
 class Timeouts:
-    """How long someone waits for what may come, and how long for a server that is lost."""
+    """Deadlines for waits, and the limit on how long a server may stay unreachable."""
 
     def __init__(self, timeout_s: float | None) -> None:
         self._timeout_ns = int((timeout_s or _DEFAULT_TIMEOUT_S) * 1e9)
@@ -140,23 +143,23 @@ class Timeouts:
         self._lost_ns = 0
 
     def end_of(self, wait_s: float | None) -> int | None:
-        """When a wait that begins now is over."""
+        """Return the deadline of a wait that starts now; None for no limit."""
         return None if wait_s is None else self.now_ns() + int(wait_s * 1e9)
 
     def left_s(self, until_ns: int | None) -> float | None:
-        """How long until then; None for no end."""
+        """Return the seconds until a deadline; None for no limit."""
         return None if until_ns is None else max(0.0, (until_ns - self.now_ns()) / 1e9)
 
     def is_over(self, until_ns: int | None) -> bool:
-        """Whether it is."""
+        """Return whether a deadline has passed."""
         return until_ns is not None and self.now_ns() >= until_ns
 
     def heard(self) -> None:
-        """There was an answer."""
+        """Record that the server has answered."""
         self._lost_ns = 0
 
     def lost(self, error: Exception) -> None:
-        """The connection broke, or nobody answers. Raises that, after too long a time."""
+        """Record a failed attempt. Raise `error` if attempts have failed for the whole timeout."""
         self._lost_ns = self._lost_ns or self.now_ns()
         if self.now_ns() - self._lost_ns > self._timeout_ns:
             raise error

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import wraps
 from importlib import import_module
 from typing import Any, NoReturn, Self, TypeVar, overload
 
@@ -35,6 +36,7 @@ from marram.api.client.foreign.views import (
     AsyncForeignTransaction,
 )
 from marram.api.client.foreign.watch import AsyncForeignSource
+from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import Opening, Wanted
@@ -46,6 +48,7 @@ from marram.foundation.arguments import check_keyspace, check_seconds, to_bytes
 from marram.foundation.coding.position import Position
 
 T = TypeVar("T")
+K = TypeVar("K", bound=AsyncKeyMethods)
 
 
 def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
@@ -84,7 +87,27 @@ def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncF
     return Opening(connected)
 
 
-class AsyncForeignDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
+def refuses_other_key_methods(cls: type[K]) -> type[K]:
+    """Make each key method that a class does not implement itself raise Unsupported, by name.
+
+    The inherited methods send marram's own commands, which a foreign engine does not understand.
+    """
+
+    def refusing(name: str, method: Any) -> Any:
+        @wraps(method)
+        async def refuse(self: AsyncForeignDB, *args: Any, **kwargs: Any) -> NoReturn:
+            self._refuse(name)
+
+        return refuse
+
+    for name, method in vars(AsyncKeyMethods).items():
+        if not name.startswith("_") and getattr(cls, name) is method:
+            setattr(cls, name, refusing(name, method))
+    return cls
+
+
+@refuses_other_key_methods
+class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
     """The keys below a prefix of a foreign engine, on an event loop."""
 
     __slots__ = ("_keys", "target", "timeout_s")

@@ -1,14 +1,13 @@
-r"""etcd as an engine, by its v3 API: Range, Txn, Watch and leases.
+r"""etcd as an engine, through its v3 API: Range, Txn, Watch and leases.
 
-Owns what marram asks of etcd, and what etcd cannot do; not connections nor errors (etcd_channels.py).
+* A position is (cluster id, revision), so a position from another cluster is recognised as such.
+* A commit is one Txn, and its conditions compare revisions. A key must have exactly the revision
+  that was read, so that a deletion counts as a change. In a range, no key may be newer.
+* To etcd, a range that ends at b"\0" means all keys from its start on. In marram's API such a range
+  is empty, and it never gets here (rule engine-ranges-not-empty).
 
-E1  a position is (which cluster, revision): that of another cluster is not taken for this one's.
-E2  a commit is one Txn. Its conditions are revisions: for a key it is the very one, so that a
-    deletion counts as well; for a range none may be newer.
-E3  to etcd a range that ends at b"\0" has every key from its start on. A range of the API that ends
-    there has none, so it never gets here (engine.py S4).
-
-Threading: any thread, any loop.
+Not here: connections and errors (etcd_channels.py).
+Threading: any thread, any event loop.
 """
 
 from __future__ import annotations
@@ -53,10 +52,10 @@ LACKS: Final = {
     "promote": "etcd elects its leader",
     "verify": "`etcdctl endpoint hashkv` compares the members",
 }
-"""What etcd cannot do, or does by itself; docs/etcd.md shows this list."""
+"""What etcd cannot do, or does by itself. docs/etcd.md shows this list."""
 
-_READS_AT_ONCE: Final = 128  # etcd's --max-txn-ops, if it is not told otherwise
-_ANSWERS_WAITING: Final = 16  # of a watch, which nobody has taken yet; then etcd has to wait
+_READS_AT_ONCE: Final = 128  # the default of etcd's --max-txn-ops
+_ANSWERS_WAITING: Final = 16  # unread responses of a watch; with so many, reading pauses
 
 _EPOCHS: Final = 2**31
 
@@ -86,7 +85,7 @@ class EtcdEngine(Engine):
             ]
             answer = await self._txn(messages.TxnRequest(success=asked), writes=False)
             position = position or _position(answer)
-            at = at or position.sequence  # the rest is of the same moment
+            at = at or position.sequence  # read the remaining keys at the same revision
             for each in answer.responses:
                 rows.append(_row(each.range.kvs[0]) if each.range.kvs else None)
         return Found(position or (await self.read([b"\0"])).at, rows)
@@ -102,7 +101,7 @@ class EtcdEngine(Engine):
         return Count(_position(answer), answer.count)
 
     async def unchanged(self, within: Range, since: int) -> Position | None:
-        # If no key there is newer, all that are there were there: so equally many are the same.
+        # If no key is newer than `since`, only deletions are possible, and they change the count.
         newer = _range_request(within, min_mod_revision=since + 1, keys_only=True)
         answer = await self._ask_range(newer)
         if answer.kvs:
@@ -146,7 +145,7 @@ class EtcdEngine(Engine):
 
     async def grant(self, ttl_ms: int) -> int:
         request = messages.LeaseGrantRequest(ttl=-(-ttl_ms // 1000))
-        # A lease that nobody knows of ends by itself: so this is no write that could be in doubt.
+        # This is safe to retry: a lease whose reply was lost just expires.
         answer = await self._channels.call(
             f"{_LEASE}/LeaseGrant", request, messages.LeaseGrantResponse
         )
@@ -170,7 +169,7 @@ class EtcdEngine(Engine):
 
         def asking() -> Iterator[Any]:
             yield asked
-            over.wait()  # the stream lasts as long as this side may ask for more
+            over.wait()  # the watch lasts as long as the request stream is open
 
         path = "/etcdserverpb.Watch/Watch"
         return EtcdFeed(await self._channels.stream(path, asking(), messages.WatchResponse), over)
@@ -203,10 +202,10 @@ class EtcdEngine(Engine):
 
 
 class EtcdFeed(Feed):
-    """What a watch of etcd's tells, read by a thread of its own."""
+    """The changes from an etcd watch, which a thread of its own reads."""
 
     def __init__(self, answers: Any, over: Event) -> None:
-        """answers: gRPC's call; over: to be set when there is nothing more to ask."""
+        """answers: the gRPC stream. over: set when the watch ends, which ends the request side."""
         self._answers = answers
         self._over = over
         self._lock = Lock()
@@ -221,7 +220,7 @@ class EtcdFeed(Feed):
                 if self._received:
                     item = self._received[0]
                     if isinstance(item, Error):
-                        raise item  # and again for whoever asks again
+                        raise item  # it stays queued, so later calls raise it too
                     self._received.popleft()
                     self._room.release()
                     return item
@@ -267,7 +266,7 @@ class EtcdFeed(Feed):
 
 
 def _changes(answer: Any) -> list[Change]:
-    """The changes of an answer. Raises LogGone, ServerError: the watch is over."""
+    """Return the changes in a watch response. Raises LogGone or ServerError if the watch ended."""
     if answer.compact_revision:
         raise LogGone(f"etcd has compacted its changes up to revision {answer.compact_revision}")
     if answer.canceled:
@@ -282,7 +281,7 @@ def _changes(answer: Any) -> list[Change]:
 
 
 def _bounds(within: Range) -> tuple[bytes, bytes]:
-    """A range as etcd's `key` and `range_end` (E3)."""
+    """Convert a range to etcd's `key` and `range_end`."""
     start, stop = within
     assert stop is None or stop > b"\0", "a range without room for a key"
     return start or b"\0", b"\0" if stop is None else stop
@@ -294,7 +293,7 @@ def _range_request(within: Range, **more: Any) -> Any:
 
 
 def _position(answer: Any) -> Position:
-    """The position of an answer (E1)."""
+    """Return the position of a response."""
     return Position(answer.header.cluster_id % _EPOCHS, answer.header.revision)
 
 
