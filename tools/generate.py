@@ -92,7 +92,7 @@ def client_blocking() -> Iterator[str]:
         yield from map(face.method, methods(views[name], above, known=NOT_FOR_THREADS))
 
 
-# -- recipes -----------------------------------------------------------------------------------------
+# -- recipes ---------------------------------------------------------------------------------------
 
 
 def recipes_blocking() -> Iterator[str]:
@@ -166,10 +166,8 @@ def text_of(path: str) -> str:
     text = f"{by_hand}{mark}\n{''.join(parts())}"
     if imports_from is not None:
         # Add all of its imports. ruff merges the duplicates, then removes what is not used.
-        body = module(imports_from).body
-        future, *others = (
-            ast.unparse(n) for n in body if isinstance(n, ast.Import | ast.ImportFrom)
-        )
+        found = [n for n in module(imports_from).body if isinstance(n, ast.Import | ast.ImportFrom)]
+        future, *others = map(ast.unparse, found)
         text = text.replace(future, "\n".join([future, *others]), 1)
         for rules in "I", "I,F401":
             text = ruff(path, text, "check", "--fix-only", "--select", rules)

@@ -350,7 +350,7 @@ def test_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):
         with marram.connect(f"etcd://root:s3cret@{server.address}") as db:
             assert "s3cret" not in repr(db)
             db.put(b"k", b"v")
-            link: Any = db._db._keys.engine._link
+            link: Any = db._db._keys.engine._channels
             link._login = (("token", "forgotten.1"),)
             db.put(b"k", b"w")
             assert db.get(b"k") == b"w"

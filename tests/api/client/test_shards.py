@@ -18,15 +18,15 @@ from marram.api.client.shards import Merge, Part, Shards, cover_all_slots, slot_
 from marram.api.client.url import Target
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots, slot_of
 from tests.api.client.faces import Blocking, Face, LoopThread, awaited, url_of
-from tests.api.client.spread import address_of, await_groups, await_voters, shard, take, two_groups
+from tests.api.client.spread import address_of, await_groups, await_voters, group, take, two_groups
 from tests.server.serving import DEADLINE_S, Running, serving
 
 Two = tuple[Running, Running]
 
 
 @pytest.fixture(scope="module")
-def shards(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
-    with two_groups(tmp_path_factory.mktemp("shards")) as found:
+def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
+    with two_groups(tmp_path_factory.mktemp("groups")) as found:
         yield found
 
 
@@ -45,8 +45,8 @@ def connected(face: str, running: Running) -> Iterator[Any]:
 
 
 @pytest.fixture(params=["blocking", "asyncio"])
-def db(request: pytest.FixtureRequest, shards: Two) -> Iterator[Any]:
-    with connected(request.param, shards[0]) as db:
+def db(request: pytest.FixtureRequest, groups: Two) -> Iterator[Any]:
+    with connected(request.param, groups[0]) as db:
         db.clear()
         yield db
 
@@ -120,7 +120,7 @@ def test_a_feed_tells_of_all_groups_and_goes_on_after_any_event(db: Any) -> None
     for number, event in enumerate(events, 1):
         rest = [each[:4] for each in db.watch(after=event.position, timeout_s=0)]
         assert sorted(rest) == sorted(each[:4] for each in events[number:])
-    with pytest.raises(marram.Unsupported, match="several groups"):
+    with pytest.raises(marram.Unsupported, match="several shards"):
         list(db.keyspace(1).watch(timeout_s=0))
 
 
@@ -131,12 +131,12 @@ def test_a_feed_tells_of_all_groups_and_goes_on_after_any_event(db: Any) -> None
 def test_one_group_becomes_two_under_a_client(tmp_path: Path, face: str) -> None:
     pairs = {b"k%03d" % number: b"%d" % number for number in range(300)}
     stays = next(key for key in pairs if slot_of(key) >= 8192)
-    with shard(tmp_path / "one") as first, connected(face, first) as db:
+    with group(tmp_path / "one") as first, connected(face, first) as db:
         db.put_many(pairs)
         copy: dict[bytes, bytes] = {}
         feed = iter(db.watch(snapshot=True, timeout_s=0))
         next(feed).apply(copy)
-        with shard(tmp_path / "two", first) as second:
+        with group(tmp_path / "two", first) as second:
             await_groups(first, 2)
             take(second, range(8192))
             db.delete(stays)
@@ -178,7 +178,7 @@ def test_another_member_leads_one_of_the_groups(tmp_path: Path) -> None:
     with ExitStack() as stack:
         first, second = stack.enter_context(two_groups(tmp_path))
         for name in ("three", "four"):
-            stack.enter_context(shard(tmp_path / name, second, joins=True))
+            stack.enter_context(group(tmp_path / name, second, joins=True))
         await_voters(second, 3)
         url = f"marram://{address_of(first)}"
         db = stack.enter_context(marram.connect(url, timeout_s=DEADLINE_S))
@@ -194,8 +194,8 @@ def test_another_member_leads_one_of_the_groups(tmp_path: Path) -> None:
         assert loop.run(other.count()) == len(db) == 2
 
 
-def test_nothing_is_lost_or_stale_while_slots_move(shards: Two) -> None:
-    first, second = shards
+def test_nothing_is_lost_or_stale_while_slots_move(groups: Two) -> None:
+    first, second = groups
     keys = [b"n%02d" % number for number in range(40)]
     is_over = threading.Event()
     failures: list[str] = []
@@ -238,9 +238,9 @@ def test_nothing_is_lost_or_stale_while_slots_move(shards: Two) -> None:
 # -- the parts without sockets ---------------------------------------------------------------------
 
 
-def view(by: bytes, *ranges: tuple[int, int, bytes]) -> ClusterView:
+def view(by: bytes, *runs: tuple[int, int, bytes]) -> ClusterView:
     """What a server says; groups have one member each, at the port of its letter."""
-    return ClusterView(by, [SlotRange(a, b, [Member("h", ord(who), who)]) for a, b, who in ranges])
+    return ClusterView(by, [SlotRange(a, b, [Member("h", ord(who), who)]) for a, b, who in runs])
 
 
 @pytest.mark.parametrize("face", ["RemoteDB", "AsyncRemoteDB"])
@@ -266,43 +266,43 @@ def test_after_a_write_in_doubt_the_next_one_asks_another_member(tmp_path: Path,
 
 
 def test_a_group_is_believed_about_its_own_slots() -> None:
-    shards = Shards(Target("h", ord("f")))
-    shards.learn(view(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
-    shards.learn(view(b"l", (0, 16383, b"l")))
+    groups = Shards(Target("h", ord("f")))
+    groups.learn(view(b"f", (0, 16383, b"l")))  # a follower is asked first, or a group without keys
+    groups.learn(view(b"l", (0, 16383, b"l")))
 
     def shares() -> dict[str, int]:
-        slots = shards.slots or [shards.home] * SLOTS
-        return {route.target.address: slots.count(route) for route in shards.routes}
+        slots = groups.slots or [groups.home] * SLOTS
+        return {route.target.address: slots.count(route) for route in groups.routes}
 
     assert shares() == {"h:108": SLOTS}
-    shards.learn(view(b"l", (0, 99, b"m"), (100, 16383, b"l")))
+    groups.learn(view(b"l", (0, 99, b"m"), (100, 16383, b"l")))
     assert shares() == {"h:109": 100, "h:108": SLOTS - 100}
-    shards.learn(view(b"m", (0, 199, b"m"), (200, 16383, b"l")))
+    groups.learn(view(b"m", (0, 199, b"m"), (200, 16383, b"l")))
     assert shares() == {"h:109": 200, "h:108": SLOTS - 200}
-    shards.learn(view(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
+    groups.learn(view(b"n", (0, 99, b"l"), (100, 199, b"n"), (200, 16383, b"l")))
     assert shares() == {"h:109": 100, "h:110": 100, "h:108": SLOTS - 200}
-    shards.learn(view(b"l", (0, 16383, b"l")))
+    groups.learn(view(b"l", (0, 16383, b"l")))
     assert shares() == {"h:108": SLOTS}
-    assert [len(part) for part in shards.split([b"a", b"b"])] == [2]
+    assert [len(part) for part in groups.split([b"a", b"b"])] == [2]
 
 
 def test_a_url_may_name_members_of_several_groups() -> None:
-    shards = Shards(Target("h", ord("a"), others=(("h", ord("b")),)))
-    shards.learn(view(b"a", (0, 16383, b"a")), shards.home)
-    shards.learn(view(b"b", (0, 16383, b"a")), shards.home)  # at another address of the URL
-    shards.learn(view(b"b", (0, 99, b"b"), (100, 16383, b"a")), shards.home)
-    assert shards.slots is not None
-    assert shards.slots.count(shards.home) == SLOTS - 100
-    assert [route.target.address for route in shards.routes] == ["h:98", "h:97"]
+    groups = Shards(Target("h", ord("a"), others=(("h", ord("b")),)))
+    groups.learn(view(b"a", (0, 16383, b"a")), groups.home)
+    groups.learn(view(b"b", (0, 16383, b"a")), groups.home)  # at another address of the URL
+    groups.learn(view(b"b", (0, 99, b"b"), (100, 16383, b"a")), groups.home)
+    assert groups.slots is not None
+    assert groups.slots.count(groups.home) == SLOTS - 100
+    assert [route.target.address for route in groups.routes] == ["h:98", "h:97"]
 
 
 def test_a_group_found_by_a_follower_is_one_group() -> None:
-    shards = Shards(Target("h", 1))
+    groups = Shards(Target("h", 1))
     members = [Member("h", 2, b"leader"), Member("h", 1, b"follower")]
-    shards.learn(ClusterView(b"leader", [SlotRange(0, 16383, members)]))
-    assert shards.slots is None
-    assert shards.routes == [shards.home]
-    shards.check_keyspace(1)
+    groups.learn(ClusterView(b"leader", [SlotRange(0, 16383, members)]))
+    assert groups.slots is None
+    assert groups.routes == [groups.home]
+    groups.check_keyspace(1)
 
 
 def test_an_answer_is_whole_if_each_slot_is_there_once() -> None:

@@ -94,7 +94,7 @@ def hear(connection: socket.socket, ending: bytes) -> None:
         heard = heard[-len(ending) :] + piece
 
 
-def wait_for_replies(command_ending: bytes, answer: bytes) -> Callable[[socket.socket], None]:
+def answering(command_ending: bytes, answer: bytes) -> Callable[[socket.socket], None]:
     """A script: greet, take one command, answer it, close."""
 
     def script(connection: socket.socket) -> None:
@@ -129,7 +129,7 @@ def test_nobody_there_is_connection_lost_for_reads_and_writes():
 
 
 def test_a_write_whose_connection_breaks_is_in_doubt_and_not_sent_again():
-    with Fake(wait_for_replies(SET, b"")) as fake, fake.db() as db:
+    with Fake(answering(SET, b"")) as fake, fake.db() as db:
         with pytest.raises(marram.OutcomeUnknown, match="may or may not"):
             db.put(b"k", b"v")
         assert fake.accepted == 1
@@ -137,10 +137,10 @@ def test_a_write_whose_connection_breaks_is_in_doubt_and_not_sent_again():
 
 def test_a_read_on_a_dead_connection_is_sent_again_once():
     def first(connection: socket.socket) -> None:
-        wait_for_replies(GET, b"$1\r\n1\r\n")(connection)
+        answering(GET, b"$1\r\n1\r\n")(connection)
         hear(connection, GET)  # and close without an answer
 
-    with Fake(first, wait_for_replies(GET, b"$1\r\n2\r\n")) as fake, fake.db() as db:
+    with Fake(first, answering(GET, b"$1\r\n2\r\n")) as fake, fake.db() as db:
         assert db.get(b"k") == b"1"
         assert db.get(b"k") == b"2"
         assert fake.accepted == 2
@@ -148,13 +148,10 @@ def test_a_read_on_a_dead_connection_is_sent_again_once():
 
 def test_a_read_is_not_sent_a_third_time():
     def first(connection: socket.socket) -> None:
-        wait_for_replies(GET, b"$1\r\n1\r\n")(connection)
+        answering(GET, b"$1\r\n1\r\n")(connection)
         hear(connection, GET)
 
-    with (
-        Fake(first, wait_for_replies(GET, b""), wait_for_replies(GET, b"$1\r\n3\r\n")) as fake,
-        fake.db() as db,
-    ):
+    with Fake(first, answering(GET, b""), answering(GET, b"$1\r\n3\r\n")) as fake, fake.db() as db:
         assert db.get(b"k") == b"1"
         with pytest.raises(marram.ConnectionLost):
             db.get(b"k")
@@ -174,7 +171,7 @@ def test_a_write_after_the_server_restarted_goes_to_the_new_one(tmp_path):
 
 
 def test_a_silent_server_costs_the_time_limit_and_the_connection():
-    with Fake(silent, silent, wait_for_replies(GET, b"$1\r\n3\r\n")) as fake, fake.db(0.4) as db:
+    with Fake(silent, silent, answering(GET, b"$1\r\n3\r\n")) as fake, fake.db(0.4) as db:
         with pytest.raises(marram.OutcomeUnknown, match="no answer in time"):
             db.put(b"k", b"v")
         with pytest.raises(marram.ConnectionLost, match="no answer in time"):
@@ -186,11 +183,7 @@ def test_a_silent_server_costs_the_time_limit_and_the_connection():
     "answer", [b"?what\r\n", b"$-5\r\n", b":1\r\n:2\r\n", b":1\r\n", b"*0\r\n"]
 )
 def test_an_answer_that_is_none_is_a_protocol_error(answer):
-    with (
-        Fake(wait_for_replies(GET, answer)) as fake,
-        fake.db() as db,
-        pytest.raises(marram.ProtocolError),
-    ):
+    with Fake(answering(GET, answer)) as fake, fake.db() as db, pytest.raises(marram.ProtocolError):
         db.get(b"k")
 
 
@@ -224,7 +217,7 @@ def test_a_password_that_is_wrong_or_missing_is_refused(tmp_path):
     ],
 )
 def test_error_replies_become_the_errors_of_the_library(text, kind):
-    with Fake(wait_for_replies(SET, f"-{text}\r\n".encode())) as fake, fake.db() as db:
+    with Fake(answering(SET, f"-{text}\r\n".encode())) as fake, fake.db() as db:
         with pytest.raises(kind) as caught:
             db.put(b"k", b"v")
         assert type(caught.value) is kind
@@ -233,7 +226,7 @@ def test_error_replies_become_the_errors_of_the_library(text, kind):
 def test_a_value_of_another_type_is_refused_as_by_the_embedded_store():
     from marram.foundation.coding.entry import WrongType
 
-    wrong = wait_for_replies(GET, b"-WRONGTYPE no string\r\n")
+    wrong = answering(GET, b"-WRONGTYPE no string\r\n")
     with Fake(wrong) as fake, fake.db() as db, pytest.raises(WrongType):
         db.get(b"k")
 
@@ -309,7 +302,7 @@ def test_a_snapshot_whose_connection_breaks_is_lost(running):
 
 
 def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
-    class SnapshotConnection:
+    class DeposedSnapshot:
         slots = ALL_SLOTS
         opened = Opened(b"1", Position(1, 1))
 
@@ -319,9 +312,9 @@ def test_a_snapshot_whose_server_leads_no_longer_is_lost_as_well() -> None:
         async def run(self, call: Any) -> Any:
             raise Redirected("MOVED 0 host:7379", "host:7379")
 
-    snapshot = AsyncRemoteSnapshot([SnapshotConnection()])  # type: ignore[list-item]
+    snapshot = AsyncRemoteSnapshot([DeposedSnapshot()])  # type: ignore[list-item]
     for read in (snapshot.get(b"k"), rows(snapshot.scan())):
-        with pytest.raises(marram.ConnectionLost, match="leads no longer"):
+        with pytest.raises(marram.ConnectionLost, match="no longer the leader"):
             finished(read)
 
 

@@ -195,11 +195,11 @@ def test_it_ends_for_whoever_waits_though_it_is_closed_in_between(tmp_path, monk
     # Once: who had just looked whether it was open slept for ever.
     with marram.open(tmp_path / "data") as db:
         watch = db.watch(after=db.position)
-        hush = ThreadListener.hush
+        clear = ThreadListener.clear
 
         def closed_before(bell: ThreadListener) -> None:
             watch.close()
-            hush(bell)
+            clear(bell)
 
-        monkeypatch.setattr(ThreadListener, "hush", closed_before)
+        monkeypatch.setattr(ThreadListener, "clear", closed_before)
         assert list(watch) == []

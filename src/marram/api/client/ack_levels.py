@@ -1,8 +1,8 @@
-"""What a call may ask of replicas: how many have to have a write, how fresh a read has to be.
+"""The arguments `acks` and `at_least`: how far a write must replicate, how fresh a read must be.
 
-Owns Acks, and the commands that go before a call; what they mean is the server's
-(commands/replication.py).
+Each of them puts one more command before those of a call: ACKS or WAITPOS.
 
+Not here: what these commands do on the server.
 Threading: immutable values and pure functions.
 """
 
@@ -24,10 +24,11 @@ _REPLICAS_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class Acks:
-    """How many replicas a write has to reach before it returns, and before anybody reads it.
+    """How many replicas must have a write before it returns, and before any client can read it.
 
-    replicas: 1 .. 1000. on_disk: whether they have to have it on disk; else applied is enough.
-    timeout_s: how long to wait, seconds; None for as long as the server waits by default.
+    replicas: 1 to 1000.
+    on_disk: they must have it on disk; if False, it is enough that they have applied it.
+    timeout_s: how long to wait for them, in seconds; None for the server's default.
     """
 
     replicas: int
@@ -44,12 +45,12 @@ class Acks:
 
 
 def checked_acks(acks: int | Acks) -> Acks:
-    """Acks, of a number as well. Raises InvalidArgument."""
+    """Convert a number to Acks. Raises InvalidArgument."""
     return acks if isinstance(acks, Acks) else Acks(acks)
 
 
 def acked(call: Call[T], acks: int | Acks) -> Call[T]:
-    """A write that waits for so many replicas. Raises InvalidArgument."""
+    """Make a write wait for replicas. Raises InvalidArgument."""
     if type(acks) is int and not acks:  # nearly always
         return call
     wanted = checked_acks(acks)
@@ -67,8 +68,9 @@ def acked(call: Call[T], acks: int | Acks) -> Call[T]:
 
 
 def reached(call: Call[T], position: Position, wait_ms: int) -> Call[T]:
-    """A read of a state that holds a position. Its reading raises Behind: the server did not come
-    there in time. Raises InvalidArgument.
+    """Make a read wait until the server has reached a position. Raises InvalidArgument.
+
+    The call raises Behind if the server does not get there within wait_ms.
     """
     at = "{}-{}".format(*_checked(position))
     wait = (b"WAITPOS", at.encode(), b"%d" % wait_ms)
@@ -82,7 +84,7 @@ def reached(call: Call[T], position: Position, wait_ms: int) -> Call[T]:
 
 
 def wait_ms_of(timeout_s: float | None) -> int:
-    """How long a server may wait, so that its answer comes before the client gives it up."""
+    """Return how long a server may block, so that its reply arrives within the timeout."""
     return _WAIT_MS if timeout_s is None else max(1, min(_WAIT_MS, round(timeout_s * 500)))
 
 

@@ -1,14 +1,15 @@
-"""connect_async(): a server's store, or that of several groups: each method, written once.
+"""connect_async() and AsyncRemoteDB: a handle on a server or a cluster, for asyncio.
 
-Owns what a method comes to in calls; which connection they use is links.py's, what they say
-calls.py's. sync.py has the methods for threads.
+Each method turns its arguments into calls, and hands them to the router. RemoteDB (sync.py) runs
+the same methods on threads, with a Pool as the transport.
 
-R3  a call that is cancelled may have happened; other tasks' calls are not affected.
+All tasks share one connection for each shard and keyspace, and their calls are pipelined on it. A
+call that may take long, such as checkpoint(), compact() or sync(), gets a connection of its own. A
+cancelled call may still take effect; it does not affect the calls of other tasks.
 
-All tasks share one connection and their calls are pipelined on it; each keyspace in use has its
-own, and so has each checkpoint(), compact() and sync(), which may take long.
-
-Threading: on the loop that opened it; over pools.py by any thread.
+Not here: the other methods on a single key (key_methods.py), the commands of the methods here
+(calls.py), and the choice of a connection (router.py).
+Threading: on the loop that opened it; with a Pool as the transport, from any thread.
 """
 
 from __future__ import annotations
@@ -54,9 +55,11 @@ T = TypeVar("T")
 def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncRemoteDB]:
     """Connect to a server: `async with marram.connect_async("marram://host:port") as db`.
 
-    timeout_s: the longest silence of the server to bear, seconds; None for any.
-    Raises InvalidArgument at once; ConnectionLost, ServerError (the password) when awaited.
-    An etcd:// URL gives the same methods over etcd, as with connect().
+    url: as for connect(). An etcd:// URL gives the same methods over etcd.
+    timeout_s: how long to wait for a server that sends nothing, in seconds; None for no limit.
+
+    Raises InvalidArgument at once. Awaiting the result raises ConnectionLost if no server answers,
+    and ServerError if the password is wrong.
     """
     if is_foreign(url):
         from marram.api.client.foreign.aio import connect_async as connect_foreign
@@ -75,7 +78,7 @@ def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncR
 
 
 def async_handle(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
-    """A handle for the running loop, which connects when it is used."""
+    """Return a handle for the running loop; it connects on first use."""
     router = Router(target, timeout_s, SharedConnection)
     return AsyncRemoteDB(router, target.keyspace)
 
@@ -86,7 +89,7 @@ over_lines = async_handle  # the name that shared/opening.py imports
 class AsyncRemoteDB(
     AsyncKeyMethods, AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransaction]
 ):
-    """A server's store, or one of its sixteen keyspaces, on an event loop."""
+    """A handle on one of the sixteen keyspaces of a server or cluster, for asyncio."""
 
     __slots__ = ("_home", "_router")
 
@@ -97,20 +100,20 @@ class AsyncRemoteDB(
 
     @property
     def target(self) -> Target:
-        """Whom it talks to."""
+        """The server that the handle talks to."""
         return self._home.target
 
     @property
     def pool(self) -> Pool | None:
-        """The connections that it uses, if they are for threads."""
+        """The connection pool, if this handle serves a RemoteDB; else None."""
         return self._home if isinstance(self._home, Pool) else None
 
     @property
     def timeout_s(self) -> float | None:
-        """The longest silence to bear, seconds; None for any."""
+        """How long to wait for a server that sends nothing, in seconds; None for no limit."""
         return self._router.timeout_s
 
-    # -- points ----------------------------------------------------------------------------------
+    # -- single keys -------------------------------------------------------------------------------
 
     @overload
     async def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
@@ -121,9 +124,10 @@ class AsyncRemoteDB(
     async def get(
         self, key: bytes, default: Any = None, *, at_least: Position | None = None
     ) -> Any:
-        """The value of `key`, or `default` where there is none.
+        """Return the value of `key`, or `default` if the key is missing.
 
-        at_least: read a state that holds this position (a replica waits for it). Raises Behind.
+        at_least: read only once the server has reached this position; a replica waits for it.
+        Raises Behind if it does not get there in time.
         """
         near = self._home.near
         if near is None or at_least is not None:
@@ -137,10 +141,14 @@ class AsyncRemoteDB(
     async def put(
         self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int | Acks = 0
     ) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never.
+        """Set `key` to `value`.
 
-        acks: replicas that have to have it on disk (Acks for more), 0 for what the server asks.
-        Raises NoReplicas: nothing changed; OutcomeUnknown: too few had it in time.
+        ttl: the time to live in seconds; None for no expiry.
+        acks: how many replicas must have the write on disk before this returns; 0 for the server's
+        setting. Pass an Acks object for more options.
+
+        Raises NoReplicas if too few replicas are connected: nothing has changed then. Raises
+        OutcomeUnknown if too few acknowledged the write in time.
         """
         call = acked(calls.put(key, value, ttl), acks)
         near = self._home.near
@@ -149,15 +157,18 @@ class AsyncRemoteDB(
         await self.call(call)
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Delete `key`; return whether it existed."""
         return await self.call(acked(calls.delete(key), acks))
 
     async def contains(self, key: bytes) -> bool:
-        """Whether `key` is there."""
+        """Return whether `key` exists."""
         return await self.call(calls.exists(key))
 
     async def popitem(self) -> Pair:
-        """Remove and return the first pair in key order. Raises NotFound where there is none."""
+        """Delete the first key in order, and return it with its value.
+
+        Raises NotFound if the keyspace is empty.
+        """
         while True:
             found = await self._router.everywhere(calls.first_key(), self._home)
             keys = [key for key in found if key is not None]
@@ -168,7 +179,7 @@ class AsyncRemoteDB(
             if value is not None:
                 return key, value
 
-    # -- many ------------------------------------------------------------------------------------
+    # -- many --------------------------------------------------------------------------------------
 
     async def put_many(
         self,
@@ -177,9 +188,9 @@ class AsyncRemoteDB(
         *,
         acks: int | Acks = 0,
     ) -> None:
-        """Set many keys in one atomic batch; where several groups share them, in one for each.
+        """Set many keys in one atomic batch; in a cluster, in one batch for each shard.
 
-        Those of some groups may be set, then, when it raises.
+        So if this raises in a cluster, the keys of some shards may have been set.
         """
         pairs = calls.pairs_of(items, ttl, is_split=self._router.shards.slots is not None)
 
@@ -197,15 +208,15 @@ class AsyncRemoteDB(
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """The values of `keys`, in their order, None for those that hold no string.
+        """Return the values of `keys` in order; None for a key that is missing or not a string.
 
-        They are of one moment, or of one for each group where several share the keys.
+        The values are from one point in time; in a cluster, from one for each shard.
         """
         wanted = [to_bytes(key, "key") for key in keys]
         found: list[bytes | None] = [None] * len(wanted)
         if at_least is not None:
             await self.read(calls.ping(), at_least)
-            self._router.shards.check_position(at_least)  # it may only know since then
+            self._router.shards.check_position(at_least)  # that read may have updated the slot map
 
         async def get(part: list[int]) -> None:
             chosen = wanted if len(part) == len(wanted) else [wanted[index] for index in part]
@@ -220,19 +231,19 @@ class AsyncRemoteDB(
         return found
 
     async def count(self) -> int:
-        """How many keys there are."""
+        """Return the number of keys."""
         return sum(await self._router.everywhere(calls.count(), self._home))
 
     async def clear(self) -> None:
-        """Remove every key of this keyspace, in one step; or in one for each group."""
+        """Delete every key of this keyspace, atomically; in a cluster, shard by shard."""
         await self._router.everywhere(calls.clear(), self._home)
 
     def batch(self, *, acks: int | Acks = 0) -> AsyncBatch:
-        """`async with db.batch() as b`: its puts and deletes become one atomic batch."""
+        """`async with db.batch() as b`: collect puts and deletes, and commit them atomically."""
         return AsyncRemoteBatch(self._router, self._home, acks)
 
     def snapshot(self, *, at_least: Position | None = None) -> Opening[AsyncSnapshot]:
-        """`async with db.snapshot() as s`: a read view of the state now."""
+        """`async with db.snapshot() as s`: a read-only view of the current state."""
 
         async def opened() -> AsyncSnapshot:
             return AsyncRemoteSnapshot(await self._open_snapshots(at_least))
@@ -242,13 +253,16 @@ class AsyncRemoteDB(
     def source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncRemoteSource:
-        """What a watch() reads."""
+        """Return the source of events for watch()."""
         prefix = to_bytes(prefix, "prefix")
         places = places_of(after)
         return AsyncRemoteSource(self._router, self._home, prefix, places, copies=copies)
 
     def transaction(self, *, acks: int | Acks = 0) -> Opening[AsyncTransaction]:
-        """`async with db.transaction() as t`; raises Conflict at its end where it lost a race."""
+        """`async with db.transaction() as t`: read from a snapshot, and commit at the end.
+
+        The commit raises Conflict if something that the transaction read has changed since.
+        """
 
         async def opened() -> AsyncTransaction:
             return AsyncRemoteTransaction(await self._open_snapshots(None), acks)
@@ -256,15 +270,15 @@ class AsyncRemoteDB(
         return Opening(opened)
 
     def keyspace(self, number: int) -> AsyncRemoteDB:
-        """Another of the server's sixteen keyspaces; it shares this handle's life."""
+        """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
         return AsyncRemoteDB(self._router, check_keyspace(number))
 
-    # -- the server ------------------------------------------------------------------------------
+    # -- the server --------------------------------------------------------------------------------
 
     async def position(self) -> Position:
         """The newest committed position: (epoch, sequence).
 
-        Where several groups share the keys, Positions: each has its own.
+        With several shards the result is a Positions object, which has a position for each.
         """
         try:
             async with self.snapshot() as snapshot:
@@ -275,50 +289,53 @@ class AsyncRemoteDB(
                 return Positions(source.position)
 
     async def ping(self) -> None:
-        """Return when the server has answered. Raises ConnectionLost."""
+        """Wait for an answer from the server. Raises ConnectionLost."""
         await self.call(calls.ping())
 
     async def promote(self) -> Position:
-        """Have the server take writes, in a new epoch, where it is a replica; its position then."""
+        """Make a replica a primary, in a new epoch; return the server's position afterwards."""
         await self.call(calls.promote())
         return await self.position()
 
     async def follow(self, host: str, port: int) -> None:
-        """Have the server be a read-only replica of the one whose frame port that is."""
+        """Make the server a read-only replica of the server at `host` and frame port `port`."""
         await self.call(calls.follow(host, port))
 
     async def checkpoint(self) -> None:
-        """Have the server write its state to a new generation; returns when that is done."""
+        """Have the server write its state to a new generation, and wait until it has."""
         await self._router.everywhere(calls.checkpoint(), self._home)
 
     async def compact(self, start: bytes | None = None, stop: bytes | None = None) -> None:
-        """Have the server take out of its tables what is of no use any more (engine "lsm").
+        """Compact the server's store: drop deleted and overwritten data (engine "lsm").
 
-        start, stop: only keys of [start, stop), None for no bound; without either all keyspaces.
-        A server with the memory engine makes a checkpoint. Raises ServerError: compactions are
-        paused there, or another was asked for and runs.
+        start, stop: compact only the keys in [start, stop); None for no bound. Without either, all
+        keyspaces are compacted.
+
+        A server with the memory engine makes a checkpoint instead. Raises ServerError if
+        compactions are paused there, or if another requested compaction is running.
         """
         await self._router.everywhere(calls.compact(start, stop), self._home)
 
     async def backup(self, name: str) -> Position:
-        """Have the server copy its store to a new directory of that name, below its backup_dir.
+        """Have the server copy its store to the new directory `name` below its backup_dir.
 
-        Returns the position the copy holds. Raises ServerError: backups are off there.
+        Returns the position of the copy. Raises ServerError if backups are turned off on the
+        server.
         """
         single_answer(await self._router.everywhere(calls.ping(), self._home))
         return await self.call(calls.backup(name))
 
     async def verify(self) -> Report:
-        """Have the server read every byte of its files and check it."""
+        """Have the server read and check every byte of its files; return the report."""
         single_answer(await self._router.everywhere(calls.ping(), self._home))
         return await self.call(calls.verify())
 
     async def sync(self) -> None:
-        """Make everything written so far durable, whatever the server's durability."""
+        """Make all writes so far durable, whatever the server's durability setting."""
         await self._router.everywhere(calls.sync(), self._home)
 
     async def stats(self) -> dict[str, Any]:
-        """Figures about the server's store, nested, with units in the names."""
+        """Return statistics of the server's store, as nested dicts; the names include units."""
         return single_answer(await self._router.everywhere(calls.stats(), self._home))
 
     async def close(self) -> None:
@@ -336,28 +353,28 @@ class AsyncRemoteDB(
         return f"<marram.AsyncRemoteDB {self._home.target}{' closed' if self._home.closed else ''}>"
 
     def __reduce__(self) -> Any:
-        raise Error("an AsyncRemoteDB belongs to its event loop; pass the URL and connect anew")
+        raise Error("an AsyncRemoteDB belongs to its event loop; pass the URL and connect again")
 
-    # -- calls -----------------------------------------------------------------------------------
+    # -- calls -------------------------------------------------------------------------------------
 
     def call(self, call: Call[T]) -> Coroutine[Any, Any, T]:
-        """Run one call (calls.py), as links.py says; in a group where its leader is."""
+        """Run one call (calls.py) at the leader of the shard that owns its key."""
         return self._router.run(call, self._home)
 
     def again(self, call: Call[T], error: Error) -> Coroutine[Any, Any, T]:
-        """call(), after a first try that raised ConnectionLost or Elsewhere."""
+        """Continue call() after a first attempt that raised ConnectionLost or Redirected."""
         return self._router.retry(call, self._home, error)
 
     async def each(
         self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
     ) -> list[Reply]:
-        """The replies to a command for each key, as Links.each()."""
+        """Run one command for each key, and return the replies; see Router.each()."""
         return await self._router.each(keys, self._home, command)
 
     async def by_group(
         self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
     ) -> None:
-        """Run a call for each group's part of some keys. call_of: makes it, of their indexes."""
+        """Run one call for each shard. call_of: makes it from the indexes of the shard's keys."""
 
         async def run(part: list[int]) -> None:
             await self.call(call_of(part))
@@ -365,15 +382,15 @@ class AsyncRemoteDB(
         await self._router.by_shard(keys, self._home, run)
 
     async def everywhere(self, call: Call[T]) -> list[T]:
-        """What each group answers."""
+        """Run a call at every shard, and return their values."""
         return await self._router.everywhere(call, self._home)
 
     async def read(self, call: Call[T], at_least: Position | None) -> T:
-        """Run a read of a state that holds a position, if one is given. Raises Behind."""
+        """Run a read once the server has reached `at_least`, if that is given. Raises Behind."""
         if at_least is None:
             return await self.call(call)
         self._router.shards.check_position(at_least)
-        with suppress(Behind):  # other tasks wait for this: what may take long is asked aside
+        with suppress(Behind):  # wait only 1 ms on the connection that other tasks share
             return await self.call(reached(call, at_least, 1))
         return await self._home.run_alone(reached(call, at_least, wait_ms_of(self.timeout_s)))
 
@@ -381,7 +398,7 @@ class AsyncRemoteDB(
         return ScannedChunks(Slices(*wanted), partial(self._open_snapshots, at_least))
 
     async def _open_snapshots(self, at_least: Position | None) -> list[SnapshotConnection]:
-        """A snapshot of each group. Raises Behind."""
+        """Open a snapshot of each shard. Raises Behind."""
         if at_least is not None:
             await self.read(calls.ping(), at_least)
         return await self._router.ask_all_shards(self._home, snapshot_of)

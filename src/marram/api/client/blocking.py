@@ -76,9 +76,10 @@ class RemoteMethods(ABC):
     def get(self, key: bytes, default: T, *, at_least: Position | None = None) -> bytes | T: ...
 
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
-        """The value of `key`, or `default` where there is none.
+        """Return the value of `key`, or `default` if the key is missing.
 
-        at_least: read a state that holds this position (a replica waits for it). Raises Behind.
+        at_least: read only once the server has reached this position; a replica waits for it.
+        Raises Behind if it does not get there in time.
         """
         if self._home is None:
             return block_on(self._db.get(key, default, at_least=at_least))
@@ -94,10 +95,14 @@ class RemoteMethods(ABC):
     def put(
         self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int | Acks = 0
     ) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never.
+        """Set `key` to `value`.
 
-        acks: replicas that have to have it on disk (Acks for more), 0 for what the server asks.
-        Raises NoReplicas: nothing changed; OutcomeUnknown: too few had it in time.
+        ttl: the time to live in seconds; None for no expiry.
+        acks: how many replicas must have the write on disk before this returns; 0 for the server's
+        setting. Pass an Acks object for more options.
+
+        Raises NoReplicas if too few replicas are connected: nothing has changed then. Raises
+        OutcomeUnknown if too few acknowledged the write in time.
         """
         if self._home is None:
             block_on(self._db.put(key, value, ttl, acks=acks))
@@ -109,13 +114,16 @@ class RemoteMethods(ABC):
             self.call(call)
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Delete `key`; return whether it existed."""
         if self._home is None:
             return block_on(self._db.delete(key, acks=acks))
         return self.call(acked(calls.delete(key), acks))
 
     def popitem(self) -> Pair:
-        """Remove and return the first pair in key order. Raises NotFound where there is none."""
+        """Delete the first key in order, and return it with its value.
+
+        Raises NotFound if the keyspace is empty.
+        """
         return block_on(self._db.popitem())
 
     def put_many(
@@ -125,97 +133,103 @@ class RemoteMethods(ABC):
         *,
         acks: int | Acks = 0,
     ) -> None:
-        """Set many keys in one atomic batch; where several groups share them, in one for each.
+        """Set many keys in one atomic batch; in a cluster, in one batch for each shard.
 
-        Those of some groups may be set, then, when it raises.
+        So if this raises in a cluster, the keys of some shards may have been set.
         """
         block_on(self._db.put_many(items, ttl, acks=acks))
 
     def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """The values of `keys`, in their order, None for those that hold no string.
+        """Return the values of `keys` in order; None for a key that is missing or not a string.
 
-        They are of one moment, or of one for each group where several share the keys.
+        The values are from one point in time; in a cluster, from one for each shard.
         """
         return block_on(self._db.get_many(keys, at_least=at_least))
 
     def __len__(self) -> int:
-        """How many keys there are."""
+        """Return the number of keys."""
         return block_on(self._db.count())
 
     def clear(self) -> None:
-        """Remove every key of this keyspace, in one step; or in one for each group."""
+        """Delete every key of this keyspace, atomically; in a cluster, shard by shard."""
         block_on(self._db.clear())
 
     def batch(self, *, acks: int | Acks = 0) -> RemoteBatch:
-        """`with db.batch() as b`: its puts and deletes become one atomic batch."""
+        """`with db.batch() as b`: collect puts and deletes, and commit them atomically."""
         return RemoteBatch(self._db.batch(acks=acks))
 
     def snapshot(self, *, at_least: Position | None = None) -> RemoteSnapshot:
-        """`with db.snapshot() as s`: a read view of the state now."""
+        """`with db.snapshot() as s`: a read-only view of the current state."""
         return RemoteSnapshot(block_on(self._db.snapshot(at_least=at_least)))
 
     def transaction(self, *, acks: int | Acks = 0) -> RemoteTransaction:
-        """`with db.transaction() as t`; raises Conflict at its end where it lost a race."""
+        """`with db.transaction() as t`: read from a snapshot, and commit at the end.
+
+        The commit raises Conflict if something that the transaction read has changed since.
+        """
         return RemoteTransaction(block_on(self._db.transaction(acks=acks)))
 
     @property
     def position(self) -> Position:
         """The newest committed position: (epoch, sequence).
 
-        Where several groups share the keys, Positions: each has its own.
+        With several shards the result is a Positions object, which has a position for each.
         """
         return block_on(self._db.position())
 
     def ping(self) -> None:
-        """Return when the server has answered. Raises ConnectionLost."""
+        """Wait for an answer from the server. Raises ConnectionLost."""
         if self._home is None:
             block_on(self._db.ping())
         else:
             self.call(calls.ping())
 
     def promote(self) -> Position:
-        """Have the server take writes, in a new epoch, where it is a replica; its position then."""
+        """Make a replica a primary, in a new epoch; return the server's position afterwards."""
         return block_on(self._db.promote())
 
     def follow(self, host: str, port: int) -> None:
-        """Have the server be a read-only replica of the one whose frame port that is."""
+        """Make the server a read-only replica of the server at `host` and frame port `port`."""
         if self._home is None:
             block_on(self._db.follow(host, port))
         else:
             self.call(calls.follow(host, port))
 
     def checkpoint(self) -> None:
-        """Have the server write its state to a new generation; returns when that is done."""
+        """Have the server write its state to a new generation, and wait until it has."""
         block_on(self._db.checkpoint())
 
     def compact(self, start: bytes | None = None, stop: bytes | None = None) -> None:
-        """Have the server take out of its tables what is of no use any more (engine "lsm").
+        """Compact the server's store: drop deleted and overwritten data (engine "lsm").
 
-        start, stop: only keys of [start, stop), None for no bound; without either all keyspaces.
-        A server with the memory engine makes a checkpoint. Raises ServerError: compactions are
-        paused there, or another was asked for and runs.
+        start, stop: compact only the keys in [start, stop); None for no bound. Without either, all
+        keyspaces are compacted.
+
+        A server with the memory engine makes a checkpoint instead. Raises ServerError if
+        compactions are paused there, or if another requested compaction is running.
         """
         block_on(self._db.compact(start, stop))
 
     def backup(self, name: str) -> Position:
-        """Have the server copy its store to a new directory of that name, below its backup_dir.
+        """Have the server copy its store to the new directory `name` below its backup_dir.
 
-        Returns the position the copy holds. Raises ServerError: backups are off there.
+        Returns the position of the copy. Raises ServerError if backups are turned off on the
+        server.
         """
         return block_on(self._db.backup(name))
 
     def verify(self) -> Report:
-        """Have the server read every byte of its files and check it."""
+        """Have the server read and check every byte of its files; return the report."""
         return block_on(self._db.verify())
 
     def sync(self) -> None:
-        """Make everything written so far durable, whatever the server's durability."""
+        """Make all writes so far durable, whatever the server's durability setting."""
         block_on(self._db.sync())
 
     def stats(self) -> dict[str, Any]:
-        """Figures about the server's store, nested, with units in the names."""
+        """Return statistics of the server's store, as nested dicts; the names include units."""
         return block_on(self._db.stats())
 
     def close(self) -> None:
@@ -340,10 +354,13 @@ class RemoteMethods(ABC):
         *,
         at_least: Position | None = None,
     ) -> Iterator[Pair]:
-        """The pairs with start <= key < stop and the prefix, in key order, at one position.
+        """Iterate over the pairs with start <= key < stop and the prefix, in key order.
 
-        at_least: of a state that holds this position. Raises Behind.
-        Where several groups share the keys each shows one of its own, and each key comes once.
+        The scan is point-in-time consistent. In a cluster each shard is read at its own point in
+        time, and each key appears once.
+
+        reverse: descending order. limit: the most pairs to return.
+        at_least: read only once the store has reached this position. Raises Behind otherwise.
         """
         return rows(self._db.scan(prefix, start, stop, reverse, limit, at_least=at_least))
 
@@ -358,7 +375,10 @@ class RemoteMethods(ABC):
         *,
         at_least: Position | None = None,
     ) -> Iterator[list[Pair]]:
-        """scan(), in lists of at most `chunk` pairs: of a server, what one round trip brings."""
+        """Like scan(), but yield lists of at most `chunk` pairs.
+
+        Over a network, each is a round trip.
+        """
         return each(
             self._db.scan_chunks(prefix, start, stop, reverse, limit, chunk, at_least=at_least)
         )
@@ -378,11 +398,11 @@ class RemoteBatch:
         self._waited.put(key, value, ttl)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the batch commits; a missing one is fine."""
+        """Delete a key when the batch commits. The key need not exist."""
         self._waited.delete(key)
 
     def delete_range(self, start: bytes, stop: bytes | None) -> None:
-        """Remove every key of [start, stop) when the batch commits; None: to the end."""
+        """Delete the keys in [start, stop) when the batch commits. stop=None: no upper bound."""
         self._waited.delete_range(start, stop)
 
     def __len__(self) -> int:
@@ -396,10 +416,10 @@ class RemoteBatch:
 
 
 class RemoteSnapshot(Ordered):
-    """The state at one position; close it to let old versions go.
+    """A read-only view of the store at one position. Close it, so that old versions can be dropped.
 
-    Where several groups share the keys it is of one of them: of the first key that it is asked for.
-    After that keys of others raise CrossSlot, and ranges always do whose keys share no {tag}.
+    In a cluster of several shards it shows one shard: that of the first key that is read. Keys of
+    other shards then raise CrossSlot. So does every range whose keys don't share a {tag}.
     """
 
     __slots__ = ("_waited",)
@@ -409,7 +429,7 @@ class RemoteSnapshot(Ordered):
         self._waited = waited
 
     def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `keys` at the position, None for missing ones. Raises WrongType."""
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
         return block_on(self._waited.get_many(keys))
 
     def scan_chunks(
@@ -421,11 +441,11 @@ class RemoteSnapshot(Ordered):
         limit: int | None = None,
         chunk: int = CHUNK_ROWS,
     ) -> Iterator[list[Pair]]:
-        """scan(), in lists of at most `chunk` pairs."""
+        """Like scan(), but yield lists of at most `chunk` pairs."""
         return each(self._waited.scan_chunks(prefix, start, stop, reverse, limit, chunk))
 
     def close(self) -> None:
-        """Let go of the position; idempotent."""
+        """Release the snapshot; idempotent."""
         block_on(self._waited.close())
 
     def __exit__(self, *exc: object) -> None:
@@ -433,8 +453,9 @@ class RemoteSnapshot(Ordered):
 
     @property
     def position(self) -> Position:
-        """The position it shows. Raises CrossSlot: several groups have one each, and no key was
-        asked for yet.
+        """The position that reads see.
+
+        Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
         """
         return self._waited.position
 
@@ -445,7 +466,7 @@ class RemoteSnapshot(Ordered):
     def get(self, key: bytes, default: T) -> bytes | T: ...
 
     def get(self, key: bytes, default: Any = None) -> Any:
-        """The value of `key` as it is here, or `default`."""
+        """Return the value of `key` in this view, or `default` if the key is missing."""
         return block_on(self._waited.get(key, default))
 
     def scan(
@@ -456,7 +477,7 @@ class RemoteSnapshot(Ordered):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Pair]:
-        """The pairs with start <= key < stop and the prefix, in key order, as they are here."""
+        """Iterate over this view's pairs with start <= key < stop and the prefix, in key order."""
         return rows(self._waited.scan(prefix, start, stop, reverse, limit))
 
     def __enter__(self) -> Self:
@@ -464,9 +485,10 @@ class RemoteSnapshot(Ordered):
 
 
 class RemoteTransaction(Writable):
-    """Reads one snapshot and its own writes, commits if nothing it read has changed since.
+    """An optimistic transaction: it commits only if nothing that it read has changed since.
 
-    Where several groups share the keys all of its keys have to be of one, as a snapshot's.
+    Reads see one snapshot, and the transaction's own writes. In a cluster of several shards all its
+    keys must be in one shard, as for a snapshot.
     """
 
     __slots__ = ("_waited",)
@@ -480,18 +502,18 @@ class RemoteTransaction(Writable):
         self._waited.put(key, value, ttl)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the transaction commits; a missing one is fine."""
+        """Delete a key when the transaction commits. The key need not exist."""
         self._waited.delete(key)
 
     def commit(self) -> None:
-        """Commit now; the context does it at its end.
+        """Commit now. A `with` block does this when it ends normally.
 
-        Raises Conflict, CrossSlot: nothing was written.
+        Raises Conflict or CrossSlot; nothing is written then.
         """
         block_on(self._waited.commit())
 
     def rollback(self) -> None:
-        """Forget the writes; the context does it when an exception leaves it."""
+        """Discard the writes. A `with` block does this when it ends with an exception."""
         block_on(self._waited.rollback())
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -499,8 +521,9 @@ class RemoteTransaction(Writable):
 
     @property
     def position(self) -> Position:
-        """The position it shows. Raises CrossSlot: several groups have one each, and no key was
-        asked for yet.
+        """The position that reads see.
+
+        Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
         """
         return self._waited.position
 
@@ -511,7 +534,7 @@ class RemoteTransaction(Writable):
     def get(self, key: bytes, default: T) -> bytes | T: ...
 
     def get(self, key: bytes, default: Any = None) -> Any:
-        """The value of `key` as it is here, or `default`."""
+        """Return the value of `key` in this view, or `default` if the key is missing."""
         return block_on(self._waited.get(key, default))
 
     def scan(
@@ -522,7 +545,7 @@ class RemoteTransaction(Writable):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[Pair]:
-        """The pairs with start <= key < stop and the prefix, in key order, as they are here."""
+        """Iterate over this view's pairs with start <= key < stop and the prefix, in key order."""
         return rows(self._waited.scan(prefix, start, stop, reverse, limit))
 
     def __enter__(self) -> Self:

@@ -1,13 +1,14 @@
-"""Each method of the API as commands out and a value in: the part of a client without sockets.
+"""The commands that the client's methods send, and how their replies are read. No I/O.
 
-Owns which commands a method sends, how their replies are read and what the caller's arguments must
-be; not connections, nor whether a broken call may be sent again: `writes` says what it needs to
-know for that.
+Each function checks its arguments and returns a Call: the commands, and a function that turns their
+replies into a value. So one Call serves threads, asyncio and clusters alike.
 
-W1  every write is one command: it happens whole, at one position, or not at all.
-W2  a refused argument costs no round trip.
-W3  a reply of the wrong shape is a ProtocolError, never a wrong value.
+* Every write is one command: it takes effect completely, at one position, or not at all.
+* An invalid argument raises before anything is sent.
+* A reply of the wrong shape raises ProtocolError; it never becomes a wrong value.
 
+Not here: the Calls of increment(), expire() and similar methods (key_methods.py), and retries
+(router.py), which go by Call.writes.
 Threading: pure functions over immutable values.
 """
 
@@ -18,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from marram.api.client.figures import STATS_COMMAND, info_sections, store_figures
 from marram.api.client.refusals import refusal
-from marram.commands.call import Call as Call  # noqa: PLC0414 - for who runs them
+from marram.commands.call import Call as Call  # noqa: PLC0414 - re-exported
 from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
     check_key,
@@ -35,17 +36,17 @@ from marram.storage.tools.verify import Report
 
 Pair = tuple[bytes, bytes]
 
-MAX_KEY_BYTES = 16 << 20  # the most a server can be told to accept; what it does accept it says
+MAX_KEY_BYTES = 16 << 20  # the highest possible max_key_bytes; a server checks its own limit
 MAX_VALUE_BYTES = 2**32 - (32 << 20)
 MAX_ARGUMENTS = 1 << 20
-"""Arguments of one command, its name included: a server's limit."""
+"""A server's limit on the arguments of one command, its name included."""
 
 _MGET_KEYS = 10_000
-_MAX_SLICE = 100_000  # rows a server gives at most in one answer
+_MAX_SLICE = 100_000  # the most rows that a server sends in one reply
 MISSING: Any = object()
 
 
-# -- points ----------------------------------------------------------------------------------------
+# -- single keys -----------------------------------------------------------------------------------
 
 
 def get(key: bytes, default: Any) -> Call[Any]:
@@ -69,7 +70,7 @@ def put(key: bytes, value: bytes, ttl: float | None) -> Call[None]:
 
 
 def delete(key: bytes) -> Call[bool]:
-    """DEL: whether it was there."""
+    """DEL: whether the key existed."""
     key = checked_key(key)
     return Call([(b"DEL", key)], read_bool, writes=True, key=key)
 
@@ -84,7 +85,7 @@ def exists(key: bytes) -> Call[bool]:
 
 
 def get_many(keys: Iterable[bytes]) -> Call[list[bytes | None]]:
-    """MGET, several where there are many keys."""
+    """MGET; several of them if there are many keys."""
     wanted = [to_bytes(key, "key") for key in keys]
     commands = [
         [b"MGET", *wanted[at : at + _MGET_KEYS]] for at in range(0, len(wanted), _MGET_KEYS)
@@ -102,7 +103,10 @@ def get_many(keys: Iterable[bytes]) -> Call[list[bytes | None]]:
 def pairs_of(
     items: Mapping[bytes, bytes] | Iterable[Pair], ttl: float | None, *, is_split: bool
 ) -> list[Pair]:
-    """What put_many() takes. is_split: it will be sent in parts, so all of it is checked first."""
+    """Return the argument of put_many() as a list.
+
+    is_split: the pairs will be sent in several parts, so check them all before any is sent.
+    """
     pairs = list(items.items() if isinstance(items, Mapping) else items)
     if not is_split:
         return pairs
@@ -112,7 +116,7 @@ def pairs_of(
 
 
 def put_many(items: Mapping[bytes, bytes] | Iterable[Pair]) -> Call[None]:
-    """MSET; without commands where there is nothing to set."""
+    """MSET; no command if there is nothing to set."""
     command = [b"MSET"]
     for key, value in items.items() if isinstance(items, Mapping) else items:
         command += (checked_key(key), checked_value(value))
@@ -133,7 +137,7 @@ def clear() -> Call[None]:
 
 
 def first_key() -> Call[bytes | None]:
-    """SCANRANGE: the first key in order that holds a string, or None."""
+    """SCANRANGE: the first key in order whose value is a string, or None."""
 
     def read(replies: list[Reply]) -> bytes | None:
         found = _list(replies[0])
@@ -146,7 +150,7 @@ def first_key() -> Call[bytes | None]:
 
 
 def ping() -> Call[None]:
-    """PING. That a user may not run it is an answer as well."""
+    """PING. A NOPERM error counts as an answer too."""
 
     def read(replies: list[Reply]) -> None:
         reply = replies[0]
@@ -172,7 +176,7 @@ def checkpoint() -> Call[None]:
 
 
 def compact(start: bytes | None, stop: bytes | None) -> Call[None]:
-    """COMPACT, COMPACT RANGE; without commands where the range is empty."""
+    """COMPACT or COMPACT RANGE; no command if the range is empty."""
     if start is None and stop is None:
         command = [b"COMPACT"]
     else:
@@ -186,7 +190,7 @@ def compact(start: bytes | None, stop: bytes | None) -> Call[None]:
 
 
 def compaction_status() -> Call[dict[str, Any]]:
-    """COMPACT STATUS: what runs, and what is owed."""
+    """COMPACT STATUS: the running compaction, and the backlog."""
 
     def read(replies: list[Reply]) -> dict[str, Any]:
         fields = replies[0]
@@ -248,7 +252,7 @@ def sync() -> Call[None]:
 
 
 def stats() -> Call[dict[str, Any]]:
-    """INFO: the figures that DB.stats() gives, as far as a server tells them."""
+    """INFO: the figures of DB.stats(), as far as a server reports them."""
 
     def read(replies: list[Reply]) -> dict[str, Any]:
         reply = replies[0]
@@ -259,7 +263,7 @@ def stats() -> Call[dict[str, Any]]:
 
 
 def time_ms(key: bytes | None = None) -> Call[int]:
-    """TIME: the clock of the store that has a key, ms since 1970."""
+    """TIME: the clock of the server that owns `key`, in ms since 1970."""
 
     def read(replies: list[Reply]) -> int:
         parts = [_bytes(part) for part in _fields(replies[0], 2)]
@@ -273,18 +277,18 @@ def time_ms(key: bytes | None = None) -> Call[int]:
 # -- changes ---------------------------------------------------------------------------------------
 
 NOW: Final = b"$"
-"""Where changes() begins, to tell of what comes."""
+"""The position at which changes() starts with the next commit."""
 
 
 class Changes(NamedTuple):
-    """What was written, and what to ask for next."""
+    """A reply to CHANGES. onward: the position to continue from."""
 
     onward: bytes
     events: list[Event]
 
 
 def changes(after: bytes, prefix: bytes, wait_ms: int, *, copies: bool) -> Call[Changes]:
-    """CHANGES. wait_ms: how long the server may wait for the first; copies: SNAPSHOT."""
+    """CHANGES. wait_ms: how long the server may wait for the first one. copies: allow SNAPSHOT."""
     command = [b"CHANGES", after, b"PREFIX", prefix, b"MOVES"]
     if wait_ms:
         command += (b"BLOCK", b"%d" % wait_ms)
@@ -295,26 +299,29 @@ def changes(after: bytes, prefix: bytes, wait_ms: int, *, copies: bool) -> Call[
 
 
 def read_changes(reply: Reply) -> Changes:
-    """What CHANGES answers."""
+    """Read a reply to CHANGES."""
     onward, flat = _fields(reply, 2)
     try:
         return Changes(_bytes(onward), from_fields(_list(flat)))
     except ValueError as error:
-        raise ProtocolError(f"these are no changes: {error}") from None
+        raise ProtocolError(f"the reply to CHANGES is malformed: {error}") from None
 
 
 # -- snapshots: on the one connection that opened them ---------------------------------------------
 
 
 class Opened(NamedTuple):
-    """A snapshot as the server names it."""
+    """An open snapshot: its id on the server, and its position."""
 
     id: bytes
     position: Position
 
 
 class Slice(NamedTuple):
-    """Part of a range, and where the next part starts (in reverse: stops); None at the end."""
+    """Some rows of a range.
+
+    onward: where the next slice starts (in reverse: stops); None at the end.
+    """
 
     onward: bytes | None
     rows: list[Pair]
@@ -354,7 +361,7 @@ def snapshot_get(snapshot: Opened, keys: Sequence[bytes]) -> Call[list[bytes | N
 def snapshot_scan(
     snapshot: Opened, start: bytes, stop: bytes | None, limit: int, *, reverse: bool
 ) -> Call[Slice]:
-    """SNAPSHOT SCAN: one slice of at most `limit` rows, >= 1; stop None: no bound, never b""."""
+    """SNAPSHOT SCAN: at most `limit` rows, limit >= 1. stop: None for no bound; never b""."""
     command = [b"SNAPSHOT", b"SCAN", snapshot.id, start, stop or b"", b"LIMIT", b"%d" % limit]
     if reverse:
         command.append(b"REV")
@@ -371,9 +378,9 @@ def snapshot_scan(
 
 
 class Slices:
-    """A scan's way through its range, a slice at a time: what is left of it is [low, high).
+    """A cursor that walks through a range, one slice at a time. [low, high) is still to be read.
 
-    Arguments as DB.scan_chunks() takes them. Raises InvalidType, InvalidArgument.
+    The arguments are those of DB.scan_chunks(). Raises InvalidType, InvalidArgument.
     """
 
     __slots__ = ("chunk", "done", "high", "left", "low", "reverse")
@@ -398,26 +405,29 @@ class Slices:
 
     @property
     def wanted(self) -> int:
-        """How many rows the next slice is to have at most."""
+        """The most rows that the next slice should have."""
         return self.chunk if self.left is None else min(self.chunk, self.left)
 
     def call(self, snapshot: Opened) -> Call[Slice]:
-        """What asks for the next slice; not when done."""
+        """Return the call for the next slice. Not to be used once `done` is set."""
         return snapshot_scan(snapshot, self.low, self.high, self.wanted, reverse=self.reverse)
 
     def without_limit(self) -> Slices:
-        """The same range for one of several groups, who may have any part of what is wanted."""
+        """Return a cursor on the same range for one of several shards.
+
+        It has no limit, because any number of the wanted rows may be in that shard.
+        """
         return Slices(b"", self.low, self.high, self.reverse, None, self.wanted)
 
     def cut(self, rows: list[Pair]) -> list[Pair]:
-        """Those of the next rows that are wanted."""
+        """Return as many of these rows as the limit still allows, and count them."""
         if self.left is not None:
             rows = rows[: self.left]
             self.left -= len(rows)
         return rows
 
     def taken(self, found: Slice) -> list[Pair]:
-        """Go on behind a slice; its rows."""
+        """Advance past a slice, and return its rows."""
         if self.left is not None:
             self.left -= len(found.rows)
         if found.onward is None or self.left == 0:
@@ -433,12 +443,12 @@ class Slices:
 
 
 def checked_key(key: bytes) -> bytes:
-    """A key that a server may accept. Raises InvalidType, InvalidArgument."""
+    """Return the key if some server could accept it. Raises InvalidType, InvalidArgument."""
     return check_key(key, MAX_KEY_BYTES)
 
 
 def checked_value(value: bytes) -> bytes:
-    """A value that a server may accept. Raises InvalidType, InvalidArgument."""
+    """Return the value if some server could accept it. Raises InvalidType, InvalidArgument."""
     return check_value(value, MAX_VALUE_BYTES)
 
 
@@ -454,7 +464,7 @@ class Writes:
 
     def __init__(self) -> None:
         self._count = 0
-        self.ranges: list[tuple[bytes, bytes | None]] = []  # that are deleted
+        self.ranges: list[tuple[bytes, bytes | None]] = []  # the deleted ranges
         self._operands: list[bytes] = []
         self._ttls: list[tuple[int, int]] = []  # (index of a deadline, ttl in ms)
 
@@ -463,12 +473,12 @@ class Writes:
 
     @property
     def first_key(self) -> bytes:
-        """Of the first write; of a range its start. There has to be one."""
+        """The key of the first write, or the start of its range. There must be a write."""
         return self._operands[1]
 
     @property
     def needs_time(self) -> bool:
-        """Whether deadlines have to be worked out, from the server's time."""
+        """Whether a write has a ttl, whose deadline is computed from the server's clock."""
         return bool(self._ttls)
 
     def put(self, key: bytes, value: bytes, ttl: float | None) -> None:
@@ -495,7 +505,10 @@ class Writes:
             self._add(b"DELRANGE", start, stop or b"")
 
     def commit_if(self, now_ms: int) -> Call[None]:
-        """The changes alone, as one batch; none of them is a range. now_ms: the server's time."""
+        """COMMITIF without conditions: one batch, with no range deletes.
+
+        now_ms: the server's time.
+        """
         command = [b"COMMITIF", b"0", b"%d" % self._count, *self._timed(now_ms)]
         _check_arguments(len(command))
         return Call([command], _read_committed, writes=True, key=self.first_key)
@@ -507,7 +520,7 @@ class Writes:
         ranges: Sequence[tuple[bytes, bytes | None]],
         now_ms: int,
     ) -> Call[None]:
-        """The changes, if nothing of what was read has changed since the snapshot."""
+        """COMMITAT: commit if none of these keys and ranges has changed since the snapshot."""
         command = [b"COMMITAT", snapshot.id]
         if keys:
             command += (b"READS", b"%d" % len(keys), *keys)
@@ -534,17 +547,17 @@ class Writes:
 
 
 def read_ok(replies: list[Reply]) -> None:
-    """Any status will do."""
+    """Accept any reply but an error."""
     _refuse(replies[0])
 
 
 def read_int(replies: list[Reply]) -> int:
-    """An integer."""
+    """Read an integer."""
     return _int(replies[0])
 
 
 def read_bool(replies: list[Reply]) -> bool:
-    """An integer as yes or no."""
+    """Read an integer as a truth value."""
     return _int(replies[0]) != 0
 
 
@@ -559,7 +572,7 @@ def _read_committed(replies: list[Reply]) -> None:
 
 
 def _discard(value: object) -> None:
-    """Only its shape mattered."""
+    """Ignore a value that was read only to check its shape."""
 
 
 def _refuse(reply: Reply) -> None:
@@ -580,7 +593,7 @@ def _bytes(reply: Reply) -> bytes:
 
 
 def optional_bytes(reply: Reply) -> bytes | None:
-    """A reply that is a string, or null."""
+    """Return a reply that is a string or null."""
     if reply is None or isinstance(reply, bytes):
         return reply
     raise _unexpected(reply, "a string")

@@ -138,7 +138,7 @@ class Connection:
 
     @property
     def quiet(self) -> bool:
-        """Whether the server has sent nothing since the last reply, and has not closed the socket."""
+        """Whether the socket is open, and nothing has arrived since the last reply."""
         return not self._poll.poll(0)
 
     def exchange(self, request: bytes, count: int, *, patient: bool = False) -> list[Reply]:

@@ -1,7 +1,7 @@
-"""db.hash(key) and its like over a connection.
+"""Hashes, lists, sets and sorted sets over a connection.
 
-Owns how the calls of api/handles/element_calls.py are sent: several commands of one call between
-MULTI and EXEC, so that they are one step there as well.
+Their calls come from handles/element_calls.py. If a call has several commands, this module puts
+them between MULTI and EXEC, so that they are atomic on the server too.
 
 Threading: as the handle that it is mixed into.
 """
@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 def in_one_step(call: Call[T]) -> Call[T]:
-    """The same call as a server is to get it. Its reading raises what the server refused."""
+    """Return the call in the form to send: atomic, and raising the server's errors when read."""
     if any(len(command) > MAX_ARGUMENTS for command in call.commands):
         raise InvalidArgument(f"one step has at most {MAX_ARGUMENTS} arguments; split it")
     if len(call.commands) < 2:
@@ -39,7 +39,10 @@ def in_one_step(call: Call[T]) -> Call[T]:
 
 
 def _answers(replies: Sequence[Reply]) -> list[Reply]:
-    """Replies without refusals, but for those of what the caller wants: the call reads these."""
+    """Return the replies, or raise the first error among them.
+
+    Plain ERR replies are left in: they are about the arguments, and the call interprets them.
+    """
     for reply in replies:
         if isinstance(reply, ErrorReply) and reply.code != "ERR":
             raise refusal(reply)

@@ -1,20 +1,26 @@
-"""The change feeds of several groups as one: whom to ask for what, and what is told when.
+"""Merge the change feeds of all shards into one. No I/O.
 
-Owns that order, and positions that have a place for each group; not connections (watch.py),
-nor what a group tells (coding/event.py). A server that is in no group is like one
-that has all slots.
+Feeds is a state machine. Its driver (watch.py) sends the requests that questions() returns, reports
+the outcomes to answered() or failed(), and collects events with take(). A standalone server counts
+as one shard that owns all slots.
 
-C1  what stands before the places of a position was told, and nothing else: so a feed goes on after
-    any of them, each change once.
-C2  a slot's changes come in order though it went from group to group: whoever took it names a place
-    in the feed of the giver, and is not told any further before all up to there was.
-C3  a position has a place for each group that there was. Any other group was founded later: its
-    feed begins with its first slots, once some group says that it gave it any.
-C4  a first copy counts if the groups had each slot once between them at the moments that their
-    copies show, and nobody has what the giver's copy lacks. Else it begins anew, before anything of
-    it was told.
+A position of the merged feed has a place for each shard, such as
+"3f2a9c01d4e5:1-42,77aa0b12c3d4:3-7". A place is a position in that shard's own feed.
 
-Threading: one reader's. It asks nobody itself: whoever reads has questions() answered.
+* Exactly the events up to a position's places have been delivered. So a feed can resume from any
+  position, and delivers each change once.
+* The changes of a slot stay in order when the slot moves. The receiving shard's feed has a "taken"
+  event that names a place in the giving shard's feed, and it pauses until that place has been
+  delivered.
+* A position has a place for each shard that existed then. Any other shard was founded later. Its
+  feed joins, from its first slots on, when another feed has a "given" event that names it.
+* With snapshot=True the feed starts with an initial copy of each shard. The copies are accepted if
+  the shards owned every slot exactly once between them at the times of their copies, and no shard
+  has received a slot at a place that the giving shard's copy has not reached. Otherwise copying
+  starts again, before any of it is delivered.
+
+Not here: connections (watch.py), and the events themselves (coding/event.py).
+Threading: one reader at a time.
 """
 
 from __future__ import annotations
@@ -36,20 +42,22 @@ from marram.foundation.coding.position import PartPosition, Position, Positions
 from marram.foundation.coding.slots import ALL_SLOTS, Slots
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
-_DIGITS: Final = 12  # of a group's id, in a position
+_DIGITS: Final = 12  # of a shard's id, in a position
 _FIRST: Final = FeedPosition(0, 0)
-_RESTLESS_S: Final = 3.0  # after so long without a group, see whether it was removed
+_RESTLESS_S: Final = 3.0  # if a shard is unreachable for so long, check whether it was removed
 
 Places = Mapping[str, FeedPosition]
-"""By group, the start of its id; "" for the one that had all keys when it was alone."""
+"""A place for each shard, by the start of its id. "" is the first shard while it was alone."""
 
 
 class ShardStatus(NamedTuple):
-    """What a group says of itself, as of one of its positions (CLUSTER FEED).
+    """What a shard reports about itself in CLUSTER FEED, as of `place`.
 
-    ids: its own, and those it had; none by a server that is in no group. origin: behind which its
-    first slots came; None while none has. newest: by the group that gave it slots, up to where it
-    has its changes. others: all other groups; those without members are gone.
+    ids: its id, followed by its earlier ids; empty for a standalone server.
+    origin: the place after which its first slots arrived; None while it has had none.
+    newest: for each shard that gave it slots, the place in that shard's feed up to which it has the
+    changes.
+    others: the nodes of every other shard. A shard without nodes has been removed.
     """
 
     ids: tuple[str, ...]
@@ -61,7 +69,7 @@ class ShardStatus(NamedTuple):
 
 
 class Question(NamedTuple):
-    """What to ask a group's leader. feed: of whose changes; None: where the group stands."""
+    """A request for a shard's leader. feed: whose changes it asks for; None for the status."""
 
     route: Route
     call: Call[Any]
@@ -69,10 +77,13 @@ class Question(NamedTuple):
 
 
 class Feed:
-    """One group's. route: None if the group is gone, and all it said was told.
+    """The change feed of one shard.
 
-    place: up to where it was told; None while its first copy is. onward: what to ask for next.
-    events: what came, and was not told yet. is_quiet: the last answer had nothing.
+    route: None if the shard was removed, and all its changes have been delivered.
+    place: up to where events have been delivered; None during the initial copy.
+    onward: the position for the next CHANGES.
+    events: received, but not delivered yet.
+    is_quiet: the last reply had no events.
     """
 
     __slots__ = ("events", "is_quiet", "name", "onward", "place", "route")
@@ -87,21 +98,21 @@ class Feed:
 
     @property
     def is_copying(self) -> bool:
-        """Whether the next answer is a part of its first copy."""
+        """Whether the next reply is a part of the initial copy."""
         return not self.onward or self.onward.startswith(b"copy")
 
     def has_told(self, place: FeedPosition) -> bool:
-        """Whether all up to a place was told, its batch included."""
+        """Return whether all events up to a place have been delivered, with its whole batch."""
         if self.route is None:
             return True
-        if self.events and self.events[0].position:  # the next to be told: all before it was
+        if self.events and self.events[0].position:  # all before this event is delivered
             return read_feed_position(self.events[0].position).sequence > place.sequence
         last = self.place
         return last is not None and last.sequence - bool(last.part) >= place.sequence
 
 
 class Feeds:
-    """All groups' feeds, as one reader's."""
+    """The feeds of all shards, merged for one reader."""
 
     def __init__(
         self,
@@ -113,9 +124,9 @@ class Feeds:
         copies: bool,
         timeout_s: float | None,
     ) -> None:
-        """after: where to begin; None: with a first copy if `copies`, else now.
+        """after: where to start; None to start with an initial copy if `copies`, or else now.
 
-        Raises Unsupported: groups share keyspace 0 alone.
+        Raises Unsupported for a keyspace other than 0, if there are several shards.
         """
         shards.check_keyspace(keyspace)
         self._shards = shards
@@ -130,35 +141,37 @@ class Feeds:
         self._statuses: dict[str, ShardStatus] = {}
         self._routes: dict[str, Route] = {}
         self._removed: set[str] = set()
-        self._wanted: dict[Route, None] = {}  # whose standing is to be heard
+        self._wanted: dict[Route, None] = {}  # the shards to ask for their status
         self._asked: dict[Route, Question] = {}
-        self._copied: dict[str, ShardStatus] | None = None  # a first copy's, until it counts (C4)
-        self._lost: dict[Route, tuple[Timeouts, int]] = {}  # and since when
+        self._copied: dict[str, ShardStatus] | None = None  # set until the copies are accepted
+        self._lost: dict[Route, tuple[Timeouts, int]] = {}  # unreachable, and since when
         self._ready: list[Event] = []
-        self._timeouts = Timeouts(timeout_s)  # for a copy that counts
+        self._timeouts = Timeouts(timeout_s)  # for getting copies that fit together
         self._refresh()
 
-    # -- for whoever asks --------------------------------------------------------------------------
+    # -- for the driver ----------------------------------------------------------------------------
 
     @property
     def has_begun(self) -> bool:
-        """Whether it is settled where it begins."""
+        """Whether the starting position has been determined."""
         return bool(self._feeds)
 
     @property
     def is_quiet(self) -> bool:
-        """Whether there was nothing to tell since hurry()."""
+        """Whether every shard has been asked since hurry(), and there is nothing to deliver."""
         is_steady = self.has_begun and self._copied is None and not self._wanted
         return is_steady and all(feed.is_quiet or feed.events for feed in self._feeds.values())
 
     def hurry(self) -> None:
-        """Count anew what is_quiet says."""
+        """Reset is_quiet, so that every shard has to be asked again."""
         for feed in self._feeds.values():
             feed.is_quiet = feed.route is None
 
     def questions(self, wait_ms: int | None) -> list[Question]:
-        """What to ask now, besides what was asked already. A second question to a group takes the
-        place of the first. wait_ms: how long the reader still waits; None: for ever.
+        """Return the requests to send now, in addition to those in flight.
+
+        A second request to a shard replaces the first. wait_ms: how much longer the reader will
+        wait; None for no limit.
         """
         wait_ms = self._wait_ms if wait_ms is None else min(wait_ms, self._wait_ms)
         found = [
@@ -180,7 +193,7 @@ class Feeds:
         return found
 
     def answered(self, question: Question, found: Any) -> None:
-        """Take what a question's call gave. Raises LogGone, Unsupported."""
+        """Take the value of a request's call. Raises LogGone, Unsupported."""
         if self._asked.get(question.route) is not question:
             return
         del self._asked[question.route]
@@ -192,7 +205,7 @@ class Feeds:
             elif self._copied is not None:
                 changes, self._copied[feed.name] = found
                 self._received(feed, changes)
-                if not changes.events:  # not even that a copy begins
+                if not changes.events:  # not even the event that starts a copy
                     self._refresh()
                 elif len(self._copied) == len(self._feeds):
                     self._check_copy(self._copied)
@@ -202,7 +215,10 @@ class Feeds:
             self._restart(error)
 
     def failed(self, question: Question, error: Error) -> None:
-        """A question came to an error; whoever asked waits a little now. Raises what is final."""
+        """Take a request's error, and raise it if it is final.
+
+        Pause briefly before asking again.
+        """
         if self._asked.get(question.route) is not question:
             return
         del self._asked[question.route]
@@ -213,25 +229,25 @@ class Feeds:
             raise error
         route = question.route
         if question.feed is None and route not in self._wanted:
-            return  # it is gone, as others say
+            return  # other shards report that it was removed
         timeouts, since_ns = self._lost.setdefault(
             route, (Timeouts(self._timeout_s), self._timeouts.now_ns())
         )
         timeouts.lost(error)
         route.fail_over(error)
         if question.feed is not None and question.feed.is_copying:
-            self._refresh()  # nobody can go on with another connection's copy
+            self._refresh()  # a copy can't be continued on another connection
         elif question.feed and self._timeouts.now_ns() - since_ns > self._restless_ns:
             self._refresh()
 
     def forget(self) -> None:
-        """Nobody waits for answers any more: what was asked is to be asked anew."""
+        """The requests in flight were abandoned: have questions() return them again."""
         self._asked = {}
         if self._copied is not None or any(feed.is_copying for feed in self._feeds.values()):
-            self._refresh()  # nobody can go on with another connection's copy
+            self._refresh()  # a copy can't be continued on another connection
 
     def take(self) -> list[Event]:
-        """All that may be told now. Raises LogGone."""
+        """Return all events that can be delivered now. Raises LogGone."""
         if self._copied is not None:
             return []
         try:
@@ -247,14 +263,14 @@ class Feeds:
 
     @property
     def position(self) -> str:
-        """After what was told; "" within a first copy."""
+        """The position after the delivered events; "" during the initial copy."""
         before, behind = self._around(None)
         return "" if before is None else f"{before}{behind}"
 
     # -- where to begin ----------------------------------------------------------------------------
 
     def _refresh(self) -> None:
-        """Hear from all groups where they stand, and go on from what was told."""
+        """Ask all shards for their status again, and then resume after the delivered events."""
         if self._feeds:
             places = {feed.name: feed.place for feed in self._feeds.values()}
             is_whole = self._copied is None and None not in places.values()
@@ -264,14 +280,14 @@ class Feeds:
         self._wanted = dict.fromkeys([self._shards.home, *self._routes.values()])
 
     def _restart(self, error: LogGone) -> None:
-        """The feed does not go on: have a first copy instead, if that is allowed."""
+        """The log no longer has the position: start an initial copy if allowed, or else raise."""
         if not self._copies:
             raise error
         self._refresh()
         self._after = None
 
     def _on_status(self, route: Route, status: ShardStatus) -> None:
-        """A group said where it stands."""
+        """Record a shard's status, and ask the new shards that it names for theirs."""
         self._wanted.pop(route, None)
         name = status.ids[0] if status.ids else ""
         self._statuses[name] = status
@@ -287,10 +303,10 @@ class Feeds:
             self._start()
 
     def _start(self) -> None:
-        """All groups were heard."""
+        """Create the feeds, once all shards have reported their status."""
         statuses = self._statuses
         if self._keyspace and len(statuses) > 1:
-            raise Unsupported("several groups share the keys, and they have keyspace 0 alone")
+            raise Unsupported("a cluster of several shards has only keyspace 0")
         if self._after is None and self._copies:
             self._copied = {}
             self._feeds = {name: Feed(name, self._routes[name], None) for name in statuses}
@@ -298,7 +314,7 @@ class Feeds:
         places = self._after
         if places is None:
             now = {name: status.place for name, status in statuses.items()}
-            for status in statuses.values():  # C2: what somebody took over is told by nobody
+            for status in statuses.values():  # skip what a receiving shard already has
                 for source, place in status.newest.items():
                     if source in now and now[source].sequence < place.sequence:
                         now[source] = place
@@ -307,7 +323,7 @@ class Feeds:
         self._feeds = {feed.name: feed for feed in feeds}
 
     def _feed_at(self, name: str, place: FeedPosition) -> Feed:
-        """A feed that goes on from a position's place. Raises LogGone."""
+        """Return a feed that resumes from one place of a position. Raises LogGone."""
         for own, status in self._statuses.items():
             is_first = not name and status.origin == _FIRST
             if is_first or name == own or any(name == each for each in status.ids):
@@ -315,17 +331,17 @@ class Feeds:
         feed = Feed(name, None, place)
         ends = [each.newest[name] for each in self._statuses.values() if name in each.newest]
         if name not in self._removed or any(end.sequence > place.sequence for end in ends):
-            raise LogGone(f"the group {name or 'that was the first'} is not here any more")
+            raise LogGone(f"the shard {name or 'that was the first'} no longer exists")
         return feed
 
     def _begin_copy(self) -> Call[tuple[calls.Changes, ShardStatus]]:
-        """The first part of a copy, and where the group stood after that."""
+        """Return the call for the first part of a copy, and for the shard's status after it."""
         changes = calls.changes(b"", self._prefix, self._wait_ms, copies=True)
         commands = [*changes.commands, *_STATUS.commands]
         return Call(commands, lambda r: (changes.read(r[:1]), _STATUS.read(r[1:])))
 
     def _check_copy(self, after: Mapping[str, ShardStatus]) -> None:
-        """All copies have begun: see whether they fit together (C4)."""
+        """All copies have started: accept them if they fit together, or else start again."""
         before = self._statuses
         is_still = all(before[name][2:5] == after[name][2:5] for name in before)
         has_all = all(
@@ -344,10 +360,10 @@ class Feeds:
             self._advance(feed)
         self._ready.append(clearing[0]._replace(position=self.position))
 
-    # -- what is told ------------------------------------------------------------------------------
+    # -- delivery ----------------------------------------------------------------------------------
 
     def _received(self, feed: Feed, changes: calls.Changes) -> None:
-        """The next changes of a group."""
+        """Queue the next changes of a shard."""
         feed.onward = changes.onward
         feed.events.extend(changes.events)
         feed.is_quiet = not changes.events
@@ -355,14 +371,12 @@ class Feeds:
             self._advance(feed)
 
     def _advance(self, feed: Feed) -> None:
-        """If all that came was told, it is as far as the answer said."""
+        """If all received events are delivered, move the feed's place to the end of the reply."""
         if not feed.events and not feed.is_copying:
             feed.place = read_feed_position(feed.onward.decode())
 
     def _deliver(self, feed: Feed) -> bool:
-        """Tell what came of a group, up to where another one has to go first; whether anything
-        was.
-        """
+        """Deliver a feed's events until it has to wait for another; return whether it advanced."""
         events, count = feed.events, len(feed.events)
         if not count:
             return False
@@ -385,33 +399,34 @@ class Feeds:
         return len(events) < count
 
     def _may_pass(self, feed: Feed, event: Event) -> bool:
-        """Whether a feed may go on behind a change of who has slots. Raises LogGone."""
+        """Return whether a feed may continue past a move of slots. Raises LogGone."""
         name = self._name(event.key)
         other = self._feeds.get(name)
         if event.kind == "taken":
             if other is None and name in self._removed:
-                raise LogGone(f"the group {name} is gone, and not all that it said was read")
+                raise LogGone(f"the shard {name} was removed before all its changes were read")
             return other is not None and other.has_told(
                 read_feed_position((event.value or b"").decode())
             )
         if other is not None or name in self._removed:
             return True
         status = self._statuses.get(name)
-        if status is None:  # C3: hear of it, from the giver if need be
+        if status is None:  # a new shard: ask it, or else the giving shard
             self._wanted[self._routes.get(name, feed.route or self._shards.home)] = None
             return False
         self._feeds[name] = Feed(name, self._routes[name], status.origin or status.place)
         return True
 
     def _name(self, shard: bytes) -> str:
-        """The present name of a group."""
+        """Return the current name of a shard, given any of its ids."""
         name = shard.decode()[:_DIGITS]
         return next((own for own, each in self._statuses.items() if name in each.ids), name)
 
     def _around(self, feed: Feed | None) -> tuple[str | None, str]:
-        """What stands before a group's place in a position, and behind it; None within a copy.
+        """Return the text of a position before and after one feed's place.
 
-        feed: None for the whole position, as the first of the two.
+        With feed=None, the first item is the whole position. The first item is None while an
+        initial copy leaves the position undefined.
         """
         feeds = list(self._feeds.values())
         if len(feeds) == 1 and self._is_alone(feeds[0].name):
@@ -426,19 +441,19 @@ class Feeds:
         return ",".join(parts[:at]), "".join("," + part for part in parts[at:])
 
     def _is_alone(self, name: str) -> bool:
-        """Whether a position needs no name: there is one group, which was the first."""
+        """Return whether positions need no shard name: only the first shard exists."""
         status = self._statuses.get(name)
         return len(self._routes) == 1 and status is not None and status.origin == _FIRST
 
 
-# -- a group's standing ----------------------------------------------------------------------------
+# -- a shard's status -----------------------------------------------------------------------------
 
 
 def _read_status(replies: list[Reply]) -> ShardStatus:
-    """What CLUSTER FEED, and CHANGES of what comes, say. Raises Elsewhere, ProtocolError."""
+    """Read the replies to CLUSTER FEED and `CHANGES $`. Raises Redirected, ProtocolError."""
     reply: Any = replies[0]
     if reply is None:
-        raise Redirected("this member of the group does not lead", None)
+        raise Redirected("this node is not the leader of its shard", None)
     if isinstance(reply, ErrorReply):
         if "cluster support disabled" not in reply.text:
             raise refusal(reply)
@@ -463,7 +478,7 @@ def _read_status(replies: list[Reply]) -> ShardStatus:
             },
         )
     except (AttributeError, TypeError, ValueError) as error:
-        raise ProtocolError(f"this is no group's standing: {error}") from None
+        raise ProtocolError(f"the reply to CLUSTER FEED is malformed: {error}") from None
 
 
 _STATUS: Final = Call([(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW)], _read_status)
@@ -473,7 +488,7 @@ _STATUS: Final = Call([(b"CLUSTER", b"FEED"), (b"CHANGES", calls.NOW)], _read_st
 
 
 def places_of(after: str | Position | None) -> Places | None:
-    """Where a feed is to begin; None, and "", for none. Raises InvalidArgument.
+    """Parse the `after` argument of watch(); None for None and "". Raises InvalidArgument.
 
     >>> places_of("3f2a9c01d4e5:1-42,77aa0b12c3d4:3-7.2")["3f2a9c01d4e5"]
     FeedPosition(epoch=1, sequence=42, part=0)
@@ -481,7 +496,7 @@ def places_of(after: str | Position | None) -> Places | None:
     if after is None or after == "":
         return None
     if isinstance(after, PartPosition):
-        raise Unsupported("a feed of several groups begins after a position of all: db.position")
+        raise Unsupported("this position is of one shard; a watch needs one of all: db.position")
     if isinstance(after, Positions):
         after = after.text
     elif isinstance(after, tuple) and len(after) == 2:
@@ -496,5 +511,5 @@ def places_of(after: str | Position | None) -> Places | None:
         except ValueError as error:
             raise InvalidArgument(str(error)) from None
         if bool(colon) != bool(name) or (not name and "," in after):
-            raise InvalidArgument(f"a position names each group once, not {after[:60]!r}")
+            raise InvalidArgument(f"a position names each shard once, not {after[:60]!r}")
     return places

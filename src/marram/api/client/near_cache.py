@@ -1,20 +1,20 @@
-"""Near reads: what a process has read of a shared directory, remembered while it is current.
+"""The client-side cache: values that a process has read from a shared directory.
 
-Owns what is remembered and how much of it; how a change is seen is
-foundation/env/key_versions.py's.
+Before the owner of the directory changes a key, it increments a version counter in shared memory
+(key_versions.py). An entry records the counter from before its GET was sent, and is used only while
+the counter is unchanged. So a cached read is as current as one that asks the owner: it is never
+older than a read or write that ended before it began.
 
-N1  a value is given without asking only if nobody has changed its key since before it was asked
-    for. So a near read is as current as one that asks: no read is older than any other that ended
-    before it began, nor than any write.
-    What this process has put counts as read, if the key was changed once since before it was sent:
-    that was the put.
-N2  a key that has a deadline is forgotten before that, by the clock that the owner goes by.
-N3  what is remembered stays within its limit. If there is no more room, what was not read again
-    since the last look goes first (the clock algorithm).
-N4  a store that evicts what is used least hears of the uses: a value is asked for again from time
-    to time.
+* A put() of this process is cached too, if the counter has grown by exactly one since before it was
+  sent: that change was the put.
+* An entry for a key with a deadline expires before the key does, by the owner's clock.
+* The cache stays within its memory limit. Entries that were not read since the last sweep are
+  evicted first (the clock algorithm).
+* If the store evicts keys by how they are used, entries also expire after AGAIN_S, so that the
+  owner sees that the key is in use.
 
-Threading: any thread, and signal handlers: nobody ever waits here.
+Not here: the counters (foundation/env/key_versions.py).
+Threading: any thread, and signal handlers: nothing here ever blocks.
 """
 
 from __future__ import annotations
@@ -30,25 +30,25 @@ from marram.foundation.env.key_versions import ALL, KeyVersions, index_of
 from marram.foundation.protocol.replies import Reply
 
 AGAIN_S: Final = 10.0
-"""How long a value is used at most where the owner has to hear of it (N4)."""
+"""The longest time for which an entry is used, if the owner tracks the use of keys."""
 
-_OVERHEAD_BYTES: Final = 250  # of each value remembered, about
-_LARGE_SHIFT: Final = 3  # one value has an eighth of the room at most
+_OVERHEAD_BYTES: Final = 250  # of each entry, roughly
+_LARGE_SHIFT: Final = 3  # one entry may take an eighth of the limit at most
 _MS_NS: Final = 1_000_000
 
 
 class Unknown:
-    """In place of a value: the owner has to be asked."""
+    """The result of a cache miss: the owner has to be asked."""
 
 
 UNKNOWN: Final = Unknown()
 
 
 class _Entry:
-    """A value, None for a missing key, and how long it holds.
+    """A cached value; None for a missing key.
 
-    That is while the counters at `index` and for all keys come to `count`, and not after until_ns,
-    if that is not 0.
+    It is valid while the key's counter (at `index`) and the counter for all keys add up to `count`,
+    and until until_ns, unless that is 0.
     """
 
     __slots__ = ("count", "index", "size", "until_ns", "value", "was_read")
@@ -65,7 +65,7 @@ class _Entry:
 
 
 class NearCache:
-    """What was read of one keyspace."""
+    """The cached values of one keyspace."""
 
     __slots__ = (
         "_again_ns", "_counts", "_entries", "_lock", "_most_bytes", "_now_ns", "size_bytes",
@@ -80,7 +80,7 @@ class NearCache:
         tells_uses: bool,
         now_ns: Callable[[], int] | None = None,
     ) -> None:
-        """tells_uses: as N4 says."""
+        """tells_uses: the owner tracks the use of keys, so entries expire after AGAIN_S."""
         self.versions: KeyVersions = versions
         self._counts = versions.counts
         self.size_bytes: int = 0
@@ -91,8 +91,8 @@ class NearCache:
         self._lock = threading.Lock()  # for changes of _entries and size_bytes
 
     def get(self, key: bytes) -> bytes | Unknown | None:
-        """The value, None where there is none; UNKNOWN: run asked()."""
-        # HOT: all that a near read does. This is touches.count_of(), without a call and a checksum.
+        """Return the cached value, or None for a missing key. After UNKNOWN, run asked()."""
+        # HOT: the whole of a cache hit. It inlines KeyVersions.count_of(), without the checksum.
         entry, counts = self._entries.get(key), self._counts
         if (
             entry is None
@@ -104,7 +104,7 @@ class NearCache:
         return entry.value
 
     def asked(self, key: bytes) -> Call[bytes | None]:
-        """GET, whose answer is remembered."""
+        """Return a GET call that caches its result."""
         versions, asked_ns = self.versions, self._now_ns()
         count = versions.count_of(key)
         commands = [(b"GET", key)]
@@ -123,14 +123,14 @@ class NearCache:
                 elif left_ms != -1 and value is not None:
                     return value  # it has just expired
             elif versions.has_deadlines():
-                return value  # and this key may have one: nobody has asked
+                return value  # this key may have a deadline now, and PTTL was not sent
             self._store(key, value, count, until_ns)
             return value
 
         return Call(commands, read, key=key)
 
     def putting(self, call: Call[None]) -> Call[None]:
-        """A put without a deadline, whose value is remembered."""
+        """Wrap the call of a put without a ttl, so that it caches the value."""
         key, value = call.key, call.commands[-1][2]
         assert key is not None
         versions, before = self.versions, self.versions.count_of(key)

@@ -1,13 +1,15 @@
-"""The pool of connections that threads share: a Link for them.
+"""The connection pool: the Transport for threads.
 
-Owns which connection a call has, and that none is lost; not what is asked, nor which group is
-(links.py). Its coroutines never wait for a loop: block_on() runs them (waiting.py).
+A call takes a permit and a connection, uses the connection alone, and gives both back. Snapshots
+and watches keep a connection for longer, and need no permit.
 
-N3  no connection is shared by a parent and a forked child: the child closes its copies and makes
-    its own.
-V1  a snapshot that is dropped without being closed costs its connection, never the server's memory.
+The coroutines here block instead of suspending; block_on() runs them (waiting.py).
 
-Threading: a pool by any thread; what it lends by one at a time.
+* A forked child shares no connection with its parent: it closes its copies, and opens its own.
+* A snapshot that is dropped without close() closes its connection, so the server frees it.
+
+Not here: which commands are sent (calls.py), and to which shard (router.py).
+Threading: a pool from any thread; a connection that it hands out by one thread at a time.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ T = TypeVar("T")
 
 
 class _Permit:
-    """The right to use a connection. Whoever loses it, by an exception too, has given it back."""
+    """The right to use a connection.
+
+    A permit that is dropped, as by an exception, returns itself.
+    """
 
     __slots__ = ("_forks", "_pool")
 
@@ -47,33 +52,31 @@ class _Permit:
 
     def __del__(self) -> None:
         pool = self._pool()
-        if pool is not None and pool.forks == self._forks:  # else it was the parent's
+        if pool is not None and pool.forks == self._forks:  # else it is from before a fork
             pool.free(_Permit(self._pool, self._forks))
 
 
 class Pool:
-    """The connections to one server, at most `size` in use at once.
+    """The connections to one shard and keyspace, of which at most `size` run calls at once.
 
-    groups: hear what each new server says of them.
+    Waiting threads get permits in FIFO order. Otherwise a thread that returns a permit would take
+    it again before any other thread has woken up, and would keep it for ever.
 
-    Threads that wait get one in turn: the thread that gives one back asks again before any other
-    has woken up, and would have it for ever.
-
-    Signal handlers may raise in the middle of any method here. So each step is one call of C, and
-    what was taken and never given back is given back when nobody refers to it any more.
+    A signal handler may raise in the middle of any method here. So each step is a single call into
+    C, and a permit that was taken but not returned comes back when it is garbage-collected.
     """
 
     def __init__(
         self, shards: Shards, route: Route, keyspace: int, timeout_s: float | None, size: int
     ) -> None:
-        """Connects when first asked to."""
+        """Connections are opened on demand. shards: updated from each new handshake."""
         self.shards = shards
         self.route = route
         self.keyspace = keyspace
         self.timeout_s = timeout_s
         self.size = size
         self.forks: int = 0
-        self._idle: list[Connection] = []  # the last used is the next used
+        self._idle: list[Connection] = []  # a stack: the last one returned is used next
         self.closed: bool = False
         self.near: NearCache | None = None
         self._set_up()
@@ -81,33 +84,36 @@ class Pool:
 
     @property
     def target(self) -> Target:
-        """Whom a new connection goes to."""
+        """The server that a new connection goes to."""
         return replace(self.route.target, keyspace=self.keyspace)
 
     def _set_up(self) -> None:
-        """Have `size` free seats, and nobody's lone connections."""
+        """Start with `size` free permits and no dedicated connections."""
         self.permits: SimpleQueue[_Permit] = SimpleQueue()
         self.waiting: deque[SimpleQueue[_Permit]] = deque()
-        """Who waits for a seat in turn, the longest first, each with a queue of its own."""
+        """The threads that wait for a permit, oldest first. Each waits on a queue of its own."""
         pool = weakref.ref(self)
         for _ in range(self.size):
             self.permits.put(_Permit(pool, self.forks))
         self.dedicated_connections: set[Connection] = set()
 
     def take(self, *, writes: bool, fresh: bool) -> tuple[Connection, bool]:
-        """A connection for one call, and whether it was used before. give() or drop() it.
+        """Return a connection for one call, and whether it was used before.
 
-        writes: what is sent must not get lost, as far as anyone can know before; fresh: a new one.
-        Raises ConnectionLost: no server, or all are in use for longer than the time limit; Closed.
+        Then give() or drop() it.
+        writes: the call can't be retried, so check first that an idle connection is still alive.
+        fresh: open a new connection.
+        Raises Closed, or ConnectionLost if no server answers or no permit is free within the
+        timeout.
         """
         try:
             permit = self.permits.get_nowait()
         except Empty:
             permit = self._wait()
         try:
-            if self.closed:  # which has woken whoever waited
+            if self.closed:  # close() wakes waiting threads with an extra permit
                 self.check()
-            # A Unix socket tells when it is written to (Unsent): that saves a look before.
+            # A dead Unix socket fails on the write itself (Unsent), so it needs no check before.
             idle = None if fresh else self._pop(quiet=writes and self.route.target.way is None)
             if idle is not None:
                 idle.permit = permit
@@ -116,32 +122,32 @@ class Pool:
             made = self._met(Connection(target, self.timeout_s, self.forks))
             made.permit = permit
         except BaseException:
-            del permit  # which whoever keeps the error would keep, too
+            del permit  # else the traceback would keep it alive
             raise
         return made, False
 
     def give(self, connection: Connection) -> None:
-        """Take back a connection that is in order."""
+        """Take back a healthy connection, and its permit."""
         permit, connection.permit = connection.permit, None
         self.adopt(connection)
         self.free(permit)
 
     def free(self, permit: Any) -> None:
-        """Somebody else may have the seat: who waits in turn, before anybody who comes now."""
+        """Release a permit. Threads that already wait get it before any newcomer."""
         self.permits.put(permit)
         if self.waiting:
             self._hand_out()
 
     def drop(self, connection: Connection) -> None:
-        """Take back a connection that is not in order."""
+        """Close a broken connection, and release its permit."""
         connection.close()
         connection.permit = None
 
     def lend(self) -> tuple[Connection, bool]:
-        """A connection for as long as its owner likes, and whether it was used before.
+        """Return a connection for long use, and whether it was used before.
 
-        It does not count as in use. The owner closes it, or gives it to adopt(). Raises
-        ConnectionLost, Closed.
+        It needs no permit. The caller closes it, or passes it to adopt(). Raises ConnectionLost,
+        Closed.
         """
         self.check()
         idle = self._pop(quiet=True)
@@ -151,37 +157,37 @@ class Pool:
         return self._met(made), False
 
     def adopt(self, connection: Connection) -> None:
-        """Keep a connection that is in order for the next call, unless there are enough."""
+        """Keep a healthy connection for the next call, or close it if enough are idle."""
         if not self.closed and len(self._idle) < self.size:
             self._idle.append(connection)
         else:
             connection.close()
-        if self.closed:  # meanwhile, maybe
+        if self.closed:  # another thread may have closed the pool meanwhile
             self._close_idle()
 
     def check_owner(self, connection: Connection) -> None:
-        """Raises Forked: the connection belongs to the parent process; Closed."""
+        """Raise Forked if the connection belongs to the parent process, or Closed."""
         if connection.forks != self.forks:
-            raise Forked("this belongs to the parent process; begin anew in this one")
+            raise Forked("this belongs to the parent process; open it again in this one")
         self.check()
 
     def after_fork(self) -> None:
-        """In a forked child: nothing of the parent's is used again (N3)."""
+        """In a forked child: stop using the parent's connections, permits and cache."""
         self.forks += 1
         self.near = None
         self._set_up()
         self._close_idle()
 
-    # -- links.Transport --
+    # -- Transport ---------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """As links.Transport says."""
+        """See Transport."""
         if self.closed:
             raise Closed("the connection was closed")
 
     def run_blocking(self, call: Call[T], *, fresh: bool = False) -> T:
-        """run(), for a thread. fresh: on a new connection."""
-        # HOT: no coroutine, and few functions: between two calls the processor has forgotten them.
+        """Run a call, like run() but without a coroutine. fresh: use a new connection."""
+        # HOT: no coroutine, and few functions: the CPU's caches go cold between two calls.
         connection, was_used = self.take(writes=call.writes, fresh=fresh)
         try:
             replies = connection.exchange(
@@ -203,15 +209,15 @@ class Pool:
         return self.run_blocking(call, fresh=True)
 
     async def run(self, call: Call[T]) -> T:
-        """As links.Transport says."""
+        """See Transport."""
         return self.run_blocking(call)
 
     async def run_alone(self, call: Call[T]) -> T:
-        """As links.Transport says: each call has its connection in any case."""
+        """Same as run(): here every call has a connection to itself."""
         return await self.run(call)
 
     async def open_snapshot(self) -> PoolSnapshot:
-        """As links.Transport says."""
+        """See Transport."""
         while True:
             snapshot = PoolSnapshot(self)
             try:
@@ -223,7 +229,7 @@ class Pool:
                 return snapshot
 
     async def dedicated(self) -> DedicatedSocket:
-        """As links.Transport says."""
+        """See Transport."""
         self.check()
         made = Connection(self.target, self.timeout_s, self.forks)
         self.shards.learn(made.view, self.route)
@@ -234,7 +240,7 @@ class Pool:
     async def wait_for_replies(
         self, connections: Sequence[DedicatedSocket]
     ) -> Sequence[DedicatedSocket]:
-        """As links.Transport says; one that is silent for too long is among them, and says so."""
+        """See Transport. After the timeout it returns one connection, whose read then times out."""
         poll, found = select.poll(), {}
         for each in connections:
             found[each.connection.fileno()] = each
@@ -243,15 +249,16 @@ class Pool:
         return [found[fileno] for fileno, _ in ready] or connections[:1]
 
     async def discover(self, target: Target) -> None:
-        """As links.Transport says."""
+        """See Transport."""
         connection = Connection(target, self.timeout_s, leads=False)
         connection.close()
         self.shards.learn(connection.view)
 
     async def close(self) -> None:
-        """Close the idle ones now, the others when they come back; idempotent.
+        """Close the idle connections now, and the others when they come back; idempotent.
 
-        Whoever waits for one is woken, and passes that on. So is who waits on one of each().
+        Threads that wait for a permit are woken one after the other, as each passes the permit on.
+        Threads that wait on a dedicated connection are woken too.
         """
         self.closed = True
         self.near = None
@@ -263,7 +270,7 @@ class Pool:
     # -- private -----------------------------------------------------------------------------------
 
     def _met(self, made: Connection) -> Connection:
-        """A new connection, once what its server says is known here."""
+        """Update the slot map and the client-side cache for a new connection, and return it."""
         self.shards.learn(made.view, self.route)
         way = self.route.target.way
         if way is not None:
@@ -272,14 +279,12 @@ class Pool:
         return made
 
     def _versions(self) -> tuple[int, int] | None:
-        """Which file of counters says that the values in `near` are current
-        (foundation/env/key_versions.py).
-        """
+        """Return the identity of the counter file that validates the cache (key_versions.py)."""
         near = self.near
         return None if near is None else near.versions.identity
 
     def _wait(self) -> _Permit:
-        """A seat, in turn. Raises ConnectionLost: all are in use for longer than the time limit."""
+        """Wait in line for a permit. Raises ConnectionLost after the timeout."""
         own: SimpleQueue[_Permit] = SimpleQueue()
         self.waiting.append(own)
         try:
@@ -288,13 +293,13 @@ class Pool:
         except BaseException as error:
             with suppress(ValueError):
                 self.waiting.remove(own)
-            del own  # a seat that it was given is free with it
+            del own  # this frees a permit that was put into it meanwhile
             if isinstance(error, Empty):
                 raise ConnectionLost(f"all {self.size} connections are in use") from None
             raise
 
     def _hand_out(self) -> None:
-        """Give free seats to those who wait: after a seat came, and after somebody did."""
+        """Give free permits to waiting threads. Called after a permit or a waiter has arrived."""
         while self.waiting:
             try:
                 permit = self.permits.get_nowait()
@@ -310,14 +315,15 @@ class Pool:
             connection.close()
 
     def _pop(self, *, quiet: bool = False) -> Connection | None:
+        """Take an idle connection that is still usable. quiet: check that its socket is alive."""
         while True:
             try:
                 connection = self._idle.pop()
             except IndexError:
                 return None
             is_there = connection.address == self.route.target.address
-            # Else it leads to the owner of a directory that was replaced: what that one answers
-            # must not be remembered as the new owner's.
+            # If the versions differ, it leads to the former owner of a replaced directory, whose
+            # replies must not be cached as the new owner's.
             is_there = is_there and connection.versions == self._versions()
             if is_there and (not quiet or connection.quiet):
                 return connection
@@ -325,7 +331,7 @@ class Pool:
 
 
 class DedicatedSocket:
-    """A connection that is asked now and read later: links.DedicatedConnection."""
+    """The DedicatedConnection of a pool."""
 
     __slots__ = ("_call", "_pool", "connection")
 
@@ -336,22 +342,22 @@ class DedicatedSocket:
         pool.dedicated_connections.add(connection)
 
     def send(self, call: Call[Any]) -> None:
-        """As links.DedicatedConnection says; Forked: it belongs to the parent process."""
+        """See DedicatedConnection. Also raises Forked if it belongs to the parent process."""
         self._pool.check_owner(self.connection)
         self._call = call
         self.connection.send(request_of(call))
 
     async def receive(self) -> Any:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         call = self._call
         return answer_of(call, self.connection.exchange(b"", len(call.commands)))
 
     def hang_up(self) -> None:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         self.connection.hang_up()
 
     def close(self) -> None:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         self._pool.dedicated_connections.discard(self.connection)
         self.connection.close()
 
@@ -360,7 +366,7 @@ class DedicatedSocket:
 
 
 class LeasedConnection:
-    """A connection for one caller; it is closed with this, unless it was given back."""
+    """A connection lent to one caller. It is closed with this object, unless it was returned."""
 
     __slots__ = ("_connection", "_pool", "view", "was_used")
 
@@ -372,7 +378,7 @@ class LeasedConnection:
         self.view: ClusterView | None = self._connection.view
 
     async def run(self, call: Call[T]) -> T:
-        """As links.SnapshotConnection says; Forked: it belongs to the parent process."""
+        """See SnapshotConnection. Also raises Forked if it belongs to the parent process."""
         connection = self.check()
         if not call.commands:
             return call.read([])
@@ -390,20 +396,20 @@ class LeasedConnection:
         return answer_of(call, replies)
 
     def check(self) -> Connection:
-        """The connection. Raises InvalidArgument: there is none any more."""
+        """Return the connection. Raises InvalidArgument if it was closed or returned."""
         if self._connection is None:
             raise InvalidArgument("the snapshot is closed")
         return self._connection
 
     def __del__(self) -> None:
-        # No round trip in the middle of who knows what: the server forgets it with the connection.
+        # A finalizer must not make a round trip. The server drops the snapshot with the connection.
         connection = getattr(self, "_connection", None)
         if connection is not None:
             connection.close()
 
 
 class PoolSnapshot(LeasedConnection):
-    """A snapshot of a group's keys, on a connection of its own: links.SnapshotConnection."""
+    """The SnapshotConnection of a pool: a snapshot on a connection of its own."""
 
     __slots__ = ("opened", "slots")
 
@@ -411,12 +417,12 @@ class PoolSnapshot(LeasedConnection):
     slots: Slots
 
     async def open(self) -> None:
-        """Have the server make it."""
+        """Open the snapshot on the server."""
         call = with_slots(calls.open_snapshot(), is_clustered=self.view is not None)
         self.opened, self.slots = await self.run(call)
 
     async def end(self, call: Call[None]) -> None:
-        """As links.SnapshotConnection says; refused, the snapshot stays."""
+        """See SnapshotConnection. If the server refuses the call, the snapshot stays open."""
         try:
             await self.run(call)
         except Conflict:
@@ -425,7 +431,7 @@ class PoolSnapshot(LeasedConnection):
         self._give_back()
 
     async def close(self) -> None:
-        """As links.SnapshotConnection says."""
+        """See SnapshotConnection."""
         connection = self._connection
         if connection is None:
             return

@@ -1,8 +1,8 @@
-"""What a remote transaction has read and wants to write, and scans that show its own writes.
+"""The read set and the pending writes of a remote transaction, and scans that show those writes.
 
-Owns the bookkeeping that transactions of servers and of foreign engines share; not the commands
-(calls.py) nor connections.
+Transactions on servers and on foreign engines share this bookkeeping.
 
+Not here: commands (calls.py) and connections.
 Threading: one transaction by one thread, or on one loop.
 """
 
@@ -29,14 +29,14 @@ class ReadsAndWrites(Generic[W]):
         self.written: dict[bytes, bytes | None] = {}  # None: deleted
 
     def read_key(self, key: bytes) -> bool:
-        """Whether the key has to be read from the snapshot; it counts as read then."""
+        """Add a key to the read set and return True, unless the transaction has written it."""
         if key in self.written:
             return False
         self.keys[key] = None
         return True
 
     def read_range(self, start: bytes, stop: bytes | None, *, reverse: bool) -> Overlay:
-        """Count [start, stop) as read; what the transaction wrote there comes back."""
+        """Add [start, stop) to the read set; return the transaction's own writes in that range."""
         if stop != b"":
             self.ranges.append((start, stop))
         written = [
@@ -52,7 +52,7 @@ class ReadsAndWrites(Generic[W]):
         self.written[bytes(key)] = bytes(value)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the transaction commits."""
+        """Delete a key when the transaction commits."""
         self.writes.delete(key)
         self.written[to_bytes(key, "key")] = None
 
@@ -68,7 +68,7 @@ class Overlay:
         self._at = 0
 
     def merge(self, rows: list[Pair]) -> list[Pair]:
-        """The next chunk as the transaction sees it."""
+        """Return the next chunk as the transaction sees it."""
         if self._at == len(self._written):
             return rows
         merged: list[Pair] = []
@@ -79,13 +79,13 @@ class Overlay:
         return merged
 
     def rest(self) -> list[Pair]:
-        """What was written behind the last chunk."""
+        """Return the written pairs that come after the last chunk."""
         left = self._written[self._at :]
         self._at = len(self._written)
         return [(key, value) for key, value in left if value is not None]
 
     def _take_until(self, key: bytes, merged: list[Pair]) -> bool:
-        """Emit what was written up to `key`; whether `key` itself was."""
+        """Append the written pairs up to `key` to `merged`; return whether `key` was written."""
         while self._at < len(self._written):
             written, value = self._written[self._at]
             if written != key and (written < key) == self._reverse:

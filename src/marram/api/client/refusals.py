@@ -1,7 +1,6 @@
-"""Error replies as exceptions: the server's words, this library's tree.
+"""Convert a server's error replies to the exceptions of marram.errors.
 
-Owns the mapping of codes to classes; not which codes there are (marram.server).
-
+Not here: which error codes a server sends (marram.server).
 Threading: pure functions.
 """
 
@@ -48,7 +47,7 @@ _CLASSES: dict[str, type[Error]] = {
 
 
 def refusal(reply: ErrorReply) -> Error:
-    """The exception that an error reply means; ServerError where its code means nothing special."""
+    """Return the exception for an error reply; ServerError if its code has no class of its own."""
     if reply.code in ("MOVED", "CLUSTERDOWN", "TRYAGAIN"):
         address = reply.text.rpartition(" ")[2]
         host, _, port = address.rpartition(":")

@@ -1,14 +1,15 @@
-"""Which server to talk to: in an elected group the one that leads, wherever it is by now.
+"""Find the leader of one shard.
 
-Owns the addresses, the one that was last known to lead, and how long a call looks for another one;
-not connections, nor what a call says, nor which group has which keys (groups.py).
+A Route keeps the addresses of the shard's nodes, and which of them is believed to lead. When a call
+fails there, a Search tries the other nodes, or follows a redirection, until the timeout.
 
-W1  only what is known not to have happened is sent again: a refusal of a member that does not lead,
-    or a connection that was never made. A write whose connection broke is in doubt, as anywhere.
-W2  a server that is in no group is never looked for elsewhere. One that is reached by a way of its
-    own (url.py) comes back there, and is asked again.
+A call is retried only if it certainly had no effect: it was refused by a node that does not lead,
+or the connection was never made (rule write-sent-once). A standalone server is not looked for
+elsewhere. A server that is reached through a connector (url.py) comes back at the same place, so it
+is tried again.
 
-Threading: any; what it changes are single references.
+Not here: connections (pool.py), and which shard owns which keys (shards.py).
+Threading: any thread; every change is the assignment of a single reference.
 """
 
 from __future__ import annotations
@@ -26,16 +27,16 @@ from marram.foundation.protocol.replies import Reply
 if TYPE_CHECKING:
     from marram.api.client.shards import Shards
 
-_DEFAULT_TIMEOUT_S: Final = 10.0  # where a call has no time limit of its own
+_DEFAULT_TIMEOUT_S: Final = 10.0  # for a handle without a timeout
 _PAUSE_S: Final = 0.02  # between two rounds over all addresses
 
 
 class Redirected(NotLeader):
-    """A member of a group does not lead. address: of the one that does; None: nobody does now."""
+    """A node is not the leader. address: the leader's; None if there is none at present."""
 
 
 class Member(NamedTuple):
-    """A server of a group."""
+    """A node of a shard."""
 
     host: str
     port: int
@@ -43,28 +44,28 @@ class Member(NamedTuple):
 
 
 class SlotRange(NamedTuple):
-    """Slots from the first to the last one, and the group that has them, its leader first."""
+    """The slots from first to last, inclusive, and the nodes of their shard, the leader first."""
 
     first: int
     last: int
     members: list[Member]
 
     def has(self, member: bytes) -> bool:
-        """Whether that server is of the group."""
+        """Return whether the node with this id is in the shard."""
         return any(each.id == member for each in self.members)
 
 
 class ClusterView(NamedTuple):
-    """What a member of a group says of all groups. member: its own id."""
+    """The slot map as one node reports it. member: that node's own id."""
 
     member: bytes
     ranges: list[SlotRange]
 
 
 def read_cluster_view(hello: Reply, member: Reply, slots: Reply) -> ClusterView | None:
-    """What was answered to HELLO, CLUSTER MYID and CLUSTER SLOTS; None by a server in no group.
+    """Read the replies to HELLO, CLUSTER MYID and CLUSTER SLOTS; None for a standalone server.
 
-    Who may not ask that is told nothing by a member, which is not None.
+    If the user may not run the CLUSTER commands, the view is empty, but not None.
     """
     if not isinstance(hello, dict) or hello.get(b"mode") != b"cluster":
         return None
@@ -85,7 +86,11 @@ read_told = read_cluster_view  # the name that the node's tests import
 
 
 class Route:
-    """Where the leader of a group is. target: as the URL has it. told: what it said last."""
+    """The nodes of one shard.
+
+    target: the node that is believed to lead; at first the one that the URL names.
+    view: the last view of the cluster that the shard reported.
+    """
 
     __slots__ = ("_targets", "target", "view")
 
@@ -95,7 +100,7 @@ class Route:
         self._targets = [replace(target, host=host, port=port) for host, port in target.hosts]
 
     def fail_over(self, error: Error) -> bool:
-        """Whether to try again after an error, at the server that is `target` then (W1, W2)."""
+        """Move `target` to the next node to try after an error; return whether to try again."""
         if isinstance(error, Redirected) and error.address is not None:
             self.target = self.at(error.address)
             self.learn([self.target])
@@ -109,18 +114,19 @@ class Route:
         return True
 
     def leave(self, address: str, error: Error) -> None:
-        """A write is in doubt, for which nobody looks on: have the next call begin elsewhere."""
+        """Make the next call start at another node, after a write whose outcome is unknown."""
         if self.target.address == address:  # else another thread was first
             self.fail_over(error)
 
     def learn(self, targets: list[Target]) -> None:
-        """There are these members, too."""
+        """Add nodes to those that are known."""
         known = {target.address for target in self._targets}
         self._targets += [target for target in targets if target.address not in known]
 
     def meet(self, members: Iterable[Member], *, only: bool) -> None:
-        """These are the members, the leader first. only: the URL's addresses may be another
-        group's.
+        """Record the shard's nodes, given with the leader first.
+
+        only: forget all other addresses, because those in the URL may be another shard's.
         """
         targets = [replace(self.target, host=host, port=port) for host, port, _ in members]
         if not only:
@@ -131,27 +137,28 @@ class Route:
             self.target = targets[0]
 
     def has(self, address: str) -> bool:
-        """Whether a member is there."""
+        """Return whether a node of the shard has this address."""
         return any(target.address == address for target in self._targets)
 
     def is_tried(self, addresses: set[str]) -> bool:
-        """Whether these are all of its members."""
+        """Return whether these addresses include all nodes of the shard."""
         return all(target.address in addresses for target in self._targets)
 
     def at(self, address: str) -> Target:
-        """A server, by its address."""
+        """Return the target for the node at an address."""
         found = parse_address(address)
         return replace(self.target, host=found.host, port=found.port)
 
     def search(self, timeout_s: float | None) -> Search:
-        """For one call that did not find the leader."""
+        """Start a search, for one call that did not reach the leader."""
         return Search(self, timeout_s)
 
 
 class Search:
-    """One call's tries. groups, key: where the key's group may become another one meanwhile.
+    """The retries of one call.
 
-    ask: whom to ask first which group has what; None for nobody.
+    shards, key: given if the key's slot may move to another shard meanwhile.
+    discover_at: a node to ask for the slot map before the next attempt, or None.
     """
 
     def __init__(
@@ -170,7 +177,7 @@ class Search:
         self._tried: set[str] = set()
 
     def pause_s(self, error: Error) -> float | None:
-        """How long to wait before the next try; None: there is none, the error counts."""
+        """Choose where to try next, and return how long to wait first; None to give up."""
         shards, route = self._shards, self._route
         if shards is not None and self._key is not None:
             route = shards.route_of(self._key)
@@ -190,15 +197,13 @@ class Search:
 
 
 def check_leads(hello: Reply, view: ClusterView | None) -> None:
-    """See that a server leads its group, if it is in one, by what it answers to HELLO and of the
-    groups. Raises Elsewhere.
-    """
+    """Raise Redirected if the handshake shows a cluster node that is not its shard's leader."""
     if view is None or (isinstance(hello, dict) and hello.get(b"role") == b"master"):
         return
     own = (slot_range.members[0] for slot_range in view.ranges if slot_range.has(view.member))
     leader = next((address_of(host, port) for host, port, _ in own), None)
-    raise Redirected("this member of the group does not lead", leader)
+    raise Redirected("this node is not the leader of its shard", leader)
 
 
 LOST: Final = (ConnectionLost, Redirected)
-"""After these a call may go on at another server."""
+"""The errors after which a call may be retried at another server."""

@@ -66,7 +66,7 @@ class SnapshotConnection(Protocol):
         ...
 
     async def end(self, call: Call[None]) -> None:
-        """Run a commit, which ends the snapshot. Raises as run(), or Conflict, which also ends it."""
+        """Run a commit, which ends the snapshot even if it raises Conflict. Raises as run()."""
         ...
 
     async def close(self) -> None:
@@ -282,7 +282,7 @@ class Router:
         left: list[int],
         part: list[int],
     ) -> None:
-        """Run one shard's part of each(). The indexes of keys that have moved are added to `left`."""
+        """Run one shard's part of each(). The indexes of moved keys are added to `left`."""
         asked = [wanted[at] for at in part]
 
         def read(found: list[Reply]) -> list[int]:

@@ -1,15 +1,16 @@
-"""Which group has which keys: the map of slots, as the servers tell it.
+"""The client's slot map, and the answers that are combined from all shards.
 
-Owns the map, a Route for each group, and how sorted parts become one; not connections
-(connection.py, stream.py), nor what is asked (calls.py).
+Shards maps each slot to the Route of its shard. It is updated from the handshake of each new
+connection. What a node reports about its own shard's slots is trusted. What it reports about other
+shards is only a hint: they answer MOVED if it is wrong. With a single shard or a standalone server
+`slots` is None, and routing costs just that check.
 
-G1  what a leader says of its own slots is right at that moment. What it says of other groups' only
-    helps to find them: they answer MOVED where it is wrong.
-G2  an answer about all keys counts only if the groups that gave it had all slots between them, each
-    slot once, both before and after. So no part is missing, nor told twice, while slots move.
-G3  one group, or a server without one, costs a look at `slots`, which is None then.
+Rule answers-cover-all-slots: an answer about all keys, such as a count or a scan, is accepted only
+if the shards that gave it owned every slot exactly once between them, both before and after they
+answered. So no key is missed or seen twice while slots move.
 
-Threading: any; readers see one whole map or another. The map is replaced, never changed.
+Not here: connections (connection.py, stream.py), and commands (calls.py).
+Threading: any thread. The map is replaced, never changed, so a reader sees one whole version.
 """
 
 from __future__ import annotations
@@ -29,10 +30,12 @@ T = TypeVar("T")
 
 
 class Shards:
-    """All groups that a client knows. home: the one that it was connected to.
+    """All shards that a client knows.
 
-    slots: the group of each slot; None where `home` has them all. is_known: whether any server has
-    been talked to; is_clustered: whether it was in a group. routes: the groups that have slots.
+    home: the shard that the URL names.
+    routes: the shards that own slots.
+    slots: the shard of each slot; None if `home` owns them all.
+    is_known: a handshake has been done. is_clustered: the server was a cluster node.
     """
 
     __slots__ = ("_by_member", "_turn", "home", "is_clustered", "is_known", "routes", "slots")
@@ -44,18 +47,19 @@ class Shards:
         self.is_known: bool = False
         self.is_clustered: bool = False
         self._by_member: dict[bytes, Route] = {}
-        self._turn = 0  # of the groups, which is asked next about slots that are not found
+        self._turn = 0  # which shard is asked next for the slot map
 
     def route_of(self, key: bytes | None) -> Route:
-        """The group that has a key; None: any that has keys."""
+        """Return the shard that owns a key; for None, any shard that owns slots."""
         slots = self.slots
         if slots is None:
             return self.home
         return self.routes[0] if key is None else slots[slot_of(key)]
 
     def learn(self, view: ClusterView | None, route: Route | None = None) -> None:
-        """Take over what a server says (G1). None: it is in no group. route: whose it is, if that
-        is known.
+        """Update the map from a server's view, which is None for a standalone server.
+
+        route: the shard that the connection was opened for, if that is known.
         """
         self.is_clustered = view is not None
         if view is not None and view != (None if route is None else route.view):
@@ -63,14 +67,14 @@ class Shards:
         self.is_known = True
 
     def meet(self, members: Sequence[Member]) -> Route:
-        """The group that has these members, the leader first; it may have no slots."""
+        """Return the route of the shard with these nodes, leader first. It may own no slots."""
         route = self._route(members)
-        assert route is not None, "a group has members"
+        assert route is not None, "a shard has nodes"
         route.meet(members, only=True)
         return route
 
     def split(self, keys: Sequence[bytes], *, by_slot: bool = False) -> list[list[int]]:
-        """Indexes of the keys that each group has; or, by_slot, of those of each slot."""
+        """Group the indexes of the keys by shard, or with by_slot by slot."""
         slots = self.slots
         if slots is None and not by_slot:
             return [list(range(len(keys)))] if keys else []
@@ -81,31 +85,34 @@ class Shards:
         return list(parts.values())
 
     def split_again(self, keys: Sequence[bytes], part: list[int]) -> list[list[int]]:
-        """Parts of a part that was refused as being of several groups."""
+        """Split up a part that a server refused because its keys are in several shards."""
         again = [keys[index] for index in part]
         parts = self.split(again)
-        if len(parts) == 1:  # nobody knows better yet: the keys of a slot are together in any case
+        if len(parts) == 1:  # the map is still stale, but a slot's keys are always together
             parts = self.split(again, by_slot=True)
         return [[part[at] for at in each] for each in parts]
 
     def node_to_ask(self, route: Route, error: Error, *, is_lost: bool) -> Target | None:
-        """Who knows more after an error of a group. is_lost: all of its members were tried."""
+        """After an error from a shard: return a node that may have a newer slot map, or None.
+
+        is_lost: all nodes of the shard have been tried.
+        """
         if isinstance(error, Redirected) and error.address is not None:
             return None if route.has(error.address) else route.at(error.address)
         others = [other for other in self.routes if other is not route]
         if not is_lost or not others:
             return None
-        # In turn: a group is believed about its own slots alone. One may know what others do not.
+        # Ask the shards in turn: each is trusted only about its own slots.
         self._turn += 1
         return others[self._turn % len(others)].target
 
     def check_keyspace(self, keyspace: int) -> None:
-        """Raises Unsupported: groups share the keys of keyspace 0 alone."""
+        """Raise Unsupported for a keyspace other than 0, if there are several shards."""
         if keyspace and len(self.routes) > 1:
-            raise Unsupported("several groups share the keys, and they have keyspace 0 alone")
+            raise Unsupported("a cluster of several shards has only keyspace 0")
 
     def check_position(self, position: Position | None) -> None:
-        """Raises CrossSlot: a position is given, and nobody can say of which group."""
+        """Raise CrossSlot if a position is given although each of several shards has its own."""
         if position is not None and len(self.routes) > 1:
             raise per_shard_error("positions")
 
@@ -114,8 +121,8 @@ class Shards:
     def _learn(self, view: ClusterView, route: Route | None) -> None:
         own = self._by_member.get(view.member)
         if not self._by_member:
-            own = self.home  # the first that tells is the group that the URL names
-        if own is None:  # it need not be of `route`: the URL may name members of several groups
+            own = self.home  # the first view comes from the shard that the URL names
+        if own is None:  # it need not be `route`: the URL may name nodes of several shards
             mine = [slot_range for slot_range in view.ranges if slot_range.has(view.member)]
             own = self._route(mine[0].members if mine else ())
         if own is not None and view.member:
@@ -125,7 +132,7 @@ class Shards:
         shards: dict[Route, Any] = {}
         for first, last, members in view.ranges:
             shard = self._route(members)
-            assert shard is not None, "whoever has slots has members"
+            assert shard is not None, "a shard that owns slots has nodes"
             shards[shard] = members
             old = found[first : last + 1]
             found[first : last + 1] = [
@@ -139,7 +146,7 @@ class Shards:
         self.slots = None if self.routes == [self.home] else found
 
     def _route(self, members: Sequence[Any]) -> Route | None:
-        """The group that has any of these members, maybe a new one."""
+        """Return the route of the shard that has any of these nodes; create it if it is new."""
         if not members:
             return None
         known = [self._by_member[each.id] for each in members if each.id in self._by_member]
@@ -159,7 +166,7 @@ Groups = Shards  # the name that the node's tests import
 
 
 class Answer(Protocol):
-    """Of one group. slots: what it had all the while."""
+    """An answer from one shard. slots: those that the shard owned throughout."""
 
     @property
     def slots(self) -> Slots: ...
@@ -176,7 +183,10 @@ class Part(NamedTuple, Generic[T]):
 
 
 def with_slots(call: Call[T], *, is_clustered: bool) -> Call[Part[T]]:
-    """A call, and which slots its group has before and after it; a server in no group has all."""
+    """Extend a call so that it also returns the slots that the shard owned while it ran.
+
+    If they changed in between, it returns no slots. A standalone server owns all of them.
+    """
     if not is_clustered:
         return Call(call.commands, lambda replies: Part(call.read(replies), ALL_SLOTS))
 
@@ -189,25 +199,25 @@ def with_slots(call: Call[T], *, is_clustered: bool) -> Call[Part[T]]:
 
 
 def slots_in(share: Any) -> Slots:
-    """What CLUSTER SHARE says: "0-5460,7000"; "" by who does not lead."""
+    """Read a reply to CLUSTER SHARE: "0-5460,7000", or "" from a node that does not lead."""
     if not isinstance(share, bytes):
-        raise ProtocolError("the server does not say which slots its group has")
+        raise ProtocolError("the server did not report which slots its shard owns")
     return Slots.read(share.decode())
 
 
 def cover_all_slots(parts: Iterable[Answer]) -> bool:
-    """Whether these groups had all slots between them, each once (G2)."""
+    """Return whether the shards of these answers owned every slot exactly once."""
     shares = [part.slots for part in parts]
     return sum(map(len, shares)) == SLOTS and union(shares) == ALL_SLOTS
 
 
 def uncovered_slots_error() -> ConnectionLost:
-    """What cover_all_slots() comes to in the end."""
-    return ConnectionLost("some keys are with none of the groups that answer")
+    """Return the error for answers that did not cover all slots within the timeout."""
+    return ConnectionLost("some slots are owned by none of the shards that answer")
 
 
 def rows_in_slots(slots: Slots, rows: list[Pair]) -> list[Pair]:
-    """Those of a snapshot's rows that were its group's: it may hold others, on their way."""
+    """Keep the rows in these slots. A snapshot may have others too, while slots are moved."""
     if slots == ALL_SLOTS:
         return rows
     served = slots.flags
@@ -215,9 +225,9 @@ def rows_in_slots(slots: Slots, rows: list[Pair]) -> list[Pair]:
 
 
 class Merge:
-    """A scan over groups that have these slots, each at a snapshot of its own, as one.
+    """Merges the scans of several shards, each at its own snapshot, into one ordered scan.
 
-    slices: the way of each group's part through the range.
+    slices: the cursor of each shard.
     """
 
     def __init__(self, wanted: Slices, slots: Sequence[Slots]) -> None:
@@ -231,25 +241,25 @@ class Merge:
 
     @property
     def is_done(self) -> bool:
-        """Whether all was taken."""
+        """Whether all rows have been taken."""
         return self._wanted.left == 0 or not (
             any(self._rows) or any(not slices.done for slices in self.slices)
         )
 
     @property
     def lacking(self) -> list[int]:
-        """The parts whose next rows are needed to go on."""
+        """The indexes of the shards from which rows must be fetched before the merge can go on."""
         return [
             part for part, slices in enumerate(self.slices)
             if not slices.done and not self._rows[part]
         ]  # fmt: skip
 
     def add(self, part: int, found: Slice) -> None:
-        """The next rows of a part."""
+        """Add the next rows of one shard."""
         self._rows[part] = rows_in_slots(self._slots[part], self.slices[part].taken(found))
 
     def take(self) -> list[list[Pair]]:
-        """All rows that no part can have an earlier one for, in lists of a chunk at most."""
+        """Return, in chunks, all rows that no shard can still precede with a row of its own."""
         if self._is_one:
             rows, self._rows[0] = self._rows[0], []
             return [rows] if rows else []
@@ -273,11 +283,11 @@ class Merge:
         return [ready[at : at + chunk] for at in range(0, len(ready), chunk)]
 
 
-# -- what has to be of one group -------------------------------------------------------------------
+# -- operations that need a single shard -----------------------------------------------------------
 
 
 def slot_of_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> int | None:
-    """The slot of all keys of a range, if it can have but one: they share a {tag}."""
+    """Return the slot of all keys in a range, if they must share a {tag}; else None."""
     shared = start or b""
     if stop is None:
         shared = b""
@@ -294,29 +304,29 @@ def slot_of_range(prefix: bytes, start: bytes | None, stop: bytes | None) -> int
 
 
 def owner_of(answers: Sequence[A], slots: Iterable[int | None]) -> A:
-    """The group's that has all these slots; None among them: it may be any.
+    """Return the answer of the shard that owns all these slots. Raises CrossSlot if none does.
 
-    Raises CrossSlot: none has them all.
+    None among the slots stands for a range that may have keys in any slot.
     """
     wanted = set(slots)
     for answer in answers:
         if all(slot is not None and slot in answer.slots for slot in wanted):
             return answer
-    raise cross_shard_error("these keys are of several groups, or may be")
+    raise cross_shard_error("these keys are in several shards, or may be")
 
 
 def single_answer(values: Sequence[T]) -> T:
-    """What the one group said. Raises CrossSlot: there are several."""
+    """Return the only shard's value. Raises CrossSlot if there are several shards."""
     if len(values) > 1:
         raise per_shard_error("figures and files")
     return values[0]
 
 
 def per_shard_error(what: str) -> CrossSlot:
-    """The refusal of what each group has for itself."""
-    return CrossSlot(f"several groups share the keys, and each has {what} of its own")
+    """Return the error for a request for something that each shard has separately."""
+    return CrossSlot(f"the cluster has several shards, and each has {what} of its own")
 
 
 def cross_shard_error(what: str) -> CrossSlot:
-    """The refusal of what several groups would have to do together."""
+    """Return the error for an operation that several shards would have to do together."""
     return CrossSlot(f"{what}: keys that belong together share a {{tag}}")

@@ -1,11 +1,12 @@
-"""The connection that all tasks of an event loop share: a Link for them.
+"""The connection that all tasks of an event loop share: the Transport for asyncio.
 
-Owns which connection a call has, and that none is lost; not what is asked, nor which group is
-(links.py). Calls are pipelined on one connection; those that may take long have one of their own.
+Calls are pipelined on one Stream. A call that may take long, and each watch, gets a stream of its
+own. Snapshots live on the shared stream, and on further streams once it has as many as a server
+allows. If a snapshot is dropped without close(), SNAPSHOT CLOSE is sent without waiting for the
+reply.
 
-V1  a snapshot that is dropped without being closed is closed by a message nobody waits for.
-
-Threading: on the loop that made it.
+Not here: which commands are sent (calls.py), and to which shard (router.py).
+Threading: on the loop that created it.
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ from marram.foundation.coding.slots import Slots
 
 T = TypeVar("T")
 
-_SNAPSHOTS = 16  # a connection may have, by a server's defaults
+_SNAPSHOTS = 16  # the default limit of a server for one connection
 
 
 class SharedConnection:
-    """The connection to one server and keyspace, made anew when it is gone.
+    """The connection to one shard and keyspace. It is reopened after it has broken.
 
-    groups: hear what each new server says of them.
+    shards: updated from each new handshake.
     """
 
     __slots__ = (
@@ -70,25 +71,28 @@ class SharedConnection:
 
     @property
     def target(self) -> Target:
-        """Whom a new connection goes to."""
+        """The server that a new connection goes to."""
         return replace(self.route.target, keyspace=self.keyspace)
 
     async def stream(self) -> Stream:
-        """The connection. Raises ConnectionLost, ServerError, Closed; Elsewhere."""
+        """Return the shared stream, connecting if necessary.
+
+        Raises ConnectionLost, ServerError, Closed, Redirected.
+        """
         self.check()
         stream = self._stream
         if stream is not None and not stream.closed:
             if stream.address == self.route.target.address:
                 return stream
-            stream.close()  # another one leads now
+            stream.close()  # the leader has changed
         if self._connecting is None:
             self._connecting = asyncio.create_task(Stream.connect(self.target, self.timeout_s))
             self._connecting.add_done_callback(self._connected)
-        # Shielded: a caller that gives up must not take the connection from the others.
+        # Shielded: cancelling one caller must not cancel the connect that others wait for.
         return await asyncio.shield(self._connecting)
 
     async def _stream_for_snapshot(self) -> Stream:
-        """A connection that may have one more snapshot, which is counted. Raises as stream()."""
+        """Return a stream with room for one more snapshot, and count that. Raises as stream()."""
         self._more = [stream for stream in self._more if not stream.closed]
         for stream in (await self.stream(), *self._more):
             if stream.snapshots < _SNAPSHOTS and not stream.closed:
@@ -102,15 +106,15 @@ class SharedConnection:
         self._more.append(stream)
         return stream
 
-    # -- links.Transport --
+    # -- Transport ---------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """As links.Transport says."""
+        """See Transport."""
         if self.closed:
             raise Closed("the connection was closed")
 
     async def run(self, call: Call[T]) -> T:
-        """As links.Transport says."""
+        """See Transport."""
         if call.patient:
             return await self.run_alone(call)
         stream = await self.stream()
@@ -118,7 +122,7 @@ class SharedConnection:
         try:
             return await run_on(stream, call)
         except OutcomeUnknown as error:
-            if stream.closed:  # else the server said so
+            if stream.closed:  # else the error is the server's reply
                 self.route.leave(stream.address, error)
             raise
         except ConnectionLost as error:
@@ -128,7 +132,7 @@ class SharedConnection:
         return await run_on(await self.stream(), call)
 
     async def run_alone(self, call: Call[T]) -> T:
-        """As links.Transport says."""
+        """See Transport."""
         self.check()
         stream = await Stream.connect(self.target, None if call.patient else self.timeout_s)
         try:
@@ -138,7 +142,7 @@ class SharedConnection:
             await stream.wait_closed()
 
     async def open_snapshot(self) -> StreamSnapshot:
-        """As links.Transport says."""
+        """See Transport."""
         while True:
             stream = await self._stream_for_snapshot()
             was_used = stream.was_used
@@ -152,7 +156,7 @@ class SharedConnection:
                 if not is_idle_one or isinstance(error.__cause__, TimeoutError):
                     raise
             except asyncio.CancelledError:
-                # It will be open all the same: whoever gets the answer drops it (V1).
+                # The server opens the snapshot anyway, so close it when the reply arrives.
                 opening.add_done_callback(partial(_abandon, stream))
                 raise
             except BaseException:
@@ -160,7 +164,7 @@ class SharedConnection:
                 raise
 
     async def dedicated(self) -> DedicatedStream:
-        """As links.Transport says."""
+        """See Transport."""
         self.check()
         stream = await Stream.connect(self.target, self.timeout_s)
         self.shards.learn(stream.view, self.route)
@@ -173,20 +177,20 @@ class SharedConnection:
     async def wait_for_replies(
         self, connections: Sequence[DedicatedStream]
     ) -> Sequence[DedicatedStream]:
-        """As links.Transport says."""
+        """See Transport."""
         replies = [each.reply for each in connections]
         await asyncio.wait(replies, return_when=asyncio.FIRST_COMPLETED)
         return [each for each in connections if each.reply.done()]
 
     async def discover(self, target: Target) -> None:
-        """As links.Transport says."""
+        """See Transport."""
         stream = await Stream.connect(target, self.timeout_s, leads=False)
         stream.close()
         await stream.wait_closed()
         self.shards.learn(stream.view)
 
     async def close(self) -> None:
-        """As links.Transport says."""
+        """See Transport."""
         self.closed = True
         self.near = None
         connecting = self._connecting
@@ -216,6 +220,7 @@ class SharedConnection:
 
 
 def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
+    """Close a snapshot whose opening was cancelled, by creating its object and dropping it."""
     if opening.cancelled() or opening.exception() is not None:
         stream.snapshots -= 1
     else:
@@ -223,7 +228,7 @@ def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:
 
 
 class StreamSnapshot:
-    """A snapshot of a group's keys, on a connection that has others: links.SnapshotConnection."""
+    """The SnapshotConnection for asyncio: a snapshot on a stream that other calls use too."""
 
     __slots__ = ("_stream", "closed", "opened", "slots")
 
@@ -236,12 +241,12 @@ class StreamSnapshot:
         self.closed: bool = False
 
     async def run(self, call: Call[T]) -> T:
-        """Run a call where the snapshot is. Raises InvalidArgument: it is closed."""
+        """Run a call on the snapshot's stream. Raises InvalidArgument if it is closed."""
         self.check()
         return await run_on(self._stream, call)
 
     def check(self) -> None:
-        """Raises InvalidArgument: it is closed."""
+        """Raise InvalidArgument if the snapshot is closed."""
         if self.closed:
             raise InvalidArgument("the snapshot is closed")
 
@@ -253,7 +258,7 @@ class StreamSnapshot:
             self._ended()
             raise
         except BaseException:
-            self._forget()  # refused, it may be open yet
+            self._forget()  # the call was refused, so the snapshot may still be open
             raise
         self._ended()
 
@@ -274,14 +279,17 @@ class StreamSnapshot:
         self._stream.snapshots -= 1
 
     def _forget(self) -> None:
-        """Close it without waiting (V1); also from another thread, or after the loop's end."""
+        """Close the snapshot without waiting.
+
+        Safe from any thread, and after the loop has ended.
+        """
         self._ended()
         call = calls.close_snapshot(self.opened)
         self._stream.post_soon(request_of(call), len(call.commands))
 
 
 class DedicatedStream:
-    """A connection for one task: links.DedicatedConnection."""
+    """The DedicatedConnection for asyncio. reply: the future of the call in flight."""
 
     __slots__ = ("_stream", "reply")
 
@@ -291,21 +299,21 @@ class DedicatedStream:
         self._stream = stream
 
     def send(self, call: Call[Any]) -> None:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         self.reply = asyncio.ensure_future(run_on(self._stream, call))
-        # Where nobody waits for it any more, an error is no reason for a complaint.
+        # Retrieve the error, or asyncio logs it if no task awaits the reply.
         self.reply.add_done_callback(lambda reply: reply.cancelled() or reply.exception())
 
     async def receive(self) -> Any:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         return await asyncio.shield(self.reply)
 
     def hang_up(self) -> None:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         self.close()
 
     def close(self) -> None:
-        """As links.DedicatedConnection says."""
+        """See DedicatedConnection."""
         self._stream.close()
 
     def __del__(self) -> None:

@@ -1,14 +1,12 @@
-"""One asyncio connection that all tasks of a client share.
+"""An asyncio connection on which many tasks pipeline their requests.
 
-Owns the order of requests and replies, time limits and back-pressure; not what is asked (calls.py)
-nor whether a broken call may be run again (links.py).
+* Replies are matched to requests by their order. A cancelled request still consumes its replies.
+* The requests of one iteration of the event loop are sent in one write, and are never interleaved.
+* After any error the connection is closed, and every request on it fails.
+* While the server is not reading, new requests wait instead of piling up in the buffer.
 
-S1  replies belong to requests in their order; a request that was cancelled still takes its replies.
-S2  requests of one turn of the loop leave in one piece; each request's bytes stay together.
-S3  a connection in which anything went wrong is closed, and every request on it fails.
-S4  while the server takes nothing, requests wait instead of piling up.
-
-Threading: on the loop that made them.
+Not here: which commands are sent (calls.py), and whether a failed call is retried (router.py).
+Threading: on the loop that created it.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ from marram.foundation.protocol.resp_client import ReplyParser
 
 
 class _PendingReply:
-    """A request whose replies are not all here."""
+    """A request whose replies have not all arrived."""
 
     __slots__ = ("future", "missing", "replies")
 
@@ -40,22 +38,22 @@ class _PendingReply:
 
 
 class Stream(asyncio.Protocol):
-    """A connection. Made by connect()."""
+    """A connection to a server. Use connect()."""
 
     def __init__(self, address: str, timeout_s: float | None) -> None:
         self.closed: bool = False
         self.was_used: bool = False
-        self.snapshots = 0  # that live on it; lines.py counts them
+        self.snapshots = 0  # open on this stream; shared_connection.py counts them
         self.address = address
-        self.view: ClusterView | None = None  # of the groups, when it was greeted
+        self.view: ClusterView | None = None  # from the handshake
         self._timeout_s = timeout_s
         self._loop = asyncio.get_running_loop()
         self._parser = ReplyParser()
         self._transport: asyncio.Transport | None = None
         self._waiting: deque[_PendingReply] = deque()
-        self._unsent: list[bytes] = []  # the requests of the last ones that wait
+        self._unsent: list[bytes] = []  # the bytes of the newest requests in _waiting
         self._flush_due = False
-        self._writable: asyncio.Future[None] | None = None  # while the server takes nothing
+        self._writable: asyncio.Future[None] | None = None  # set while writing is paused
         self._heard_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._gone: asyncio.Future[None] = self._loop.create_future()
@@ -64,9 +62,9 @@ class Stream(asyncio.Protocol):
     async def connect(
         cls, target: Target, timeout_s: float | None, *, leads: bool = True
     ) -> Stream:
-        """A connection whose server has been greeted. Raises ConnectionLost, ServerError.
+        """Connect, and do the handshake. Raises ConnectionLost, ServerError.
 
-        leads: a member of a group will do only if it leads; Elsewhere if not.
+        leads: raise Redirected if the server is a cluster node, but not its shard's leader.
         """
         loop = asyncio.get_running_loop()
 
@@ -99,9 +97,9 @@ class Stream(asyncio.Protocol):
         return stream
 
     async def exchange(self, request: bytes, count: int) -> list[Reply]:
-        """Send a request of `count` commands and return their replies.
+        """Send a request of `count` commands, and return their replies.
 
-        Raises ConnectionLost; its cause is a TimeoutError where the server was silent too long.
+        Raises ConnectionLost; after a timeout its cause is a TimeoutError.
         """
         while self._writable is not None and not self.closed:
             await asyncio.shield(self._writable)
@@ -111,33 +109,33 @@ class Stream(asyncio.Protocol):
         return await self._send(request, count)
 
     def post(self, request: bytes, count: int) -> None:
-        """Send a request whose replies nobody wants."""
+        """Send a request, and ignore its replies."""
         if not self.closed:
             self._send(request, count)
 
     def post_soon(self, request: bytes, count: int) -> None:
-        """post() from any thread, or after the loop's end, when there is nothing left to do."""
+        """Like post(), but from any thread. It does nothing once the loop is closed."""
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(self.post, request, count)
 
     def close(self) -> None:
-        """Close the connection; what waits fails. Idempotent."""
+        """Close the connection, which fails all requests in flight; idempotent."""
         self._fail(ConnectionLost(f"the connection to {self.address} was closed"))
 
     async def wait_closed(self) -> None:
-        """Return when the socket is closed, after close()."""
+        """After close(), wait until the socket is closed."""
         if self._transport is not None:
             await asyncio.shield(self._gone)
 
     # -- asyncio.Protocol --------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """asyncio's."""
+        """Keep asyncio's transport."""
         # A cast, as uvloop's transports are no subclass.
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """asyncio's."""
+        """Parse replies, and give each to the oldest request that is still missing one."""
         self._heard_at = self._loop.time()
         try:
             replies = self._parser.feed(data)
@@ -161,17 +159,17 @@ class Stream(asyncio.Protocol):
             self._fail(self._parser.error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """asyncio's."""
+        """Fail all requests in flight."""
         reason = "the server closed it" if exc is None else str(exc)
         self._fail(ConnectionLost(f"the connection to {self.address} broke: {reason}"))
         self._gone.set_result(None)
 
     def pause_writing(self) -> None:
-        """asyncio's (S4)."""
+        """The write buffer is full: make new requests wait."""
         self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        """asyncio's (S4)."""
+        """The write buffer has drained: let waiting requests continue."""
         writable, self._writable = self._writable, None
         if writable is not None and not writable.done():
             writable.set_result(None)
@@ -204,7 +202,7 @@ class Stream(asyncio.Protocol):
             self._timer = self._loop.call_later(self._timeout_s, self._check_timeout)
 
     def _check_timeout(self) -> None:
-        """The time limit of the longest wait may be over."""
+        """Fail the connection if the server is silent for too long; else reset the timer."""
         self._timer = None
         if not self._waiting or self._timeout_s is None:
             return
@@ -217,7 +215,7 @@ class Stream(asyncio.Protocol):
             self._fail(error)
 
     def _fail(self, error: Exception) -> None:
-        """Keeps S3."""
+        """Close the connection, and fail every request: with Unsent if it was not sent yet."""
         if self.closed:
             return
         self.closed = True
@@ -237,12 +235,12 @@ class Stream(asyncio.Protocol):
                     unsent = Unsent(str(error))
                     unsent.__cause__ = error.__cause__
                     each.future.set_exception(unsent)
-                # A post()'s future is awaited by nobody, which is no reason for a complaint.
+                # Retrieve the error, or asyncio logs it: no task awaits the future of a post().
                 each.future.exception()
 
 
 async def _connected(way: Connector) -> socket.socket:
-    """What way.connect() gives, which may take long; raises as it does."""
+    """Run the connector's connect() on a thread, as it may take long. Raises what that raises."""
     connecting = asyncio.get_running_loop().run_in_executor(None, way.connect)
     try:
         sock = await asyncio.shield(connecting)
@@ -254,6 +252,6 @@ async def _connected(way: Connector) -> socket.socket:
 
 
 def _close(connecting: asyncio.Future[socket.socket]) -> None:
-    """Close the connection that nobody waits for any more, if there is one."""
+    """Close the socket of a connect that was cancelled, if it succeeded after all."""
     if not connecting.cancelled() and connecting.exception() is None:
         connecting.result().close()

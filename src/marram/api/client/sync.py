@@ -1,15 +1,14 @@
-"""connect(): the methods of aio.py for threads, with the protocols of the embedded DB.
+"""connect() and RemoteDB: a handle on a server, a cluster or etcd, for threads.
 
-Owns how a thread runs a call, and the few methods that threads have in another way. All others are
-those of the asynchronous class: blocking.py, which is made from it. So a RemoteDB is a server's
-store, that of several groups, or what etcd keeps.
+A RemoteDB wraps an asynchronous handle, and runs its coroutines on the calling thread (waiting.py).
+Most methods are generated (blocking.py). This file has the rest: how a thread runs a call, and the
+methods that differ from their asynchronous forms.
 
-R3  a handle pickles to its URL (password included), or its way, and limits, never to a socket;
-    after fork() the child makes connections of its own.
+A handle is pickled as its URL (with the password) or its connector, and its limits; never as a
+socket. After fork() the child opens its own connections. As in Redis, len() counts expired keys
+until the server has deleted them.
 
-Keys past their deadline count in len() until the server has removed them, as in Redis.
-
-Threading: any.
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -47,13 +46,16 @@ T = TypeVar("T")
 def connect(url: str, *, timeout_s: float | None = 10.0, max_connections: int = 16) -> RemoteDB:
     """Connect to a server: marram://[:password@]host[:port][/keyspace].
 
-    More addresses, with commas between them, are those of an elected group, whose leader is found.
+    For a cluster, list several nodes with commas between them; the client finds the leader.
+    etcd://host[:port][/prefix] gives the same methods over etcd, except those that docs/etcd.md
+    lists.
 
-    timeout_s: the longest silence of the server to bear, seconds; None for any.
-    max_connections: in use at once; more threads wait for each other. Snapshots and transactions
-    have one each besides. Raises InvalidArgument, ConnectionLost, ServerError (the password).
+    timeout_s: how long to wait for a server that sends nothing, in seconds; None for no limit.
+    max_connections: how many calls may be in flight at once; further threads wait. Each open
+    snapshot or transaction has a connection in addition to these.
 
-    etcd://host[:port][/prefix] gives the same methods over etcd, less what docs/etcd.md names.
+    Raises InvalidArgument, ConnectionLost if no server answers, and ServerError if the password is
+    wrong.
     """
     db = handle(url, timeout_s, max_connections)
     try:
@@ -65,9 +67,9 @@ def connect(url: str, *, timeout_s: float | None = 10.0, max_connections: int = 
 
 
 def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: int = 16) -> RemoteDB:
-    """connect(), but it connects when it is used: what a pickled handle becomes.
+    """Return a handle like connect(), but connect on first use. Unpickling calls this.
 
-    to: a URL, or a server that is reached by a way of its own.
+    to: a URL, or a Target that has a connector.
     """
     if max_connections < 1:
         raise InvalidArgument(f"max_connections must be at least 1, not {max_connections}")
@@ -83,7 +85,7 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
 
 
 class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
-    """A server's store, or one of its sixteen keyspaces."""
+    """A handle on one of the sixteen keyspaces of a server or cluster. It is a mapping."""
 
     __slots__ = ("_db", "_home", "max_connections")
 
@@ -101,21 +103,22 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         snapshot: bool = False,
         timeout_s: float | None = None,
     ) -> Watch:
-        """Changes of keys with the prefix as they are committed, in order, each once; for ever.
+        """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
-        As DB.watch(). It goes on where it was if its connection breaks, and where another server
-        leads by then. Iterating raises LogGone, ConnectionLost: nobody answers for timeout_s.
+        The arguments are those of DB.watch(). The feed resumes by itself after a broken connection
+        or a change of leader. Iterating raises LogGone, or ConnectionLost if no server answers
+        within the handle's timeout.
         """
         return Watch(BlockingSource(self._db.source(prefix, after, copies=snapshot)), timeout_s)
 
     def keyspace(self, number: int) -> RemoteDB:
-        """Another of the server's sixteen keyspaces; it shares this handle's life."""
+        """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
         return RemoteDB(self._db.keyspace(number), self.max_connections)
 
-    # -- calls -----------------------------------------------------------------------------------
+    # -- calls -------------------------------------------------------------------------------------
 
     def call(self, call: Call[T]) -> T:
-        """Run one call (calls.py), in a group where its leader is."""
+        """Run one call (calls.py) at the leader of the shard that owns its key."""
         home = self._home
         if home is None or home.shards.slots is not None or not call.commands:
             return block_on(self._db.call(call))
@@ -125,25 +128,25 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
             return block_on(self._own().again(call, error))
 
     def each(self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]) -> list[Reply]:
-        """The replies to a command for each key, as Links.each()."""
+        """Run one command for each key, and return the replies; see Router.each()."""
         return block_on(self._own().each(keys, command))
 
     def by_group(self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]) -> None:
-        """Run a call for each group's part of some keys. call_of: makes it, of their indexes."""
+        """Run one call for each shard. call_of: makes it from the indexes of the shard's keys."""
         block_on(self._own().by_group(keys, call_of))
 
     def everywhere(self, call: Call[T]) -> list[T]:
-        """What each group answers."""
+        """Run a call at every shard, and return their values."""
         return block_on(self._own().everywhere(call))
 
     def _own(self) -> AsyncRemoteDB:
-        """Raises Unsupported: it is another engine's."""
+        """Return the asynchronous handle. Raises Unsupported if it is on a foreign engine."""
         if not isinstance(self._db, AsyncRemoteDB):
             raise Unsupported("only marram's own servers do that")
         return self._db
 
     def read(self, call: Call[T], at_least: Position | None) -> T:
-        """Run a read of a state that holds a position, if one is given. Raises Behind."""
+        """Run a read once the server has reached `at_least`, if that is given. Raises Behind."""
         return self.call(call) if at_least is None else block_on(self._own().read(call, at_least))
 
     def _runs(self, key: bytes) -> tuple[Run, bytes]:
@@ -151,10 +154,10 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         return self._run, key
 
     def _run(self, call: Call[T], /) -> T:
-        """What a collection asks; a method, so that it can be pickled with the handle."""
+        """Run a collection's call. This is a method so that it can be pickled with the handle."""
         return self.call(in_one_step(call))
 
-    # -- a handle --------------------------------------------------------------------------------
+    # -- a handle ----------------------------------------------------------------------------------
 
     def __enter__(self) -> Self:
         return self

@@ -1,11 +1,10 @@
-"""Connections to a server, with TLS where the URL says so.
+"""Open connections to a server, with TLS if the URL asks for it.
 
-Owns whom this side trusts, how it proves itself, and the words for what went wrong; what goes over
-a connection is others'.
+This module decides which authorities the client trusts and which certificate it presents, and it
+words connection errors. A program may run for longer than a certificate is valid, so changed files
+are reloaded for each new connection.
 
-A program may run for longer than a certificate is good for: files that change count for all
-connections to come.
-
+Not here: what is sent over a connection.
 Threading: frozen values and pure functions.
 """
 
@@ -23,9 +22,11 @@ from marram.errors import InvalidArgument
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """How a server proves itself, and this side to it. Paths of PEM files, or None.
+    """The TLS settings of a client. The paths name PEM files, or are None.
 
-    ca: who is trusted, instead of the system's authorities; insecure: anybody is.
+    ca: the authorities to trust instead of the system's.
+    cert, key: the client's own certificate and private key.
+    insecure: don't verify the server's certificate.
     """
 
     ca: str | None = None
@@ -35,22 +36,22 @@ class Tls:
 
 
 def context_of(tls: Tls) -> ssl.SSLContext:
-    """What connections are made with. Raises InvalidArgument: a file is not what it should be."""
+    """Return the SSL context for these settings. Raises InvalidArgument if a file is unusable."""
     return _context(tls, *map(_stamp, (tls.ca, tls.cert, tls.key)))
 
 
 def _stamp(path: str | None) -> tuple[int, ...]:
-    """What is different once a file has changed."""
+    """Return a value that changes when the file does."""
     try:
         about = os.stat(path or "")
-    except OSError:  # whoever reads it says so
+    except OSError:  # loading the file will report the error
         return ()
     return about.st_mtime_ns, about.st_ino, about.st_size
 
 
 @lru_cache(maxsize=64)
 def _context(tls: Tls, *stamps: tuple[int, ...]) -> ssl.SSLContext:
-    """context_of(), of files that have not changed since they had these stamps."""
+    """Build an SSL context. The stamps serve only as a part of the cache key."""
     try:
         context = ssl.create_default_context(cafile=tls.ca)
         if tls.cert is not None:
@@ -66,7 +67,7 @@ def _context(tls: Tls, *stamps: tuple[int, ...]) -> ssl.SSLContext:
 
 
 def connected(host: str, port: int, tls: Tls | None, timeout_s: float | None) -> socket.socket:
-    """A blocking connection. Raises OSError; reason() has the words. InvalidArgument."""
+    """Open a blocking connection. Raises InvalidArgument, or OSError (see reason())."""
     context = None if tls is None else context_of(tls)
     sock = socket.create_connection((host, port), timeout_s)
     try:
@@ -79,12 +80,12 @@ def connected(host: str, port: int, tls: Tls | None, timeout_s: float | None) ->
 
 
 def arguments(host: str, tls: Tls | None) -> dict[str, Any]:
-    """What loop.create_connection() takes besides host and port. Raises InvalidArgument."""
+    """Return the TLS arguments for loop.create_connection(). Raises InvalidArgument."""
     return {} if tls is None else {"ssl": context_of(tls), "server_hostname": host}
 
 
 def reason(error: BaseException) -> str:
-    """What went wrong with a connection, in a few words."""
+    """Describe a connection error in a few words."""
     if isinstance(error, TimeoutError):
         return "no answer in time"
     if isinstance(error, ssl.SSLCertVerificationError):

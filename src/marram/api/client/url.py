@@ -1,9 +1,9 @@
-"""Where a server is: marram://[[user]:password@]host[:port][,host[:port]...][/keyspace].
+"""Server URLs: marram://[[user]:password@]host[:port][,host[:port]...][/keyspace].
 
-More than one address are those of the members of an elected group. marrams:// is the same over TLS,
-and may name files: marrams://db.example?ca=ca.pem&cert=me.pem&key=me.key.
+Several addresses name nodes of a cluster. marrams:// is the same over TLS, and may name files:
+marrams://db.example?ca=ca.pem&cert=me.pem&key=me.key.
 
-Owns the syntax and what must not leak: str() and repr() of a target mask its password.
+str() and repr() of a Target mask its password, and errors never repeat it.
 
 Threading: frozen values.
 """
@@ -42,33 +42,38 @@ _FILES = ("ca", "cert", "key")
 
 
 class Connector(Protocol):
-    """How a server is reached that has no host and port, and that comes back when it is gone: by a
-    Unix socket.
+    """Reaches a server that has no host and port: the owner of a shared directory.
+
+    It listens on a Unix socket, and is started again if it has exited.
     """
 
     @property
     def name(self) -> str:
-        """What people know it by."""
+        """The server's name in messages."""
         ...
 
     def connect(self) -> socket.socket:
-        """A blocking connection. Raises ConnectionLost: another try may help; or what is wrong."""
+        """Open a blocking connection.
+
+        Raises ConnectionLost if a retry may help, or else the cause.
+        """
         ...
 
     def near(self, before: NearCache | None) -> NearCache | None:
-        """What to remember values in that are read over a new connection; None: nothing is.
+        """Return the client-side cache to use with a new connection; None for no caching.
 
-        before: what those were remembered in that were read over earlier ones.
+        before: the cache that was used with earlier connections.
         """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A server and what to say to it first.
+    """A server's address, and the login and keyspace for the handshake.
 
-    others: (host, port) of more members, of this group or of others. tls: None for a connection
-    without it. way: how it is reached instead of by host and port.
+    others: (host, port) of more nodes, of the same shard or of others.
+    tls: None for a connection without TLS.
+    way: the Connector that reaches the server, in place of host and port.
     """
 
     host: str
@@ -80,7 +85,7 @@ class Target:
     tls: Tls | None = None
     way: Connector | None = field(default=None, repr=False)
     address: str = field(init=False, repr=False, compare=False)
-    """host:port, as people write it; or what the way is called."""
+    """host:port, or the connector's name."""
 
     def __post_init__(self) -> None:
         address = address_of(self.host, self.port) if self.way is None else self.way.name
@@ -93,7 +98,7 @@ class Target:
 
     @property
     def hosts(self) -> tuple[tuple[str, int], ...]:
-        """(host, port) of all members that are named."""
+        """(host, port) of all nodes that the URL names."""
         return ((self.host, self.port), *self.others)
 
     @property
@@ -114,19 +119,19 @@ class Target:
 
 
 def address_of(host: str, port: int) -> str:
-    """host:port, as people write it."""
+    """Return host:port, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def hosts_of(text: str, default_port: int) -> list[tuple[str, int]]:
-    """(host, port) of each address of a list with commas; [] if it is none."""
+    """Parse a comma-separated list of addresses into (host, port) pairs; [] if it is invalid."""
     matches = [_ADDRESS.fullmatch(each) for each in text.split(",")]
     found = [(m["literal"] or m["host"], int(m["port"] or default_port)) for m in matches if m]
     return found if len(found) == len(matches) <= _HOSTS_MAX else []
 
 
 def query_of(tls: Tls | None) -> str:
-    """The end of a URL, which tls_of() reads."""
+    """Return the query part of a URL, which tls_of() parses."""
     if tls is None:
         return ""
     given = [f"{name}={quote(path)}" for name in _FILES if (path := getattr(tls, name))]
@@ -135,7 +140,7 @@ def query_of(tls: Tls | None) -> str:
 
 
 def parse_url(url: str) -> Target:
-    """The target of a URL. Raises InvalidArgument, without repeating a password.
+    """Parse a URL. Raises InvalidArgument, without repeating a password.
 
     >>> parse_url("marram://:secret@db.example:7000/3")
     Target(host='db.example', port=7000, keyspace=3, user='', others=(), tls=None)
@@ -158,7 +163,7 @@ def parse_url(url: str) -> Target:
 
 
 def tls_of(scheme: str, query: str | None) -> Tls | None:
-    """What a URL says of TLS. Raises InvalidArgument."""
+    """Parse the TLS settings of a URL. scheme: "s" for TLS, else "". Raises InvalidArgument."""
     given = {}
     for pair in query.split("&") if query else ():
         name, _, value = pair.partition("=")
@@ -177,7 +182,7 @@ def tls_of(scheme: str, query: str | None) -> Tls | None:
 
 
 def parse_address(text: str, keyspace: int = 0, password: str = "") -> Target:
-    """The target of HOST[:PORT], or of a URL. Raises InvalidArgument.
+    """Parse HOST[:PORT], or a URL. Raises InvalidArgument.
 
     >>> parse_address("[::1]:7000").address
     '[::1]:7000'

@@ -1,14 +1,15 @@
-"""Batch, snapshot and transaction of a remote store, and its scans.
+"""Batches, snapshots, transactions and scans over servers.
 
-Owns which group's snapshot they read, where several groups share the keys; sync.py has them for
-threads.
+In a cluster, a snapshot or transaction starts with a snapshot of every shard, and keeps the one
+that owns the first key it is asked for. A scan on the handle reads all shards and merges them. A
+transaction sends its writes as one command, which the server runs completely or not at all.
 
-V2  a transaction's writes are one command that the server runs whole or not at all.
-V3  a snapshot goes with the server that holds it: reading it raises ConnectionLost, also where that
-    server only leads no longer. A scan that has shown nothing yet begins again; a transaction that
-    reads on raises Conflict, for it could not commit any more.
+A snapshot is lost when its server fails or stops being the leader. Reading it then raises
+ConnectionLost. A scan that has not returned a row yet starts again. A transaction raises Conflict
+instead, because it could no longer commit.
 
-Threading: one task, or thread, at a time each.
+Not here: the public methods (handles/aio_views.py), and their forms for threads (blocking.py).
+Threading: each object by one task or thread at a time.
 """
 
 from __future__ import annotations
@@ -40,23 +41,23 @@ from marram.foundation.coding.slots import ALL_SLOTS, slot_of
 T = TypeVar("T")
 
 _TRIES: Final = 5
-"""How often a scan begins, each time at whoever leads then."""
+"""How often a scan may start, each time at the current leaders."""
 
 
 async def snapshot_of(transport: Transport) -> SnapshotConnection:
-    """A snapshot of a link's group."""
+    """Open a snapshot of a transport's shard."""
     return await transport.open_snapshot()
 
 
 class ScannedChunks:
-    """The chunks of a scan over all groups, at snapshots that last as long as the scan."""
+    """The chunks of a scan over all shards, at snapshots that last as long as the scan."""
 
     __slots__ = ("_merge", "_open", "_ready", "_snapshots", "_wanted")
 
     def __init__(
         self, wanted: Slices, open_: Callable[[], Awaitable[list[SnapshotConnection]]]
     ) -> None:
-        """open_: a snapshot of each group."""
+        """open_: opens a snapshot of each shard."""
         self._wanted = wanted
         self._open = open_
         self._snapshots: list[SnapshotConnection] = []
@@ -64,7 +65,7 @@ class ScannedChunks:
         self._ready: deque[list[Pair]] = deque()
 
     async def fetch(self) -> list[Pair] | None:
-        """One round trip to each group whose rows are needed."""
+        """Return the next chunk, after at most one round trip to each shard; None at the end."""
         if self._ready:
             return self._ready.popleft()
         merge = self._merge
@@ -80,7 +81,7 @@ class ScannedChunks:
         return self._ready.popleft() if self._ready else []
 
     async def _begin(self) -> Merge:
-        """Open the snapshots, and take the first rows of each (V3)."""
+        """Open the snapshots and fetch the first rows of each; start again if a server is lost."""
         for left in reversed(range(_TRIES)):
             self._snapshots = await self._open()
             merge = Merge(self._wanted, [snapshot.slots for snapshot in self._snapshots])
@@ -99,7 +100,7 @@ class ScannedChunks:
         for part in merge.lacking:
             slices, snapshot = merge.slices[part], self._snapshots[part]
             merge.add(part, await snapshot.run(slices.call(snapshot.opened)))
-            if slices.done:  # nothing stays open while the caller works on the last rows
+            if slices.done:  # don't keep it open while the caller works on the last rows
                 with suppress(*LOST):
                     await snapshot.close()
 
@@ -115,13 +116,13 @@ class RemoteChunks:
     __slots__ = ("_slices", "_slot", "_snapshot")
 
     def __init__(self, slices: Slices, snapshot: AsyncRemoteSnapshot, slot: int | None) -> None:
-        """slot: of all keys of the range, or None."""
+        """slot: the slot of all keys in the range, or None if they may have several."""
         self._slices = slices
         self._snapshot = snapshot
         self._slot = slot
 
     async def fetch(self) -> list[Pair] | None:
-        """One round trip."""
+        """Return the next chunk, after one round trip; None at the end."""
         slices = self._slices
         if slices.done:
             return None
@@ -156,23 +157,23 @@ class Overlaid:
 
 
 async def _of_snapshot(reading: Awaitable[T]) -> T:
-    """What a snapshot shows. Raises ConnectionLost, also where its server leads no longer (V3)."""
+    """Await a snapshot's read. Raises ConnectionLost, also if its server no longer leads."""
     try:
         return await reading
     except Redirected as error:
-        raise ConnectionLost(f"the snapshot's server leads no longer: {error}") from error
+        raise ConnectionLost(f"the snapshot's server is no longer the leader: {error}") from error
 
 
 async def _of_transaction(reading: Awaitable[T]) -> T:
-    """What a transaction reads. Raises Conflict: its snapshot is gone (V3)."""
+    """Await a transaction's read. Raises Conflict if its snapshot is lost."""
     try:
         return await reading
     except LOST as error:
-        raise Conflict(f"the snapshot of the transaction is gone: {error}") from error
+        raise Conflict(f"the transaction's snapshot was lost: {error}") from error
 
 
 class AsyncRemoteBatch(AsyncBatch):
-    """A batch that goes to the group that has its keys."""
+    """A batch that is sent to the shard that owns its keys."""
 
     __slots__ = ("_acks", "_has_ended", "_home", "_router", "_writes")
 
@@ -208,32 +209,33 @@ class AsyncRemoteBatch(AsyncBatch):
 
 
 class AsyncRemoteSnapshot(AsyncSnapshot):
-    """A snapshot that servers hold."""
+    """A snapshot that is kept on the servers."""
 
     __slots__ = ("_snapshots",)
 
     def __init__(self, snapshots: list[SnapshotConnection]) -> None:
-        """Use AsyncRemoteDB.snapshot(). held: of each group."""
+        """Use AsyncRemoteDB.snapshot(). snapshots: one for each shard."""
         self._snapshots = snapshots
 
     @property
     def position(self) -> Position:
-        """The position it shows."""
+        """The position that the snapshot shows."""
         if len(self._snapshots) > 1:
             raise per_shard_error("positions")
         position = self._snapshots[0].opened.position
         return position if self._snapshots[0].slots == ALL_SLOTS else PartPosition(*position)
 
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `keys` at the position, None for missing ones. Raises WrongType."""
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
         wanted = [to_bytes(key, "key") for key in keys]
         snapshot = await self.connection_for(map(slot_of, wanted))
         return await _of_snapshot(snapshot.run(calls.snapshot_get(snapshot.opened, wanted)))
 
     async def connection_for(self, slots: Iterable[int | None]) -> SnapshotConnection:
-        """What reads these slots; None among them: of a range that may have many.
+        """Return the snapshot of the shard that owns these slots, and close those of other shards.
 
-        Raises CrossSlot: they are not of the snapshot's group; InvalidArgument: it is closed.
+        None among the slots stands for a range that may have keys in any slot. Raises CrossSlot if
+        no remaining shard owns them all, and InvalidArgument if the snapshot is closed.
         """
         self._snapshots[0].check()
         if self._snapshots[0].slots != ALL_SLOTS:
@@ -245,7 +247,7 @@ class AsyncRemoteSnapshot(AsyncSnapshot):
         return self._snapshots[0]
 
     async def close(self) -> None:
-        """Let the servers forget old versions; idempotent."""
+        """Close the snapshot, so that the servers can drop old versions; idempotent."""
         for snapshot in self._snapshots:
             await snapshot.close()
 
@@ -258,12 +260,12 @@ class AsyncRemoteSnapshot(AsyncSnapshot):
 
 
 class AsyncRemoteTransaction(AsyncTransaction):
-    """A transaction at a snapshot that servers hold."""
+    """A transaction whose snapshot is kept on the servers."""
 
     __slots__ = ("_acks", "_has_ended", "_log", "_snapshot")
 
     def __init__(self, snapshots: list[SnapshotConnection], acks: int | Acks = 0) -> None:
-        """Use AsyncRemoteDB.transaction(). held: as AsyncRemoteSnapshot's."""
+        """Use AsyncRemoteDB.transaction(). snapshots: one for each shard."""
         self._acks = checked_acks(acks)
         self._snapshot = AsyncRemoteSnapshot(snapshots)
         self._log = ReadsAndWrites(Writes())
@@ -275,7 +277,7 @@ class AsyncRemoteTransaction(AsyncTransaction):
         return self._snapshot.position
 
     async def commit(self) -> None:
-        """Commit now. Raises Conflict, CrossSlot: nothing was written."""
+        """Commit now. Raises Conflict or CrossSlot; nothing is written then."""
         log, self._log = self._log, ReadsAndWrites(Writes())
         self._has_ended = True
         await self.commit_writes(log.writes, list(log.keys), log.ranges)
@@ -286,7 +288,7 @@ class AsyncRemoteTransaction(AsyncTransaction):
         keys: Sequence[bytes] = (),
         ranges: Sequence[tuple[bytes, bytes | None]] = (),
     ) -> None:
-        """Commit if nothing of these keys and ranges has changed. Raises as commit()."""
+        """Commit if none of these keys and ranges has changed. Raises as commit()."""
         async with self._snapshot as snapshot:
             if not writes:
                 return
@@ -297,10 +299,12 @@ class AsyncRemoteTransaction(AsyncTransaction):
             try:
                 await connection.end(acked(call, self._acks))
             except Redirected as error:
-                raise Conflict(f"its keys are served elsewhere by now: {error}") from error
+                raise Conflict(
+                    f"another node serves the transaction's keys now: {error}"
+                ) from error
 
     async def rollback(self) -> None:
-        """Forget the writes."""
+        """Discard the writes."""
         self._log = ReadsAndWrites(Writes())
         self._has_ended = True
         await self._snapshot.close()

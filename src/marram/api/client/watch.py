@@ -1,11 +1,10 @@
-"""db.watch() over connections: CHANGES, again and again, of each group that shares the keys.
+"""db.watch() over connections: repeated CHANGES commands to each shard.
 
-Owns the connections, and how a feed goes on when one breaks; what is asked and told is feeds.py's,
-iterating api/handles/watch.py's and aio_watch.py's.
+This module drives the state machine in feeds.py: it sends the requests, and reconnects after an
+error. CHANGES blocks until there is a change, so a watch has its own connection to each shard.
 
-W1  a feed has connections of its own, one to each group: it would keep others waiting.
-
-Threading: a source by one task, or thread, at a time; close() from any thread.
+Not here: what is requested and delivered (feeds.py), and iteration (handles/watch.py).
+Threading: a source by one task or thread at a time; close() from any thread.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from marram.foundation.coding.event import Event
 
 
 class AsyncRemoteSource:
-    """The servers' changes."""
+    """The source of events for a watch on a server or cluster."""
 
     def __init__(
         self, router: Router, home: Transport, prefix: bytes, after: Places | None, *, copies: bool
@@ -37,20 +36,20 @@ class AsyncRemoteSource:
         self._connections: dict[Route, DedicatedConnection] = {}
         self._asked: dict[DedicatedConnection, Question] = {}
         self._is_open = True
-        self._was_interrupted = False  # an interrupt came between asking and taking the answer
+        self._was_interrupted = False  # set while an interrupt could lose a request or a reply
 
     @property
     def position(self) -> str:
-        """Up to where it told all."""
+        """The position after the events that were delivered."""
         return self._feeds.position
 
     async def begin(self) -> None:
-        """Have it begin here and now, if nothing else was said."""
+        """Start at the current position, unless `after` or an initial copy was requested."""
         while self._is_now and not self._feeds.has_begun:
             await self._poll(0)
 
     async def more(self, wait_s: float | None) -> list[Event]:
-        """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
+        """Return the next events; [] if none came in time. Raises LogGone, ConnectionLost."""
         feeds, timeouts = self._feeds, self._timeouts
         until_ns = timeouts.end_of(wait_s)
         feeds.hurry()
@@ -69,16 +68,17 @@ class AsyncRemoteSource:
             connection.hang_up()
 
     async def _poll(self, wait_ms: int | None) -> None:
-        """Ask what there is to ask, and take the first answers. Raises what ends the feed."""
+        """Send the pending requests, and take the first replies.
+
+        Raises errors that end the feed.
+        """
         if self._was_interrupted:
             self._restart_requests()
         self._was_interrupted = True
         for question in self._feeds.questions(wait_ms):
             await self._ask(question)
         if self._asked:
-            self._was_interrupted = (
-                False  # whoever is interrupted here goes on waiting the next time
-            )
+            self._was_interrupted = False  # this wait can simply be repeated after an interrupt
             connections = await self._home.wait_for_replies(list(self._asked))
             self._was_interrupted = True
             for connection in connections:
@@ -92,13 +92,13 @@ class AsyncRemoteSource:
         self._was_interrupted = False
 
     def _restart_requests(self) -> None:
-        """Forget all that was asked, and the connections that it was asked on."""
+        """Abandon all requests in flight, and close their connections."""
         for route in list(self._connections):
             self._disconnect(route)
         self._feeds.forget()
 
     async def _ask(self, question: Question) -> None:
-        """Send a question, on a new connection if the group's still has to answer another one."""
+        """Send a request; on a new connection if the shard's still has a request in flight."""
         route = question.route
         if self._connections.get(route) in self._asked:
             self._disconnect(route)
@@ -128,24 +128,24 @@ class AsyncRemoteSource:
 
 
 class StartableSource(AsyncSource, Protocol):
-    """A source that begins when it is told to."""
+    """A source whose starting position can be fixed before the first read."""
 
     async def begin(self) -> None:
-        """Have it begin here and now, if nothing else was said."""
+        """Start at the current position, unless `after` or an initial copy was requested."""
         ...
 
 
 class BlockingSource:
-    """The same source for a thread: embedded.watch.Source."""
+    """Adapts an asynchronous source for a thread; see Source in handles/watch.py."""
 
     def __init__(self, source: StartableSource) -> None:
         self._source = source
         block_on(source.begin())
 
     def more(self, wait_s: float | None) -> list[Event]:
-        """As Source says."""
+        """See Source."""
         return block_on(self._source.more(wait_s))
 
     def close(self) -> None:
-        """As Source says."""
+        """See Source."""
         self._source.close()

@@ -1,9 +1,10 @@
 """The collections of elements.py for asyncio: the same calls, awaited.
 
-Owns how they are iterated. What Python's protocols cannot await has a method: `await h.get(field)`
-for h[field], put() for an assignment, contains() for `in`, count() for len(). These and all others
-are in element_methods.py.
+Python's container protocols can't be awaited, so methods take their place: `await h.get(field)` for
+h[field], put() for an assignment, contains() for `in`, and count() for len(). This module adds
+`async for`.
 
+Not here: the methods, which are generated (element_methods.py).
 Threading: on the loop of the handle that they came from.
 """
 
@@ -23,12 +24,12 @@ from marram.api.handles.elements import PIECE
 
 
 class AsyncHash(AsyncHashMethods):
-    """Fields with their values, in the order in which they came."""
+    """A mapping of fields to values, in insertion order."""
 
     __slots__ = ()
 
     async def clear(self) -> None:
-        """Remove the fields that are there; one that is set meanwhile may stay."""
+        """Delete all present fields. A field that is added meanwhile may remain."""
         await self.delete_many(await self._run(calls.hash_fields(self.key)))
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
@@ -37,12 +38,12 @@ class AsyncHash(AsyncHashMethods):
 
 
 class AsyncList(AsyncListMethods):
-    """Elements in order. range(start, stop) is what a slice is."""
+    """A sequence that grows and shrinks at both ends. range(start, stop) replaces slicing."""
 
     __slots__ = ()
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        """From the first element on, fetched in pieces (elements.py N2)."""
+        """Iterate from the first element, in pieces; concurrent writes may be seen."""
         start = 0
         while found := await self.range(start, start + PIECE):
             for value in found:
@@ -51,7 +52,7 @@ class AsyncList(AsyncListMethods):
 
 
 class AsyncSet(AsyncSetMethods):
-    """Members without an order."""
+    """An unordered set."""
 
     __slots__ = ()
 
@@ -61,7 +62,7 @@ class AsyncSet(AsyncSetMethods):
 
 
 class AsyncSortedSet(AsyncSortedSetMethods):
-    """Members with their scores, the least score first; those with equal scores by their bytes."""
+    """A mapping of members to scores, lowest score first. Equal scores are ordered by member."""
 
     __slots__ = ()
 
@@ -71,26 +72,29 @@ class AsyncSortedSet(AsyncSortedSetMethods):
 
 
 class AsyncElements:
-    """The methods of an asynchronous handle that give its collections."""
+    """The methods of an asynchronous handle that return its collections."""
 
     __slots__ = ()
 
     def _runs(self, key: bytes) -> tuple[AsyncRun, bytes]:
-        """What runs calls, and the key if it is one. Raises InvalidType, InvalidArgument."""
-        raise AssertionError("every face has its own")
+        """Return the function that runs calls, and the checked key.
+
+        Raises InvalidType, InvalidArgument.
+        """
+        raise AssertionError("each kind of handle implements this")
 
     def hash(self, key: bytes) -> AsyncHash:
-        """The hash at `key`; empty where there is none."""
+        """Return the hash at `key`; it is empty if the key is missing."""
         return AsyncHash(*self._runs(key))
 
     def list(self, key: bytes) -> AsyncList:
-        """The list at `key`; empty where there is none."""
+        """Return the list at `key`; it is empty if the key is missing."""
         return AsyncList(*self._runs(key))
 
     def set(self, key: bytes) -> AsyncSet:
-        """The set at `key`; empty where there is none."""
+        """Return the set at `key`; it is empty if the key is missing."""
         return AsyncSet(*self._runs(key))
 
     def sorted_set(self, key: bytes) -> AsyncSortedSet:
-        """The sorted set at `key`; empty where there is none."""
+        """Return the sorted set at `key`; it is empty if the key is missing."""
         return AsyncSortedSet(*self._runs(key))

@@ -1,10 +1,10 @@
-"""Scans, batch, snapshot and transaction for asyncio, whatever keeps the keys.
+"""The asyncio methods of scans, batches, snapshots and transactions, for every kind of store.
 
-Owns their methods. How one reads and commits is in the class below it: aio.py has those of a store
-in this process, client/views.py those of servers, client/foreign/views.py those of other engines.
-client/blocking.py has the same for threads, and is made from this file.
+These are abstract classes. Their subclasses do the reading and committing: embedded/aio.py for a
+store in this process, client/views.py for servers, client/foreign/views.py for other engines. The
+client's classes for threads are generated from this file (client/blocking.py).
 
-Threading: one task, or thread, at a time each.
+Threading: each object by one task or thread at a time.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class AsyncScans(ABC):
-    """What a handle tells of many keys: those that are there, and those that change."""
+    """The methods of a handle that iterate: over its keys, and over their changes."""
 
     __slots__ = ()
 
@@ -36,10 +36,13 @@ class AsyncScans(ABC):
         *,
         at_least: Position | None = None,
     ) -> Rows:
-        """The pairs with start <= key < stop and the prefix, in key order, at one position.
+        """Iterate over the pairs with start <= key < stop and the prefix, in key order.
 
-        at_least: of a state that holds this position. Raises Behind.
-        Where several groups share the keys each shows one of its own, and each key comes once.
+        The scan is point-in-time consistent. In a cluster each shard is read at its own point in
+        time, and each key appears once.
+
+        reverse: descending order. limit: the most pairs to return.
+        at_least: read only once the store has reached this position. Raises Behind otherwise.
         """
         return Rows(self._chunks(Wanted(prefix, start, stop, reverse, limit, CHUNK_ROWS), at_least))
 
@@ -54,11 +57,14 @@ class AsyncScans(ABC):
         *,
         at_least: Position | None = None,
     ) -> Lists:
-        """scan(), in lists of at most `chunk` pairs: of a server, what one round trip brings."""
+        """Like scan(), but yield lists of at most `chunk` pairs.
+
+        Over a network, each is a round trip.
+        """
         return Lists(self._chunks(Wanted(prefix, start, stop, reverse, limit, chunk), at_least))
 
     def __aiter__(self) -> Keys:
-        """The keys, in order."""
+        """Iterate over the keys in order."""
         return Keys(self.scan())
 
     def watch(
@@ -69,22 +75,23 @@ class AsyncScans(ABC):
         snapshot: bool = False,
         timeout_s: float | None = None,
     ) -> AsyncWatch:
-        """`async for event in db.watch()`: changes as they are committed; as DB.watch().
+        """`async for event in db.watch()`: iterate over changes as they are committed.
 
-        Of a server, with `after` and `snapshot` left out, it begins when it is asked for the first.
+        The arguments are those of DB.watch(). On a server, without `after` and `snapshot`, the feed
+        starts when the first event is awaited, and not when this method is called.
         """
         return AsyncWatch(self.source(prefix, after, copies=snapshot), timeout_s)
 
     @abstractmethod
     def source(self, prefix: bytes, after: str | Position | None, *, copies: bool) -> AsyncSource:
-        """What a watch() reads."""
+        """Return the source of events for watch()."""
 
     @abstractmethod
     def _chunks(self, wanted: Wanted, at_least: Position | None) -> Chunks: ...
 
 
 class Collects(Protocol):
-    """What a transaction's changes go to."""
+    """Collects the changes of a transaction."""
 
     def put(self, key: bytes, value: bytes, ttl: float | None) -> object:
         """Add a put. Raises InvalidType, InvalidArgument."""
@@ -96,7 +103,7 @@ class Collects(Protocol):
 
 
 class CollectsRanges(Collects, Protocol):
-    """What a batch's changes go to."""
+    """Collects the changes of a batch."""
 
     def delete_range(self, start: bytes, stop: bytes | None) -> object:
         """Add the deletion of [start, stop). Raises InvalidType."""
@@ -115,11 +122,11 @@ class AsyncBatch(ABC):
         self._changes.put(key, value, ttl)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the batch commits; a missing one is fine."""
+        """Delete a key when the batch commits. The key need not exist."""
         self._changes.delete(key)
 
     def delete_range(self, start: bytes, stop: bytes | None) -> None:
-        """Remove every key of [start, stop) when the batch commits; None: to the end."""
+        """Delete the keys in [start, stop) when the batch commits. stop=None: no upper bound."""
         self._changes.delete_range(start, stop)
 
     def __len__(self) -> int:
@@ -137,19 +144,20 @@ class AsyncBatch(ABC):
 
     @abstractmethod
     async def _end(self, *, commits: bool) -> None:
-        """Commit what was collected, or forget it."""
+        """Commit the collected changes, or discard them."""
 
 
 class _AsyncView(ABC):
-    """Reads of one position."""
+    """The reads that snapshots and transactions share; all are at one position."""
 
     __slots__ = ()
 
     @property
     @abstractmethod
     def position(self) -> Position:
-        """The position it shows. Raises CrossSlot: several groups have one each, and no key was
-        asked for yet.
+        """The position that reads see.
+
+        Raises CrossSlot in a cluster of several shards, until a key has selected one of them.
         """
 
     @overload
@@ -157,12 +165,12 @@ class _AsyncView(ABC):
     @overload
     async def get(self, key: bytes, default: T) -> bytes | T: ...
     async def get(self, key: bytes, default: Any = None) -> Any:
-        """The value of `key` as it is here, or `default`."""
+        """Return the value of `key` in this view, or `default` if the key is missing."""
         value = await self._value(key)
         return default if value is None else value
 
     async def contains(self, key: bytes) -> bool:
-        """Whether `key` is there."""
+        """Return whether `key` exists in this view."""
         try:
             return await self._value(key) is not None
         except WrongType:
@@ -176,7 +184,7 @@ class _AsyncView(ABC):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Rows:
-        """The pairs with start <= key < stop and the prefix, in key order, as they are here."""
+        """Iterate over this view's pairs with start <= key < stop and the prefix, in key order."""
         return Rows(self._chunks(Wanted(prefix, start, stop, reverse, limit, CHUNK_ROWS)))
 
     async def __aenter__(self) -> Self:
@@ -190,17 +198,17 @@ class _AsyncView(ABC):
 
 
 class AsyncSnapshot(_AsyncView):
-    """The state at one position; close it to let old versions go.
+    """A read-only view of the store at one position. Close it, so that old versions can be dropped.
 
-    Where several groups share the keys it is of one of them: of the first key that it is asked for.
-    After that keys of others raise CrossSlot, and ranges always do whose keys share no {tag}.
+    In a cluster of several shards it shows one shard: that of the first key that is read. Keys of
+    other shards then raise CrossSlot. So does every range whose keys don't share a {tag}.
     """
 
     __slots__ = ()
 
     @abstractmethod
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `keys` at the position, None for missing ones. Raises WrongType."""
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
 
     def scan_chunks(
         self,
@@ -211,21 +219,22 @@ class AsyncSnapshot(_AsyncView):
         limit: int | None = None,
         chunk: int = CHUNK_ROWS,
     ) -> Lists:
-        """scan(), in lists of at most `chunk` pairs."""
+        """Like scan(), but yield lists of at most `chunk` pairs."""
         return Lists(self._chunks(Wanted(prefix, start, stop, reverse, limit, chunk)))
 
     @abstractmethod
     async def close(self) -> None:
-        """Let go of the position; idempotent."""
+        """Release the snapshot; idempotent."""
 
     async def __aexit__(self, *exc: object) -> None:
         await self.close()
 
 
 class AsyncTransaction(_AsyncView):
-    """Reads one snapshot and its own writes, commits if nothing it read has changed since.
+    """An optimistic transaction: it commits only if nothing that it read has changed since.
 
-    Where several groups share the keys all of its keys have to be of one, as a snapshot's.
+    Reads see one snapshot, and the transaction's own writes. In a cluster of several shards all its
+    keys must be in one shard, as for a snapshot.
     """
 
     __slots__ = ()
@@ -235,19 +244,19 @@ class AsyncTransaction(_AsyncView):
         self._writes.put(key, value, ttl)
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the transaction commits; a missing one is fine."""
+        """Delete a key when the transaction commits. The key need not exist."""
         self._writes.delete(key)
 
     @abstractmethod
     async def commit(self) -> None:
-        """Commit now; the context does it at its end.
+        """Commit now. A `with` block does this when it ends normally.
 
-        Raises Conflict, CrossSlot: nothing was written.
+        Raises Conflict or CrossSlot; nothing is written then.
         """
 
     @abstractmethod
     async def rollback(self) -> None:
-        """Forget the writes; the context does it when an exception leaves it."""
+        """Discard the writes. A `with` block does this when it ends with an exception."""
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:

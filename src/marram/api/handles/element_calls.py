@@ -1,12 +1,15 @@
-"""What each method of a hash, list, set or sorted set asks, in commands of the command table.
+"""The methods of hashes, lists, sets and sorted sets, each declared once as a Call.
 
-Owns which commands, how their replies are read and what the caller's arguments must be: one set
-for the embedded store, which runs their handlers (handlers.py), and for a server's clients, which
-send them (client/elements.py).
+A function here checks the arguments, and returns the Redis commands to run and a function that
+reads their replies. The embedded store runs the commands' handlers itself (embedded/handlers.py); a
+client sends the commands to its server (client/elements.py). The classes with these methods are
+generated: hash_get() becomes Hash.get() and AsyncHash.get(), with the same docstring. After a
+change, run `python tools/generate.py`.
 
-M1  several commands of one call are one step; at most one of them changes anything.
-M2  a refused argument changes nothing and costs no round trip.
-M3  a reply of the wrong type is a ProtocolError, never a wrong value.
+* An invalid argument raises before anything is sent or changed.
+* A reply of the wrong type raises ProtocolError; it never becomes a wrong value.
+
+Rule one-write-per-call: the commands of one call run atomically, and at most one of them writes.
 
 Threading: pure functions over immutable values.
 """
@@ -38,7 +41,7 @@ MISSING: Any = object()
 _FAR: Final = 2**62
 _LONGEST_MS: Final = 1000 * 365 * 86_400_000  # the commands refuse years beyond 4200
 
-# Refusals that are about what the caller wants, in the handlers' words.
+# The error replies that are caused by the caller's arguments or data, not by the server.
 _NO_INDEX: Final = ("ERR no such key", "ERR index out of range")
 _NO_SUM: Final = (
     "ERR hash value is not an integer",
@@ -51,12 +54,12 @@ _NO_SUM: Final = (
 
 
 def hash_get(key: bytes, field: bytes, default: Any = None) -> Call[bytes | Any]:
-    """The value of `field`, or `default` where there is none."""
+    """Return the value of `field`, or `default` if it is missing."""
     return _asks(key, [b"HGET", key, _field(field)], lambda r: _or(default, bytes, r))
 
 
 def hash_get_many(key: bytes, fields: Iterable[bytes]) -> Call[list[bytes | None]]:
-    """The values of `fields` at one moment, in their order, None for missing ones."""
+    """Return the values of `fields` in order, read atomically; None for missing ones."""
     wanted = [_field(field) for field in fields]
     if not wanted:
         return _nothing([])
@@ -69,7 +72,7 @@ def hash_put(key: bytes, field: bytes, value: bytes) -> Call[None]:
 
 
 def hash_update(key: bytes, items: Items) -> Call[None]:
-    """Set many fields in one step. items: a mapping, or pairs."""
+    """Set many fields atomically. items: a mapping, or pairs."""
     command = [b"HSET", key]
     for field, value in _pairs(items):
         command += (_field(field), to_bytes(value, "value"))
@@ -77,17 +80,20 @@ def hash_update(key: bytes, items: Items) -> Call[None]:
 
 
 def hash_delete(key: bytes, field: bytes) -> Call[bool]:
-    """Remove `field`; returns whether it was there."""
+    """Delete `field`; return whether it existed."""
     return _changes(key, [b"HDEL", key, _field(field)], _yes)
 
 
 def hash_delete_many(key: bytes, fields: Iterable[bytes]) -> Call[int]:
-    """Remove fields in one step; returns how many there were."""
+    """Delete fields atomically; return how many of them existed."""
     return _many(key, b"HDEL", [_field(field) for field in fields])
 
 
 def hash_pop(key: bytes, field: bytes, default: Any = MISSING) -> Call[bytes | Any]:
-    """Remove `field` and return its value; `default`, or NotFound, where missing."""
+    """Delete `field` and return its value.
+
+    If it is missing, return `default`, or raise NotFound if no default is given.
+    """
     field = _field(field)
 
     def read(replies: list[Reply]) -> Any:
@@ -97,24 +103,25 @@ def hash_pop(key: bytes, field: bytes, default: Any = MISSING) -> Call[bytes | A
 
 
 def hash_setdefault(key: bytes, field: bytes, default: bytes = b"") -> Call[bytes]:
-    """The value of `field`, which is set to `default` first if missing; in one step."""
+    """Set `field` to `default` if it is missing, atomically; return its value."""
     field, default = _field(field), to_bytes(default, "value")
     commands = [(b"HSETNX", key, field, default), (b"HGET", key, field)]
     return Call(commands, lambda replies: _of(bytes, replies[1]), writes=True, key=key)
 
 
 def hash_increment(key: bytes, field: bytes, by: int = 1) -> Call[int]:
-    """Add to the integer that `field` holds as digits, 0 where it is missing; returns the sum.
+    """Add `by` to the integer that `field` stores as text; return the sum.
 
-    Raises InvalidArgument: it holds something else, or the sum has more than 64 bits.
+    A missing field counts as 0.
+    Raises InvalidArgument if the value is no integer, or the sum does not fit in 64 bits.
     """
     return _changes(key, [b"HINCRBY", key, _field(field), _whole(by, "by")], _int)
 
 
 def hash_expire(key: bytes, field: bytes, seconds: float) -> Call[bool]:
-    """Let `field` stop existing in `seconds`; returns whether it was there.
+    """Make `field` expire in `seconds`; return whether it exists.
 
-    Setting it anew drops that. More than a thousand years count as so many.
+    Setting the field again removes its time to live. The time is capped at a thousand years.
     """
     left_ms = min(check_seconds(seconds, "seconds"), _LONGEST_MS)
     command = [b"HPEXPIRE", key, b"%d" % left_ms, *_one(field)]
@@ -122,12 +129,12 @@ def hash_expire(key: bytes, field: bytes, seconds: float) -> Call[bool]:
 
 
 def hash_persist(key: bytes, field: bytes) -> Call[bool]:
-    """Drop the deadline of `field`; returns whether it had one."""
+    """Remove the time to live of `field`; return whether it had one."""
     return _changes(key, [b"HPERSIST", key, *_one(field)], lambda reply: _first(reply) > 0)
 
 
 def hash_ttl(key: bytes, field: bytes) -> Call[float | None]:
-    """Seconds until `field` stops existing, None if it has no deadline. Raises NotFound."""
+    """Return the seconds until `field` expires; None if it never does. Raises NotFound."""
 
     def read(reply: Reply) -> float | None:
         left_ms = _first(reply)
@@ -139,27 +146,27 @@ def hash_ttl(key: bytes, field: bytes) -> Call[float | None]:
 
 
 def hash_any(key: bytes) -> Call[bytes | None]:
-    """A field at random, None where there is none."""
+    """Return a random field; None if the hash is empty."""
     return _asks(key, [b"HRANDFIELD", key], lambda r: _or(None, bytes, r))
 
 
 def hash_contains(key: bytes, field: bytes) -> Call[bool]:
-    """Whether `field` is there."""
+    """Return whether `field` exists."""
     return _asks(key, [b"HEXISTS", key, _field(field)], _yes)
 
 
 def hash_count(key: bytes) -> Call[int]:
-    """How many fields there are."""
+    """Return the number of fields."""
     return _asks(key, [b"HLEN", key], _int)
 
 
 def hash_fields(key: bytes) -> Call[list[bytes]]:
-    """All fields, in the order in which they came."""
+    """Return all fields, in insertion order."""
     return _asks(key, [b"HKEYS", key], _strings)
 
 
 def hash_copy(key: bytes) -> Call[dict[bytes, bytes]]:
-    """All fields with their values, at one moment, as a dict."""
+    """Return all fields and their values as a dict, read atomically."""
     return _asks(key, [b"HGETALL", key], lambda reply: _of(dict, reply))
 
 
@@ -167,7 +174,7 @@ def hash_copy(key: bytes) -> Call[dict[bytes, bytes]]:
 
 
 def list_append(key: bytes, value: bytes) -> Call[None]:
-    """Add `value` behind the last element."""
+    """Add `value` after the last element."""
     return list_extend(key, [value])
 
 
@@ -177,14 +184,14 @@ def list_appendleft(key: bytes, value: bytes) -> Call[None]:
 
 
 def list_extend(key: bytes, values: Iterable[bytes]) -> Call[None]:
-    """Add values behind the last element, in one step."""
+    """Add values after the last element, atomically."""
     return _pushed(key, b"RPUSH", values)
 
 
 def list_extendleft(key: bytes, values: Iterable[bytes]) -> Call[None]:
-    """Add values before the first element, one after the other: the last comes first.
+    """Add values before the first element, one by one, so the last value ends up first.
 
-    As collections.deque does.
+    This is what collections.deque does.
     """
     return _pushed(key, b"LPUSH", values)
 
@@ -195,9 +202,10 @@ def _pushed(key: bytes, name: bytes, values: Iterable[bytes]) -> Call[None]:
 
 
 def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[bytes | Any]:
-    """Take the last element, or with 0 the first; `default`, or NoElement, where there is none.
+    """Remove and return the last element; with index 0, the first.
 
-    Raises InvalidArgument: another index.
+    If the list is empty, return `default`, or raise NoElement if no default is given. Raises
+    InvalidArgument for any other index.
     """
     if int(_whole(index, "index")) not in (0, -1):
         raise InvalidArgument("a list gives elements at its ends alone: pop(), pop(0)")
@@ -207,12 +215,18 @@ def list_pop(key: bytes, index: int = -1, *, default: Any = MISSING) -> Call[byt
 
 
 def list_popleft(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
-    """Take the first element; `default`, or NoElement, where there is none."""
+    """Remove and return the first element.
+
+    If the list is empty, return `default`, or raise NoElement if no default is given.
+    """
     return _changes(key, [b"LPOP", key], lambda reply: _element(reply, default))
 
 
 def list_get(key: bytes, index: int, default: Any = MISSING) -> Call[bytes | Any]:
-    """The element at `index`, below 0 from the end; `default`, or NoElement, where none is."""
+    """Return the element at `index`; a negative index counts from the end.
+
+    If there is none, return `default`, or raise NoElement if no default is given.
+    """
     command = [b"LINDEX", key, _whole(index, "index")]
     return _asks(key, command, lambda reply: _element(reply, default))
 
@@ -231,7 +245,7 @@ def list_put(key: bytes, index: int, value: bytes) -> Call[None]:
 
 
 def list_range(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[list[bytes]]:
-    """The elements [start, stop), as a slice of a Python list has them."""
+    """Return the elements [start, stop), as a slice of a Python list would."""
     ends = _ends(start, stop)
     return _asks(key, [b"LRANGE", key, *ends], _strings) if ends else _nothing([])
 
@@ -247,7 +261,10 @@ def list_clear(key: bytes) -> Call[None]:
 
 
 def list_remove(key: bytes, value: bytes) -> Call[None]:
-    """Remove the first element that is equal. Raises InvalidArgument, a ValueError: none is."""
+    """Remove the first element equal to `value`.
+
+    Raises InvalidArgument (a ValueError) if there is none.
+    """
 
     def read(reply: Reply) -> None:
         if not _yes(reply):
@@ -257,7 +274,10 @@ def list_remove(key: bytes, value: bytes) -> Call[None]:
 
 
 def list_index(key: bytes, value: bytes) -> Call[int]:
-    """Where the first equal element is. Raises InvalidArgument, a ValueError: nowhere."""
+    """Return the index of the first element equal to `value`.
+
+    Raises InvalidArgument (a ValueError) if there is none.
+    """
 
     def read(reply: Reply) -> int:
         if reply is None:
@@ -268,23 +288,23 @@ def list_index(key: bytes, value: bytes) -> Call[int]:
 
 
 def list_occurrences(key: bytes, value: bytes) -> Call[int]:
-    """How many elements are equal to `value`."""
+    """Return how many elements are equal to `value`."""
     command = [b"LPOS", key, to_bytes(value, "value"), b"COUNT", b"0"]
     return _asks(key, command, lambda reply: len(_list(reply)))
 
 
 def list_contains(key: bytes, value: bytes) -> Call[bool]:
-    """Whether an element is equal to `value`."""
+    """Return whether an element is equal to `value`."""
     return _asks(key, [b"LPOS", key, to_bytes(value, "value")], lambda reply: reply is not None)
 
 
 def list_count(key: bytes) -> Call[int]:
-    """How many elements there are."""
+    """Return the number of elements."""
     return _asks(key, [b"LLEN", key], _int)
 
 
 def list_copy(key: bytes) -> Call[list[bytes]]:
-    """All elements at one moment, as a list."""
+    """Return all elements as a list, read atomically."""
     return list_range(key)
 
 
@@ -292,17 +312,17 @@ def list_copy(key: bytes) -> Call[list[bytes]]:
 
 
 def set_add(key: bytes, member: bytes) -> Call[bool]:
-    """Add a member; returns whether it is new."""
+    """Add a member; return whether it is new."""
     return _changes(key, [b"SADD", key, _member(member)], _yes)
 
 
 def set_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
-    """Add members in one step; returns how many are new."""
+    """Add members atomically; return how many of them are new."""
     return _many(key, b"SADD", [_member(member) for member in members])
 
 
 def set_discard(key: bytes, member: bytes) -> Call[bool]:
-    """Remove a member; returns whether it was there."""
+    """Remove a member; return whether it was in the set."""
     return _changes(key, [b"SREM", key, _member(member)], _yes)
 
 
@@ -318,12 +338,15 @@ def set_remove(key: bytes, member: bytes) -> Call[None]:
 
 
 def set_difference_update(key: bytes, members: Iterable[bytes]) -> Call[int]:
-    """Remove members in one step; returns how many there were."""
+    """Remove members atomically; return how many of them were in the set."""
     return _many(key, b"SREM", [_member(member) for member in members])
 
 
 def set_pop(key: bytes, default: Any = MISSING) -> Call[bytes | Any]:
-    """Take a member at random; `default`, or NotFound, where there is none."""
+    """Remove and return a random member.
+
+    If the set is empty, return `default`, or raise NotFound if no default is given.
+    """
     return _changes(key, [b"SPOP", key], lambda r: _popped(_or(None, bytes, r), None, default))
 
 
@@ -333,17 +356,17 @@ def set_clear(key: bytes) -> Call[None]:
 
 
 def set_contains(key: bytes, member: bytes) -> Call[bool]:
-    """Whether it is a member."""
+    """Return whether `member` is in the set."""
     return _asks(key, [b"SISMEMBER", key, _member(member)], _yes)
 
 
 def set_count(key: bytes) -> Call[int]:
-    """How many members there are."""
+    """Return the number of members."""
     return _asks(key, [b"SCARD", key], _int)
 
 
 def set_copy(key: bytes) -> Call[set[bytes]]:
-    """All members at one moment, as a set."""
+    """Return all members as a set, read atomically."""
     return _asks(key, [b"SMEMBERS", key], lambda r: set(_strings(list(_of(SetReply, r).items))))
 
 
@@ -351,12 +374,12 @@ def set_copy(key: bytes) -> Call[set[bytes]]:
 
 
 def sorted_get(key: bytes, member: bytes, default: Any = None) -> Call[float | Any]:
-    """The score of `member`, or `default` where it is none."""
+    """Return the score of `member`, or `default` if it is missing."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda r: _or(default, float, r))
 
 
 def sorted_get_many(key: bytes, members: Iterable[bytes]) -> Call[list[float | None]]:
-    """The scores of `members` at one moment, in their order, None for missing ones."""
+    """Return the scores of `members` in order, read atomically; None for missing ones."""
     wanted = [_member(member) for member in members]
     if not wanted:
         return _nothing([])
@@ -364,12 +387,12 @@ def sorted_get_many(key: bytes, members: Iterable[bytes]) -> Call[list[float | N
 
 
 def sorted_put(key: bytes, member: bytes, score: float) -> Call[None]:
-    """Give `member` a score, whether it is there or not."""
+    """Set the score of `member`, adding the member if it is missing."""
     return sorted_update(key, [(member, score)])
 
 
 def sorted_update(key: bytes, items: Scores) -> Call[None]:
-    """Give many members their scores, in one step. items: a mapping, or pairs."""
+    """Set the scores of many members atomically. items: a mapping, or pairs."""
     command = [b"ZADD", key]
     for member, score in _pairs(items):
         command += (_score(score), _member(member))
@@ -377,12 +400,15 @@ def sorted_update(key: bytes, items: Scores) -> Call[None]:
 
 
 def sorted_delete(key: bytes, member: bytes) -> Call[bool]:
-    """Remove `member`; returns whether it was there."""
+    """Remove `member`; return whether it was in the set."""
     return _changes(key, [b"ZREM", key, _member(member)], _yes)
 
 
 def sorted_pop(key: bytes, member: bytes, default: Any = MISSING) -> Call[float | Any]:
-    """Remove `member` and return its score; `default`, or NotFound, where missing."""
+    """Remove `member` and return its score.
+
+    If it is missing, return `default`, or raise NotFound if no default is given.
+    """
     member = _member(member)
 
     def read(replies: list[Reply]) -> Any:
@@ -392,33 +418,42 @@ def sorted_pop(key: bytes, member: bytes, default: Any = MISSING) -> Call[float 
 
 
 def sorted_setdefault(key: bytes, member: bytes, default: float = 0.0) -> Call[float]:
-    """The score of `member`, which gets `default` first where it is missing; in one step."""
+    """Add `member` with the score `default` if it is missing, atomically; return its score."""
     member = _member(member)
     commands = [(b"ZADD", key, b"NX", _score(default), member), (b"ZSCORE", key, member)]
     return Call(commands, lambda replies: _of(float, replies[1]), writes=True, key=key)
 
 
 def sorted_increment(key: bytes, member: bytes, by: float = 1.0) -> Call[float]:
-    """Add to the score of `member`, 0 where it is missing; returns the sum.
+    """Add `by` to the score of `member`; return the sum. A missing member counts as 0.
 
-    Raises InvalidArgument: the sum of two infinities is no number.
+    Raises InvalidArgument if the sum is not a number, as with opposite infinities.
     """
     command = [b"ZINCRBY", key, _score(by), _member(member)]
     return _changes(key, command, lambda reply: _of(float, reply))
 
 
 def sorted_popmin(key: bytes, default: Any = MISSING) -> Call[tuple[bytes, float] | Any]:
-    """Take the member with the least score, as (member, score); `default`, or NotFound."""
+    """Remove the member with the lowest score, and return (member, score).
+
+    If the set is empty, return `default`, or raise NotFound if no default is given.
+    """
     return _changes(key, [b"ZPOPMIN", key], lambda reply: _popped_pair(reply, default))
 
 
 def sorted_popmax(key: bytes, default: Any = MISSING) -> Call[tuple[bytes, float] | Any]:
-    """Take the member with the greatest score, as (member, score); `default`, or NotFound."""
+    """Remove the member with the highest score, and return (member, score).
+
+    If the set is empty, return `default`, or raise NotFound if no default is given.
+    """
     return _changes(key, [b"ZPOPMAX", key], lambda reply: _popped_pair(reply, default))
 
 
 def sorted_rank(key: bytes, member: bytes, reverse: bool = False) -> Call[int | None]:
-    """How many members are before `member`, None if it is none. reverse: how many behind."""
+    """Return how many members come before `member`; None if it is missing.
+
+    reverse: count those that come after it.
+    """
     name = b"ZREVRANK" if reverse else b"ZRANK"
     return _asks(key, [name, key, _member(member)], lambda r: None if r is None else _int(r))
 
@@ -426,9 +461,9 @@ def sorted_rank(key: bytes, member: bytes, reverse: bool = False) -> Call[int | 
 def sorted_by_rank(
     key: bytes, start: int | None = 0, stop: int | None = None, reverse: bool = False
 ) -> Call[list[tuple[bytes, float]]]:
-    """(member, score) of the ranks [start, stop), as a slice has them; the least score first.
+    """Return (member, score) for the ranks [start, stop), as in a slice; lowest score first.
 
-    reverse: the greatest score first, and ranks count from there.
+    reverse: highest score first, with ranks counted from there.
     """
     ends = _ends(start, stop)
     if ends is None:
@@ -444,7 +479,7 @@ def sorted_by_score(
     reverse: bool = False,
     limit: int | None = None,
 ) -> Call[list[tuple[bytes, float]]]:
-    """(member, score) with start <= score < stop, None for no bound, the least score first."""
+    """Return (member, score) for start <= score < stop, lowest score first. None: no bound."""
     low, high = _bounds(start, stop)
     command = [b"ZRANGE", key, low, high, b"BYSCORE"]
     if reverse:
@@ -457,7 +492,7 @@ def sorted_by_score(
 
 
 def sorted_remove_by_rank(key: bytes, start: int | None = 0, stop: int | None = None) -> Call[int]:
-    """Remove the members of the ranks [start, stop); returns how many there were."""
+    """Remove the members with the ranks [start, stop); return how many were removed."""
     ends = _ends(start, stop)
     return _changes(key, [b"ZREMRANGEBYRANK", key, *ends], _int) if ends else _nothing(0)
 
@@ -465,7 +500,7 @@ def sorted_remove_by_rank(key: bytes, start: int | None = 0, stop: int | None = 
 def sorted_remove_by_score(
     key: bytes, start: float | None = None, stop: float | None = None
 ) -> Call[int]:
-    """Remove the members with start <= score < stop; returns how many there were."""
+    """Remove the members with start <= score < stop; return how many were removed."""
     return _changes(key, [b"ZREMRANGEBYSCORE", key, *_bounds(start, stop)], _int)
 
 
@@ -475,17 +510,17 @@ def sorted_clear(key: bytes) -> Call[None]:
 
 
 def sorted_contains(key: bytes, member: bytes) -> Call[bool]:
-    """Whether it is a member."""
+    """Return whether `member` is in the set."""
     return _asks(key, [b"ZSCORE", key, _member(member)], lambda reply: reply is not None)
 
 
 def sorted_count(key: bytes) -> Call[int]:
-    """How many members there are."""
+    """Return the number of members."""
     return _asks(key, [b"ZCARD", key], _int)
 
 
 def sorted_copy(key: bytes) -> Call[dict[bytes, float]]:
-    """All members with their scores, at one moment, as a dict; the least score first."""
+    """Return all members and their scores as a dict, read atomically; lowest score first."""
     return _asks(key, [b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"], lambda r: dict(_members(r)))
 
 
@@ -505,7 +540,7 @@ def _many(key: bytes, name: bytes, items: list[bytes]) -> Call[int]:
 
 
 def _nothing(value: T) -> Call[T]:
-    """There is nothing to ask."""
+    """Return a call without commands, whose value is known already."""
     return Call([], lambda replies: value)
 
 
@@ -517,7 +552,7 @@ def _field(given: object) -> bytes:
 
 
 def _one(field: bytes) -> tuple[bytes, bytes, bytes]:
-    """A field, as the commands on deadlines name it."""
+    """Return the arguments that name one field in HPEXPIRE and similar commands."""
     return b"FIELDS", b"1", _field(field)
 
 
@@ -549,7 +584,7 @@ def _score(number: object) -> bytes:
 
 
 def _bounds(start: float | None, stop: float | None) -> tuple[bytes, bytes]:
-    """start <= score < stop, as commands have it."""
+    """Convert start <= score < stop to the commands' min and max."""
     return (
         b"-inf" if start is None else _score(start),
         b"+inf" if stop is None else b"(" + _score(stop),
@@ -557,7 +592,7 @@ def _bounds(start: float | None, stop: float | None) -> tuple[bytes, bytes]:
 
 
 def _ends(start: int | None, stop: int | None) -> tuple[bytes, bytes] | None:
-    """[start, stop) as the first and last index that commands take; None: it is empty."""
+    """Convert [start, stop) to the commands' inclusive indexes; None if stop is 0."""
     if stop == 0:
         return None
     first = max(-_FAR, min(start or 0, _FAR))
@@ -569,7 +604,7 @@ def _ends(start: int | None, stop: int | None) -> tuple[bytes, bytes] | None:
 
 
 def _value(reply: Reply) -> Reply:
-    """A reply that is no refusal. Raises InvalidArgument, ServerError."""
+    """Return a reply, unless it is an error. Raises InvalidArgument, ServerError."""
     if isinstance(reply, ErrorReply):
         if reply.text in _NO_SUM:
             raise InvalidArgument(reply.text.removeprefix("ERR "))
@@ -588,7 +623,7 @@ def _int(reply: Reply) -> int:
 
 
 def _first(reply: Reply) -> int:
-    """The reply about the only field that was named."""
+    """Read the reply for the one field that the command named."""
     return _int(next(iter(_list(reply)), None))
 
 
@@ -601,7 +636,7 @@ def _strings(reply: Reply) -> list[bytes]:
 
 
 def _done(reply: Reply) -> None:
-    """Whatever it says, it is done."""
+    """Ignore the reply: any reply but an error means success."""
 
 
 def _yes(reply: Reply) -> bool:
@@ -613,7 +648,7 @@ def _or(default: Any, kind: type, reply: Reply) -> Any:
 
 
 def _members(reply: Reply) -> list[tuple[bytes, float]]:
-    """Members with their scores."""
+    """Read a list of members with their scores."""
     return [_member_with_score(pair) for pair in _list(reply)]
 
 
@@ -624,7 +659,7 @@ def _member_with_score(pair: Any) -> tuple[bytes, float]:
 
 
 def _popped(reply: Any, name: bytes | None, default: Any) -> Any:
-    """A reply that is there; else `default`, or NotFound."""
+    """Return the reply; if it is None return `default`, or raise NotFound."""
     if reply is not None:
         return reply
     if default is MISSING:

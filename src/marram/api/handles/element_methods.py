@@ -59,11 +59,11 @@ class HashMethods(Keyed[Run]):
     __slots__ = ()
 
     def get(self, field: bytes, default: Any = None) -> bytes | Any:
-        """The value of `field`, or `default` where there is none."""
+        """Return the value of `field`, or `default` if it is missing."""
         return self._run(calls.hash_get(self.key, field, default))
 
     def get_many(self, fields: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `fields` at one moment, in their order, None for missing ones."""
+        """Return the values of `fields` in order, read atomically; None for missing ones."""
         return self._run(calls.hash_get_many(self.key, fields))
 
     def put(self, field: bytes, value: bytes) -> None:
@@ -71,49 +71,53 @@ class HashMethods(Keyed[Run]):
         self._run(calls.hash_put(self.key, field, value))
 
     def update(self, items: Items) -> None:
-        """Set many fields in one step. items: a mapping, or pairs."""
+        """Set many fields atomically. items: a mapping, or pairs."""
         self._run(calls.hash_update(self.key, items))
 
     def delete(self, field: bytes) -> bool:
-        """Remove `field`; returns whether it was there."""
+        """Delete `field`; return whether it existed."""
         return self._run(calls.hash_delete(self.key, field))
 
     def delete_many(self, fields: Iterable[bytes]) -> int:
-        """Remove fields in one step; returns how many there were."""
+        """Delete fields atomically; return how many of them existed."""
         return self._run(calls.hash_delete_many(self.key, fields))
 
     def pop(self, field: bytes, default: Any = MISSING) -> bytes | Any:
-        """Remove `field` and return its value; `default`, or NotFound, where missing."""
+        """Delete `field` and return its value.
+
+        If it is missing, return `default`, or raise NotFound if no default is given.
+        """
         return self._run(calls.hash_pop(self.key, field, default))
 
     def setdefault(self, field: bytes, default: bytes = b"") -> bytes:
-        """The value of `field`, which is set to `default` first if missing; in one step."""
+        """Set `field` to `default` if it is missing, atomically; return its value."""
         return self._run(calls.hash_setdefault(self.key, field, default))
 
     def increment(self, field: bytes, by: int = 1) -> int:
-        """Add to the integer that `field` holds as digits, 0 where it is missing; returns the sum.
+        """Add `by` to the integer that `field` stores as text; return the sum.
 
-        Raises InvalidArgument: it holds something else, or the sum has more than 64 bits.
+        A missing field counts as 0.
+        Raises InvalidArgument if the value is no integer, or the sum does not fit in 64 bits.
         """
         return self._run(calls.hash_increment(self.key, field, by))
 
     def expire(self, field: bytes, seconds: float) -> bool:
-        """Let `field` stop existing in `seconds`; returns whether it was there.
+        """Make `field` expire in `seconds`; return whether it exists.
 
-        Setting it anew drops that. More than a thousand years count as so many.
+        Setting the field again removes its time to live. The time is capped at a thousand years.
         """
         return self._run(calls.hash_expire(self.key, field, seconds))
 
     def persist(self, field: bytes) -> bool:
-        """Drop the deadline of `field`; returns whether it had one."""
+        """Remove the time to live of `field`; return whether it had one."""
         return self._run(calls.hash_persist(self.key, field))
 
     def ttl(self, field: bytes) -> float | None:
-        """Seconds until `field` stops existing, None if it has no deadline. Raises NotFound."""
+        """Return the seconds until `field` expires; None if it never does. Raises NotFound."""
         return self._run(calls.hash_ttl(self.key, field))
 
     def copy(self) -> dict[bytes, bytes]:
-        """All fields with their values, at one moment, as a dict."""
+        """Return all fields and their values as a dict, read atomically."""
         return self._run(calls.hash_copy(self.key))
 
 
@@ -123,11 +127,11 @@ class AsyncHashMethods(Keyed[AsyncRun]):
     __slots__ = ()
 
     async def get(self, field: bytes, default: Any = None) -> bytes | Any:
-        """The value of `field`, or `default` where there is none."""
+        """Return the value of `field`, or `default` if it is missing."""
         return await self._run(calls.hash_get(self.key, field, default))
 
     async def get_many(self, fields: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `fields` at one moment, in their order, None for missing ones."""
+        """Return the values of `fields` in order, read atomically; None for missing ones."""
         return await self._run(calls.hash_get_many(self.key, fields))
 
     async def put(self, field: bytes, value: bytes) -> None:
@@ -135,57 +139,61 @@ class AsyncHashMethods(Keyed[AsyncRun]):
         await self._run(calls.hash_put(self.key, field, value))
 
     async def update(self, items: Items) -> None:
-        """Set many fields in one step. items: a mapping, or pairs."""
+        """Set many fields atomically. items: a mapping, or pairs."""
         await self._run(calls.hash_update(self.key, items))
 
     async def delete(self, field: bytes) -> bool:
-        """Remove `field`; returns whether it was there."""
+        """Delete `field`; return whether it existed."""
         return await self._run(calls.hash_delete(self.key, field))
 
     async def delete_many(self, fields: Iterable[bytes]) -> int:
-        """Remove fields in one step; returns how many there were."""
+        """Delete fields atomically; return how many of them existed."""
         return await self._run(calls.hash_delete_many(self.key, fields))
 
     async def pop(self, field: bytes, default: Any = MISSING) -> bytes | Any:
-        """Remove `field` and return its value; `default`, or NotFound, where missing."""
+        """Delete `field` and return its value.
+
+        If it is missing, return `default`, or raise NotFound if no default is given.
+        """
         return await self._run(calls.hash_pop(self.key, field, default))
 
     async def setdefault(self, field: bytes, default: bytes = b"") -> bytes:
-        """The value of `field`, which is set to `default` first if missing; in one step."""
+        """Set `field` to `default` if it is missing, atomically; return its value."""
         return await self._run(calls.hash_setdefault(self.key, field, default))
 
     async def increment(self, field: bytes, by: int = 1) -> int:
-        """Add to the integer that `field` holds as digits, 0 where it is missing; returns the sum.
+        """Add `by` to the integer that `field` stores as text; return the sum.
 
-        Raises InvalidArgument: it holds something else, or the sum has more than 64 bits.
+        A missing field counts as 0.
+        Raises InvalidArgument if the value is no integer, or the sum does not fit in 64 bits.
         """
         return await self._run(calls.hash_increment(self.key, field, by))
 
     async def expire(self, field: bytes, seconds: float) -> bool:
-        """Let `field` stop existing in `seconds`; returns whether it was there.
+        """Make `field` expire in `seconds`; return whether it exists.
 
-        Setting it anew drops that. More than a thousand years count as so many.
+        Setting the field again removes its time to live. The time is capped at a thousand years.
         """
         return await self._run(calls.hash_expire(self.key, field, seconds))
 
     async def persist(self, field: bytes) -> bool:
-        """Drop the deadline of `field`; returns whether it had one."""
+        """Remove the time to live of `field`; return whether it had one."""
         return await self._run(calls.hash_persist(self.key, field))
 
     async def ttl(self, field: bytes) -> float | None:
-        """Seconds until `field` stops existing, None if it has no deadline. Raises NotFound."""
+        """Return the seconds until `field` expires; None if it never does. Raises NotFound."""
         return await self._run(calls.hash_ttl(self.key, field))
 
     async def contains(self, field: bytes) -> bool:
-        """Whether `field` is there."""
+        """Return whether `field` exists."""
         return await self._run(calls.hash_contains(self.key, field))
 
     async def count(self) -> int:
-        """How many fields there are."""
+        """Return the number of fields."""
         return await self._run(calls.hash_count(self.key))
 
     async def copy(self) -> dict[bytes, bytes]:
-        """All fields with their values, at one moment, as a dict."""
+        """Return all fields and their values as a dict, read atomically."""
         return await self._run(calls.hash_copy(self.key))
 
 
@@ -195,7 +203,7 @@ class ListMethods(Keyed[Run]):
     __slots__ = ()
 
     def append(self, value: bytes) -> None:
-        """Add `value` behind the last element."""
+        """Add `value` after the last element."""
         self._run(calls.list_append(self.key, value))
 
     def appendleft(self, value: bytes) -> None:
@@ -203,25 +211,29 @@ class ListMethods(Keyed[Run]):
         self._run(calls.list_appendleft(self.key, value))
 
     def extend(self, values: Iterable[bytes]) -> None:
-        """Add values behind the last element, in one step."""
+        """Add values after the last element, atomically."""
         self._run(calls.list_extend(self.key, values))
 
     def extendleft(self, values: Iterable[bytes]) -> None:
-        """Add values before the first element, one after the other: the last comes first.
+        """Add values before the first element, one by one, so the last value ends up first.
 
-        As collections.deque does.
+        This is what collections.deque does.
         """
         self._run(calls.list_extendleft(self.key, values))
 
     def pop(self, index: int = -1, *, default: Any = MISSING) -> bytes | Any:
-        """Take the last element, or with 0 the first; `default`, or NoElement, where there is none.
+        """Remove and return the last element; with index 0, the first.
 
-        Raises InvalidArgument: another index.
+        If the list is empty, return `default`, or raise NoElement if no default is given. Raises
+        InvalidArgument for any other index.
         """
         return self._run(calls.list_pop(self.key, index, default=default))
 
     def popleft(self, default: Any = MISSING) -> bytes | Any:
-        """Take the first element; `default`, or NoElement, where there is none."""
+        """Remove and return the first element.
+
+        If the list is empty, return `default`, or raise NoElement if no default is given.
+        """
         return self._run(calls.list_popleft(self.key, default))
 
     def trim(self, start: int | None = 0, stop: int | None = None) -> None:
@@ -233,15 +245,21 @@ class ListMethods(Keyed[Run]):
         self._run(calls.list_clear(self.key))
 
     def remove(self, value: bytes) -> None:
-        """Remove the first element that is equal. Raises InvalidArgument, a ValueError: none is."""
+        """Remove the first element equal to `value`.
+
+        Raises InvalidArgument (a ValueError) if there is none.
+        """
         self._run(calls.list_remove(self.key, value))
 
     def index(self, value: bytes) -> int:
-        """Where the first equal element is. Raises InvalidArgument, a ValueError: nowhere."""
+        """Return the index of the first element equal to `value`.
+
+        Raises InvalidArgument (a ValueError) if there is none.
+        """
         return self._run(calls.list_index(self.key, value))
 
     def copy(self) -> list[bytes]:
-        """All elements at one moment, as a list."""
+        """Return all elements as a list, read atomically."""
         return self._run(calls.list_copy(self.key))
 
 
@@ -251,7 +269,7 @@ class AsyncListMethods(Keyed[AsyncRun]):
     __slots__ = ()
 
     async def append(self, value: bytes) -> None:
-        """Add `value` behind the last element."""
+        """Add `value` after the last element."""
         await self._run(calls.list_append(self.key, value))
 
     async def appendleft(self, value: bytes) -> None:
@@ -259,29 +277,36 @@ class AsyncListMethods(Keyed[AsyncRun]):
         await self._run(calls.list_appendleft(self.key, value))
 
     async def extend(self, values: Iterable[bytes]) -> None:
-        """Add values behind the last element, in one step."""
+        """Add values after the last element, atomically."""
         await self._run(calls.list_extend(self.key, values))
 
     async def extendleft(self, values: Iterable[bytes]) -> None:
-        """Add values before the first element, one after the other: the last comes first.
+        """Add values before the first element, one by one, so the last value ends up first.
 
-        As collections.deque does.
+        This is what collections.deque does.
         """
         await self._run(calls.list_extendleft(self.key, values))
 
     async def pop(self, index: int = -1, *, default: Any = MISSING) -> bytes | Any:
-        """Take the last element, or with 0 the first; `default`, or NoElement, where there is none.
+        """Remove and return the last element; with index 0, the first.
 
-        Raises InvalidArgument: another index.
+        If the list is empty, return `default`, or raise NoElement if no default is given. Raises
+        InvalidArgument for any other index.
         """
         return await self._run(calls.list_pop(self.key, index, default=default))
 
     async def popleft(self, default: Any = MISSING) -> bytes | Any:
-        """Take the first element; `default`, or NoElement, where there is none."""
+        """Remove and return the first element.
+
+        If the list is empty, return `default`, or raise NoElement if no default is given.
+        """
         return await self._run(calls.list_popleft(self.key, default))
 
     async def get(self, index: int, default: Any = MISSING) -> bytes | Any:
-        """The element at `index`, below 0 from the end; `default`, or NoElement, where none is."""
+        """Return the element at `index`; a negative index counts from the end.
+
+        If there is none, return `default`, or raise NoElement if no default is given.
+        """
         return await self._run(calls.list_get(self.key, index, default))
 
     async def put(self, index: int, value: bytes) -> None:
@@ -289,7 +314,7 @@ class AsyncListMethods(Keyed[AsyncRun]):
         await self._run(calls.list_put(self.key, index, value))
 
     async def range(self, start: int | None = 0, stop: int | None = None) -> list[bytes]:
-        """The elements [start, stop), as a slice of a Python list has them."""
+        """Return the elements [start, stop), as a slice of a Python list would."""
         return await self._run(calls.list_range(self.key, start, stop))
 
     async def trim(self, start: int | None = 0, stop: int | None = None) -> None:
@@ -301,23 +326,29 @@ class AsyncListMethods(Keyed[AsyncRun]):
         await self._run(calls.list_clear(self.key))
 
     async def remove(self, value: bytes) -> None:
-        """Remove the first element that is equal. Raises InvalidArgument, a ValueError: none is."""
+        """Remove the first element equal to `value`.
+
+        Raises InvalidArgument (a ValueError) if there is none.
+        """
         await self._run(calls.list_remove(self.key, value))
 
     async def index(self, value: bytes) -> int:
-        """Where the first equal element is. Raises InvalidArgument, a ValueError: nowhere."""
+        """Return the index of the first element equal to `value`.
+
+        Raises InvalidArgument (a ValueError) if there is none.
+        """
         return await self._run(calls.list_index(self.key, value))
 
     async def contains(self, value: bytes) -> bool:
-        """Whether an element is equal to `value`."""
+        """Return whether an element is equal to `value`."""
         return await self._run(calls.list_contains(self.key, value))
 
     async def count(self) -> int:
-        """How many elements there are."""
+        """Return the number of elements."""
         return await self._run(calls.list_count(self.key))
 
     async def copy(self) -> list[bytes]:
-        """All elements at one moment, as a list."""
+        """Return all elements as a list, read atomically."""
         return await self._run(calls.list_copy(self.key))
 
 
@@ -327,15 +358,15 @@ class SetMethods(Keyed[Run]):
     __slots__ = ()
 
     def add(self, member: bytes) -> bool:
-        """Add a member; returns whether it is new."""
+        """Add a member; return whether it is new."""
         return self._run(calls.set_add(self.key, member))
 
     def update(self, members: Iterable[bytes]) -> int:
-        """Add members in one step; returns how many are new."""
+        """Add members atomically; return how many of them are new."""
         return self._run(calls.set_update(self.key, members))
 
     def discard(self, member: bytes) -> bool:
-        """Remove a member; returns whether it was there."""
+        """Remove a member; return whether it was in the set."""
         return self._run(calls.set_discard(self.key, member))
 
     def remove(self, member: bytes) -> None:
@@ -343,11 +374,14 @@ class SetMethods(Keyed[Run]):
         self._run(calls.set_remove(self.key, member))
 
     def difference_update(self, members: Iterable[bytes]) -> int:
-        """Remove members in one step; returns how many there were."""
+        """Remove members atomically; return how many of them were in the set."""
         return self._run(calls.set_difference_update(self.key, members))
 
     def pop(self, default: Any = MISSING) -> bytes | Any:
-        """Take a member at random; `default`, or NotFound, where there is none."""
+        """Remove and return a random member.
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
         return self._run(calls.set_pop(self.key, default))
 
     def clear(self) -> None:
@@ -355,7 +389,7 @@ class SetMethods(Keyed[Run]):
         self._run(calls.set_clear(self.key))
 
     def copy(self) -> set[bytes]:
-        """All members at one moment, as a set."""
+        """Return all members as a set, read atomically."""
         return self._run(calls.set_copy(self.key))
 
 
@@ -365,15 +399,15 @@ class AsyncSetMethods(Keyed[AsyncRun]):
     __slots__ = ()
 
     async def add(self, member: bytes) -> bool:
-        """Add a member; returns whether it is new."""
+        """Add a member; return whether it is new."""
         return await self._run(calls.set_add(self.key, member))
 
     async def update(self, members: Iterable[bytes]) -> int:
-        """Add members in one step; returns how many are new."""
+        """Add members atomically; return how many of them are new."""
         return await self._run(calls.set_update(self.key, members))
 
     async def discard(self, member: bytes) -> bool:
-        """Remove a member; returns whether it was there."""
+        """Remove a member; return whether it was in the set."""
         return await self._run(calls.set_discard(self.key, member))
 
     async def remove(self, member: bytes) -> None:
@@ -381,11 +415,14 @@ class AsyncSetMethods(Keyed[AsyncRun]):
         await self._run(calls.set_remove(self.key, member))
 
     async def difference_update(self, members: Iterable[bytes]) -> int:
-        """Remove members in one step; returns how many there were."""
+        """Remove members atomically; return how many of them were in the set."""
         return await self._run(calls.set_difference_update(self.key, members))
 
     async def pop(self, default: Any = MISSING) -> bytes | Any:
-        """Take a member at random; `default`, or NotFound, where there is none."""
+        """Remove and return a random member.
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
         return await self._run(calls.set_pop(self.key, default))
 
     async def clear(self) -> None:
@@ -393,15 +430,15 @@ class AsyncSetMethods(Keyed[AsyncRun]):
         await self._run(calls.set_clear(self.key))
 
     async def contains(self, member: bytes) -> bool:
-        """Whether it is a member."""
+        """Return whether `member` is in the set."""
         return await self._run(calls.set_contains(self.key, member))
 
     async def count(self) -> int:
-        """How many members there are."""
+        """Return the number of members."""
         return await self._run(calls.set_count(self.key))
 
     async def copy(self) -> set[bytes]:
-        """All members at one moment, as a set."""
+        """Return all members as a set, read atomically."""
         return await self._run(calls.set_copy(self.key))
 
 
@@ -411,58 +448,70 @@ class SortedSetMethods(Keyed[Run]):
     __slots__ = ()
 
     def get(self, member: bytes, default: Any = None) -> float | Any:
-        """The score of `member`, or `default` where it is none."""
+        """Return the score of `member`, or `default` if it is missing."""
         return self._run(calls.sorted_get(self.key, member, default))
 
     def get_many(self, members: Iterable[bytes]) -> list[float | None]:
-        """The scores of `members` at one moment, in their order, None for missing ones."""
+        """Return the scores of `members` in order, read atomically; None for missing ones."""
         return self._run(calls.sorted_get_many(self.key, members))
 
     def put(self, member: bytes, score: float) -> None:
-        """Give `member` a score, whether it is there or not."""
+        """Set the score of `member`, adding the member if it is missing."""
         self._run(calls.sorted_put(self.key, member, score))
 
     def update(self, items: Scores) -> None:
-        """Give many members their scores, in one step. items: a mapping, or pairs."""
+        """Set the scores of many members atomically. items: a mapping, or pairs."""
         self._run(calls.sorted_update(self.key, items))
 
     def delete(self, member: bytes) -> bool:
-        """Remove `member`; returns whether it was there."""
+        """Remove `member`; return whether it was in the set."""
         return self._run(calls.sorted_delete(self.key, member))
 
     def pop(self, member: bytes, default: Any = MISSING) -> float | Any:
-        """Remove `member` and return its score; `default`, or NotFound, where missing."""
+        """Remove `member` and return its score.
+
+        If it is missing, return `default`, or raise NotFound if no default is given.
+        """
         return self._run(calls.sorted_pop(self.key, member, default))
 
     def setdefault(self, member: bytes, default: float = 0.0) -> float:
-        """The score of `member`, which gets `default` first where it is missing; in one step."""
+        """Add `member` with the score `default` if it is missing, atomically; return its score."""
         return self._run(calls.sorted_setdefault(self.key, member, default))
 
     def increment(self, member: bytes, by: float = 1.0) -> float:
-        """Add to the score of `member`, 0 where it is missing; returns the sum.
+        """Add `by` to the score of `member`; return the sum. A missing member counts as 0.
 
-        Raises InvalidArgument: the sum of two infinities is no number.
+        Raises InvalidArgument if the sum is not a number, as with opposite infinities.
         """
         return self._run(calls.sorted_increment(self.key, member, by))
 
     def popmin(self, default: Any = MISSING) -> tuple[bytes, float] | Any:
-        """Take the member with the least score, as (member, score); `default`, or NotFound."""
+        """Remove the member with the lowest score, and return (member, score).
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
         return self._run(calls.sorted_popmin(self.key, default))
 
     def popmax(self, default: Any = MISSING) -> tuple[bytes, float] | Any:
-        """Take the member with the greatest score, as (member, score); `default`, or NotFound."""
+        """Remove the member with the highest score, and return (member, score).
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
         return self._run(calls.sorted_popmax(self.key, default))
 
     def rank(self, member: bytes, reverse: bool = False) -> int | None:
-        """How many members are before `member`, None if it is none. reverse: how many behind."""
+        """Return how many members come before `member`; None if it is missing.
+
+        reverse: count those that come after it.
+        """
         return self._run(calls.sorted_rank(self.key, member, reverse))
 
     def by_rank(
         self, start: int | None = 0, stop: int | None = None, reverse: bool = False
     ) -> list[tuple[bytes, float]]:
-        """(member, score) of the ranks [start, stop), as a slice has them; the least score first.
+        """Return (member, score) for the ranks [start, stop), as in a slice; lowest score first.
 
-        reverse: the greatest score first, and ranks count from there.
+        reverse: highest score first, with ranks counted from there.
         """
         return self._run(calls.sorted_by_rank(self.key, start, stop, reverse))
 
@@ -473,15 +522,15 @@ class SortedSetMethods(Keyed[Run]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> list[tuple[bytes, float]]:
-        """(member, score) with start <= score < stop, None for no bound, the least score first."""
+        """Return (member, score) for start <= score < stop, lowest score first. None: no bound."""
         return self._run(calls.sorted_by_score(self.key, start, stop, reverse, limit))
 
     def remove_by_rank(self, start: int | None = 0, stop: int | None = None) -> int:
-        """Remove the members of the ranks [start, stop); returns how many there were."""
+        """Remove the members with the ranks [start, stop); return how many were removed."""
         return self._run(calls.sorted_remove_by_rank(self.key, start, stop))
 
     def remove_by_score(self, start: float | None = None, stop: float | None = None) -> int:
-        """Remove the members with start <= score < stop; returns how many there were."""
+        """Remove the members with start <= score < stop; return how many were removed."""
         return self._run(calls.sorted_remove_by_score(self.key, start, stop))
 
     def clear(self) -> None:
@@ -489,7 +538,7 @@ class SortedSetMethods(Keyed[Run]):
         self._run(calls.sorted_clear(self.key))
 
     def copy(self) -> dict[bytes, float]:
-        """All members with their scores, at one moment, as a dict; the least score first."""
+        """Return all members and their scores as a dict, read atomically; lowest score first."""
         return self._run(calls.sorted_copy(self.key))
 
 
@@ -499,58 +548,70 @@ class AsyncSortedSetMethods(Keyed[AsyncRun]):
     __slots__ = ()
 
     async def get(self, member: bytes, default: Any = None) -> float | Any:
-        """The score of `member`, or `default` where it is none."""
+        """Return the score of `member`, or `default` if it is missing."""
         return await self._run(calls.sorted_get(self.key, member, default))
 
     async def get_many(self, members: Iterable[bytes]) -> list[float | None]:
-        """The scores of `members` at one moment, in their order, None for missing ones."""
+        """Return the scores of `members` in order, read atomically; None for missing ones."""
         return await self._run(calls.sorted_get_many(self.key, members))
 
     async def put(self, member: bytes, score: float) -> None:
-        """Give `member` a score, whether it is there or not."""
+        """Set the score of `member`, adding the member if it is missing."""
         await self._run(calls.sorted_put(self.key, member, score))
 
     async def update(self, items: Scores) -> None:
-        """Give many members their scores, in one step. items: a mapping, or pairs."""
+        """Set the scores of many members atomically. items: a mapping, or pairs."""
         await self._run(calls.sorted_update(self.key, items))
 
     async def delete(self, member: bytes) -> bool:
-        """Remove `member`; returns whether it was there."""
+        """Remove `member`; return whether it was in the set."""
         return await self._run(calls.sorted_delete(self.key, member))
 
     async def pop(self, member: bytes, default: Any = MISSING) -> float | Any:
-        """Remove `member` and return its score; `default`, or NotFound, where missing."""
+        """Remove `member` and return its score.
+
+        If it is missing, return `default`, or raise NotFound if no default is given.
+        """
         return await self._run(calls.sorted_pop(self.key, member, default))
 
     async def setdefault(self, member: bytes, default: float = 0.0) -> float:
-        """The score of `member`, which gets `default` first where it is missing; in one step."""
+        """Add `member` with the score `default` if it is missing, atomically; return its score."""
         return await self._run(calls.sorted_setdefault(self.key, member, default))
 
     async def increment(self, member: bytes, by: float = 1.0) -> float:
-        """Add to the score of `member`, 0 where it is missing; returns the sum.
+        """Add `by` to the score of `member`; return the sum. A missing member counts as 0.
 
-        Raises InvalidArgument: the sum of two infinities is no number.
+        Raises InvalidArgument if the sum is not a number, as with opposite infinities.
         """
         return await self._run(calls.sorted_increment(self.key, member, by))
 
     async def popmin(self, default: Any = MISSING) -> tuple[bytes, float] | Any:
-        """Take the member with the least score, as (member, score); `default`, or NotFound."""
+        """Remove the member with the lowest score, and return (member, score).
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
         return await self._run(calls.sorted_popmin(self.key, default))
 
     async def popmax(self, default: Any = MISSING) -> tuple[bytes, float] | Any:
-        """Take the member with the greatest score, as (member, score); `default`, or NotFound."""
+        """Remove the member with the highest score, and return (member, score).
+
+        If the set is empty, return `default`, or raise NotFound if no default is given.
+        """
         return await self._run(calls.sorted_popmax(self.key, default))
 
     async def rank(self, member: bytes, reverse: bool = False) -> int | None:
-        """How many members are before `member`, None if it is none. reverse: how many behind."""
+        """Return how many members come before `member`; None if it is missing.
+
+        reverse: count those that come after it.
+        """
         return await self._run(calls.sorted_rank(self.key, member, reverse))
 
     async def by_rank(
         self, start: int | None = 0, stop: int | None = None, reverse: bool = False
     ) -> list[tuple[bytes, float]]:
-        """(member, score) of the ranks [start, stop), as a slice has them; the least score first.
+        """Return (member, score) for the ranks [start, stop), as in a slice; lowest score first.
 
-        reverse: the greatest score first, and ranks count from there.
+        reverse: highest score first, with ranks counted from there.
         """
         return await self._run(calls.sorted_by_rank(self.key, start, stop, reverse))
 
@@ -561,15 +622,15 @@ class AsyncSortedSetMethods(Keyed[AsyncRun]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> list[tuple[bytes, float]]:
-        """(member, score) with start <= score < stop, None for no bound, the least score first."""
+        """Return (member, score) for start <= score < stop, lowest score first. None: no bound."""
         return await self._run(calls.sorted_by_score(self.key, start, stop, reverse, limit))
 
     async def remove_by_rank(self, start: int | None = 0, stop: int | None = None) -> int:
-        """Remove the members of the ranks [start, stop); returns how many there were."""
+        """Remove the members with the ranks [start, stop); return how many were removed."""
         return await self._run(calls.sorted_remove_by_rank(self.key, start, stop))
 
     async def remove_by_score(self, start: float | None = None, stop: float | None = None) -> int:
-        """Remove the members with start <= score < stop; returns how many there were."""
+        """Remove the members with start <= score < stop; return how many were removed."""
         return await self._run(calls.sorted_remove_by_score(self.key, start, stop))
 
     async def clear(self) -> None:
@@ -577,13 +638,13 @@ class AsyncSortedSetMethods(Keyed[AsyncRun]):
         await self._run(calls.sorted_clear(self.key))
 
     async def contains(self, member: bytes) -> bool:
-        """Whether it is a member."""
+        """Return whether `member` is in the set."""
         return await self._run(calls.sorted_contains(self.key, member))
 
     async def count(self) -> int:
-        """How many members there are."""
+        """Return the number of members."""
         return await self._run(calls.sorted_count(self.key))
 
     async def copy(self) -> dict[bytes, float]:
-        """All members with their scores, at one moment, as a dict; the least score first."""
+        """Return all members and their scores as a dict, read atomically; lowest score first."""
         return await self._run(calls.sorted_copy(self.key))

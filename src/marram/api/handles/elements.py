@@ -1,15 +1,16 @@
-"""db.hash(key), db.list(key), db.set(key), db.sorted_set(key): Python's protocols over them.
+"""Hash, List, Set and SortedSet: Python's container protocols over the collections in a store.
 
-Owns what Python's protocols ask of them. All other methods are in element_methods.py, which is made
-from what they ask (element_calls.py). Who answers that is the face's: the store in this process
-(handlers.py), or a server (client/elements.py).
+db.hash(key) and the like return these objects. They keep no data: each method runs a call
+(element_calls.py), either in this process (embedded/handlers.py) or on a server
+(client/elements.py).
 
-N1  a collection is not made and not removed: the first element makes it, the last one takes it
-    along. Looking at a key that is not there shows an empty one.
-N2  each method is one step, and shows one moment. But a list is iterated in pieces, and what is
-    written meanwhile may be seen; and clear() of a hash looks first, then removes.
+* The key is created with the first element and deleted with the last. A missing key looks like an
+  empty collection.
+* Each method is atomic, with two exceptions. Iterating over a list fetches it in pieces, and may
+  see concurrent writes. Hash.clear() first reads the fields, and then deletes them.
 
-Threading: by any thread, as the handle that they came from.
+Not here: the other methods, which are generated (element_methods.py).
+Threading: any thread, as the handle that they came from.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ from marram.api.handles.element_methods import (
 from marram.errors import NotFound
 
 PIECE: Final = 1000
-"""Elements of a list that iterating it fetches at once."""
+"""How many elements are fetched at once when iterating over a list."""
 
 
-class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # update() has no names
-    """Fields with their values, in the order in which they came."""
+class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # update() has no kwargs
+    """A mapping of fields to values, in insertion order."""
 
     __slots__ = ()
 
@@ -67,33 +68,36 @@ class Hash(HashMethods, MutableMapping[bytes, bytes]):  # type: ignore[misc]  # 
         return iter(self._run(calls.hash_fields(self.key)))
 
     def items(self) -> ItemsView[bytes, bytes]:
-        """The fields with their values, of one moment."""
+        """Return the fields with their values, read atomically."""
         return self.copy().items()
 
     def values(self) -> ValuesView[bytes]:
-        """The values, of one moment."""
+        """Return the values, read atomically."""
         return self.copy().values()
 
     def popitem(self) -> tuple[bytes, bytes]:
-        """Take a field at random, with its value. Raises NotFound where there is none."""
+        """Delete a random field, and return it with its value.
+
+        Raises NotFound if the hash is empty.
+        """
         while (field := self._run(calls.hash_any(self.key))) is not None:
             value = self.pop(field, None)
-            if value is not None:  # else somebody was faster
+            if value is not None:  # else another writer deleted it first
                 return field, value
         raise NotFound("there is nothing")
 
     def clear(self) -> None:
-        """Remove the fields that are there; one that is set meanwhile may stay."""
+        """Delete all present fields. A field that is added meanwhile may remain."""
         self.delete_many(self)
 
 
-class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() is of the whole
-    """Elements in order. It grows and shrinks at both ends; those between can be replaced."""
+class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() takes no range
+    """A sequence that grows and shrinks at both ends. Elements in between can be replaced."""
 
     __slots__ = ()
 
     def count(self, value: bytes) -> int:
-        """How many elements are equal to `value`."""
+        """Return how many elements are equal to `value`."""
         return self._run(calls.list_occurrences(self.key, value))
 
     @overload
@@ -117,27 +121,27 @@ class List(ListMethods, Sequence[bytes]):  # type: ignore[misc]  # index() is of
         return self._run(calls.list_count(self.key))
 
     def __iter__(self) -> Iterator[bytes]:
-        """From the first element on, fetched in pieces (N2)."""
+        """Iterate from the first element, in pieces; concurrent writes may be seen."""
         start = 0
         while found := self[start : start + PIECE]:
             yield from found
             start += len(found)
 
     def __reversed__(self) -> Iterator[bytes]:
-        """From the last element on, fetched in pieces (N2)."""
+        """Iterate from the last element, in pieces; concurrent writes may be seen."""
         stop = len(self)
         while stop > 0:
             yield from reversed(self[max(0, stop - PIECE) : stop])
             stop -= PIECE
 
 
-class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() tells what it did
-    """Members without an order. Operators give a Python set of one moment."""
+class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() returns a bool
+    """An unordered set. Operators such as & and | work on a copy, and return a Python set."""
 
     __slots__ = ()
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
-        """Whether no member is in `other`."""
+        """Return whether no member is in `other`."""
         return self.copy().isdisjoint(other)
 
     def __contains__(self, member: object) -> bool:
@@ -157,7 +161,7 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() tells w
         self.difference_update(members)
         return self
 
-    # Operators work on a copy of each: not by a question for each member.
+    # Operators copy both sets, instead of making one call for each member.
 
     def __and__(self, other: Any) -> Any:
         return self._operated(operator.and_, other)
@@ -206,8 +210,8 @@ class Set(SetMethods, MutableSet[bytes]):  # type: ignore[misc]  # add() tells w
         return operate(self.copy(), other.copy() if isinstance(other, Set) else set(other))
 
 
-class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore[misc]  # likewise
-    """Members with their scores, the least score first; those with equal scores by their bytes."""
+class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore[misc]  # as Hash
+    """A mapping of members to scores, lowest score first. Equal scores are ordered by member."""
 
     __slots__ = ()
 
@@ -230,15 +234,15 @@ class SortedSet(SortedSetMethods, MutableMapping[bytes, float]):  # type: ignore
         return iter(self.copy())
 
     def items(self) -> ItemsView[bytes, float]:
-        """The members with their scores, of one moment."""
+        """Return the members with their scores, read atomically."""
         return self.copy().items()
 
     def values(self) -> ValuesView[float]:
-        """The scores, of one moment."""
+        """Return the scores, read atomically."""
         return self.copy().values()
 
     def popitem(self) -> tuple[bytes, float]:
-        """popmin()."""
+        """Same as popmin()."""
         return cast("tuple[bytes, float]", self.popmin())
 
 
@@ -249,26 +253,29 @@ def _there(found: Any, name: bytes) -> Any:
 
 
 class Elements:
-    """The methods of a handle that give its collections."""
+    """The methods of a handle that return its collections."""
 
     __slots__ = ()
 
     def _runs(self, key: bytes) -> tuple[Run, bytes]:
-        """What runs calls, and the key if it is one. Raises InvalidType, InvalidArgument."""
-        raise AssertionError("every face has its own")
+        """Return the function that runs calls, and the checked key.
+
+        Raises InvalidType, InvalidArgument.
+        """
+        raise AssertionError("each kind of handle implements this")
 
     def hash(self, key: bytes) -> Hash:
-        """The hash at `key`, a MutableMapping of fields to values; empty where there is none."""
+        """Return the hash at `key`, a MutableMapping; it is empty if the key is missing."""
         return Hash(*self._runs(key))
 
     def list(self, key: bytes) -> List:
-        """The list at `key`, a Sequence that grows at both ends; empty where there is none."""
+        """Return the list at `key`, a Sequence that grows at both ends; empty if missing."""
         return List(*self._runs(key))
 
     def set(self, key: bytes) -> Set:
-        """The set at `key`, a MutableSet; empty where there is none."""
+        """Return the set at `key`: a MutableSet, empty if the key is missing."""
         return Set(*self._runs(key))
 
     def sorted_set(self, key: bytes) -> SortedSet:
-        """The sorted set at `key`, a MutableMapping of members to scores, in their order."""
+        """Return the sorted set at `key`, a MutableMapping of members to scores."""
         return SortedSet(*self._runs(key))

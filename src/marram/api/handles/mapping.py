@@ -1,8 +1,9 @@
-"""db[key], `key in db` and their like, by the methods of the same object.
+"""Python's mapping protocol for blocking handles, snapshots and transactions.
 
-Owns Python's protocols for handles of threads, and for what they hand out; not one read or write.
+These mixins implement db[key], `key in db` and so on with the object's own get(), put(), delete()
+and scan(). They never touch a store themselves.
 
-Threading: as the class that it is mixed into.
+Threading: as the class that they are mixed into.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class _PutsMany(Protocol):
 
 
 class Readable:
-    """view[key] and `key in view`, by get()."""
+    """view[key] and `key in view`, through get()."""
 
     __slots__ = ()
 
@@ -57,7 +58,7 @@ class Readable:
 
 
 class Ordered(Readable):
-    """The keys, by scan()."""
+    """Adds iteration over the keys in order, through scan()."""
 
     __slots__ = ()
 
@@ -66,7 +67,7 @@ class Ordered(Readable):
 
 
 class Writable(Readable):
-    """view[key] = value and `del view[key]`, by put() and delete()."""
+    """Adds view[key] = value and `del view[key]`, through put() and delete()."""
 
     __slots__ = ()
 
@@ -80,7 +81,7 @@ class Writable(Readable):
 
 
 class WholeStore(Ordered, MutableMapping[bytes, bytes]):
-    """A store as a mapping. It is equal to itself alone, and true also where it is empty."""
+    """A store as a MutableMapping. Unlike a dict, it equals only itself, and is always true."""
 
     __slots__ = ()
 
@@ -92,15 +93,15 @@ class WholeStore(Ordered, MutableMapping[bytes, bytes]):
             raise NotFound(repr(key))
 
     def __reversed__(self: _Scans) -> Iterator[bytes]:
-        """The keys in descending order."""
+        """Iterate over the keys in descending order."""
         return (key for key, _ in self.scan(reverse=True))
 
     def items(self) -> ScannedItems[bytes, bytes]:
-        """The pairs in key order, of the moment when iterating them begins."""
+        """Return a view of the pairs in key order. Each iteration is point-in-time consistent."""
         return ScannedItems(self)
 
     def values(self) -> ScannedValues[bytes]:
-        """The values in the order of their keys, likewise."""
+        """Return a view of the values in key order. Each iteration is point-in-time consistent."""
         return ScannedValues(self)
 
     def __bool__(self) -> bool:
@@ -112,7 +113,7 @@ class WholeStore(Ordered, MutableMapping[bytes, bytes]):
     __hash__ = object.__hash__
 
     def update(self: _PutsMany, *args: Any, **kwargs: bytes) -> None:
-        """put_many(); keyword arguments cannot name bytes and are refused."""
+        """Set many keys with put_many(). Keyword arguments are refused, because keys are bytes."""
         if kwargs:
             raise InvalidArgument("keys are bytes; pass a mapping or pairs")
         if args:

@@ -1,14 +1,13 @@
-"""What the asyncio API hands out before anything is awaited, and rows that come in chunks.
+"""Two small kinds of objects that the embedded and the remote asyncio handles both return.
 
-Owns two small shapes that the local and the remote classes share:
+    Opening     `await opening` and `async with opening` both give the object that is opened
+    Rows        `async for key, value in rows`, fetched one chunk at a time
 
-    Opening     `await opening` and `async with opening` both give the thing that is being opened
-    Rows        `async for key, value in rows`, fetched a chunk at a time
+The iterators are classes and not asynchronous generators. So a scan that is abandoned half-way
+releases its snapshot as soon as the last reference to it is dropped; a generator would keep it
+until the event loop finalizes it.
 
-Q1  Rows abandoned half-way let go of what they pin as soon as they are no longer referred to; an
-    async generator would keep it until the event loop gets round to it.
-
-Threading: on the loop that made them.
+Threading: on the loop that created them.
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ T = TypeVar("T", bound=AbstractAsyncContextManager[Any])
 Pair = tuple[bytes, bytes]
 
 CHUNK_ROWS = 1000
-"""Rows that a scan over a connection fetches at once, if nothing else is said."""
+"""The number of rows that a scan over a connection fetches at once, by default."""
 
 
 class Opening(Generic[T]):
-    """Something that opens when it is awaited, or entered."""
+    """An object that is opened when this is awaited, or entered with `async with`."""
 
     __slots__ = ("_open", "_opened")
 
@@ -48,7 +47,7 @@ class Opening(Generic[T]):
 
 
 class Wanted(NamedTuple):
-    """What a scan is asked for; as DB.scan_chunks() has it."""
+    """The arguments of a scan, as DB.scan_chunks() takes them."""
 
     prefix: bytes
     start: bytes | None
@@ -59,10 +58,10 @@ class Wanted(NamedTuple):
 
 
 class Chunks(Protocol):
-    """Where rows come from: each call gives a chunk, an empty one where a slice held nothing."""
+    """The source of a scan's rows. A chunk may be empty without being the last."""
 
     async def fetch(self) -> list[Pair] | None:
-        """The next chunk; None at the end."""
+        """Return the next chunk; None at the end."""
         ...
 
 
@@ -92,7 +91,7 @@ class Rows:
         return pair
 
     def lists(self) -> Lists:
-        """The same pairs in lists, before the first was taken."""
+        """Return an iterator over the same pairs in lists. Call it before taking any pair."""
         assert self._chunks is not None
         return Lists(self._chunks)
 

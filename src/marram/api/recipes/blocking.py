@@ -48,10 +48,12 @@ class Recipes(Generic[Tx]):
     # -- generated from here on --
 
     def lock(self, name: str, ttl: float = 30.0) -> Lock:
-        """`with db.lock("nightly") as lock`: one holder at a time, also among machines.
+        """`with db.lock("nightly") as lock`: a lock with one holder, also across machines.
 
-        ttl: how long it stays taken if its holder dies, seconds. lock.token grows with every
-        holder: what the lock guards can refuse a smaller one than it has seen.
+        ttl: how long the lock stays taken after its holder has died, in seconds.
+
+        lock.token is a fencing token: it grows with every holder, so the protected resource can
+        refuse a smaller token than it has already seen.
         """
         from marram.api.recipes.lock import AsyncLock
 
@@ -80,10 +82,11 @@ class Recipes(Generic[Tx]):
     def queue(
         self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
     ) -> Queue[Any]:
-        """`for job in db.queue("mails", Mail)`: jobs, each one worker's until it is done.
+        """`for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
-        value: the type of the jobs, as typed() has them. lease: seconds until another worker gets
-        the job of one that died. attempts: how often a job is given before it counts as dead.
+        value: the type of the jobs, as for typed().
+        lease: the seconds after which the job of a worker that died goes to another worker.
+        attempts: how often a job is handed out before it becomes a dead letter.
         """
         from marram.api.recipes.codecs import value_codec
         from marram.api.recipes.queue import AsyncQueue
@@ -100,14 +103,19 @@ class Recipes(Generic[Tx]):
         value: Any = None,
         hold: float = 30.0,
     ) -> Memoize:
-        """`@db.memoize(ttl=60)`: keep a function's results; one caller computes, the others wait.
+        """`@db.memoize(ttl=60)`: cache a function's results in the store.
 
-        Arguments are numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts
-        and sets of them. The result is read as the return annotation says (typed() has the types).
-        ttl: seconds that a result is kept. ignore: arguments that do not matter. name: in place of
-        the function's module and name. version: another one drops all results. value: a codec, in
-        place of the annotation. hold: seconds until another caller takes over from one that died.
-        The function has forget() with the same arguments.
+        If several callers need the same result, one computes it and the others wait. Arguments may
+        be numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts and sets of
+        these. The result is decoded according to the return annotation; typed() lists the supported
+        types. The decorated function gets a forget() with the same arguments.
+
+        ttl: how long a result is kept, in seconds.
+        ignore: the names of arguments that don't affect the result.
+        name: identifies the function, in place of its module and name.
+        version: changing it invalidates all results.
+        value: a codec to use in place of the return annotation.
+        hold: the seconds after which another caller takes over from one that died while computing.
         """
         from marram.api.recipes.memo import Memoize
 
@@ -137,12 +145,14 @@ class Recipes(Generic[Tx]):
     def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]: ...
 
     def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
-        """A view of this store with typed keys and values, as a mapping that keeps its order.
+        """Return a view of this store with typed keys and values, as an ordered mapping.
 
-        key: str, int, bytes, or a tuple[...] of these. value: "json", "msgpack", "str", "bytes", a
-        dataclass, a class of pydantic or msgspec; either may be a marram.Codec, two functions.
-        prefix: what the view's keys begin with; it sees no others.
-        Raises InvalidType: there is no codec for it; Unsupported: a package is missing.
+        key: str, int, bytes, or a tuple[...] of these.
+        value: "json", "msgpack", "str", "bytes", a dataclass, or a pydantic or msgspec class.
+        prefix: what all keys of the view start with; it sees no other keys.
+
+        `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
+        InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
         from marram.api.recipes.typed import TypedDB, codecs_of
 

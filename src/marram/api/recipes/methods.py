@@ -1,7 +1,8 @@
-"""The methods that asynchronous handles get from the shelf; blocking.py has them for threads.
+"""The methods through which an asynchronous handle offers the recipes.
 
-Owns their signatures and types; the work is in the modules beside this one, which are imported when
-it is used: opening a store loads none of them.
+This module has their signatures, types and docstrings. The work is done by the modules beside it,
+which are imported on first use, so opening a store loads none of them. The methods for threads are
+generated from these (blocking.py): after a change, run `python tools/generate.py`.
 
 Threading: as the handle.
 """
@@ -25,7 +26,7 @@ Tx = TypeVar("Tx")
 
 
 class AsyncRecipes(Generic[Tx]):
-    """For a handle whose methods are awaited."""
+    """The recipe methods of an asynchronous handle. Tx: the type of its transactions."""
 
     __slots__ = ()
 
@@ -34,19 +35,22 @@ class AsyncRecipes(Generic[Tx]):
     @overload
     async def run(self, function: Callable[[Tx], T], attempts: int = 50) -> T: ...
     async def run(self, function: Callable[[Tx], Any], attempts: int = 50) -> Any:
-        """Call `function`, a coroutine function maybe, with a transaction and commit; as DB.run().
+        """Call `function` with a transaction, commit it, and return the function's result.
 
-        Again, if another writer came first. Raises Conflict, and what the function raises.
+        `function` may be a coroutine function. After a conflict it is called again, as by DB.run().
+        Raises Conflict if all `attempts` conflict, and whatever the function raises.
         """
         from marram.api.recipes.running import run
 
         return await run(self, function, attempts)
 
     def lock(self, name: str, ttl: float = 30.0) -> AsyncLock:
-        """`async with db.lock("nightly") as lock`: one holder at a time, also among machines.
+        """`async with db.lock("nightly") as lock`: a lock with one holder, also across machines.
 
-        ttl: how long it stays taken if its holder dies, seconds. lock.token grows with every
-        holder: what the lock guards can refuse a smaller one than it has seen.
+        ttl: how long the lock stays taken after its holder has died, in seconds.
+
+        lock.token is a fencing token: it grows with every holder, so the protected resource can
+        refuse a smaller token than it has already seen.
         """
         from marram.api.recipes.lock import AsyncLock
 
@@ -71,10 +75,11 @@ class AsyncRecipes(Generic[Tx]):
     def queue(
         self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
     ) -> AsyncQueue[Any]:
-        """`async for job in db.queue("mails", Mail)`: jobs, each one worker's until it is done.
+        """`async for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
-        value: the type of the jobs, as typed() has them. lease: seconds until another worker gets
-        the job of one that died. attempts: how often a job is given before it counts as dead.
+        value: the type of the jobs, as for typed().
+        lease: the seconds after which the job of a worker that died goes to another worker.
+        attempts: how often a job is handed out before it becomes a dead letter.
         """
         from marram.api.recipes.codecs import value_codec
         from marram.api.recipes.queue import AsyncQueue
@@ -91,14 +96,19 @@ class AsyncRecipes(Generic[Tx]):
         value: Any = None,
         hold: float = 30.0,
     ) -> Memoize:
-        """`@db.memoize(ttl=60)`: keep a function's results; one caller computes, the others wait.
+        """`@db.memoize(ttl=60)`: cache a function's results in the store.
 
-        Arguments are numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts
-        and sets of them. The result is read as the return annotation says (typed() has the types).
-        ttl: seconds that a result is kept. ignore: arguments that do not matter. name: in place of
-        the function's module and name. version: another one drops all results. value: a codec, in
-        place of the annotation. hold: seconds until another caller takes over from one that died.
-        The function has forget() with the same arguments.
+        If several callers need the same result, one computes it and the others wait. Arguments may
+        be numbers, strings, bytes, dates, dataclasses, enums, and lists, tuples, dicts and sets of
+        these. The result is decoded according to the return annotation; typed() lists the supported
+        types. The decorated function gets a forget() with the same arguments.
+
+        ttl: how long a result is kept, in seconds.
+        ignore: the names of arguments that don't affect the result.
+        name: identifies the function, in place of its module and name.
+        version: changing it invalidates all results.
+        value: a codec to use in place of the return annotation.
+        hold: the seconds after which another caller takes over from one that died while computing.
         """
         from marram.api.recipes.memo import Memoize
 
@@ -123,12 +133,14 @@ class AsyncRecipes(Generic[Tx]):
     @overload
     def typed(self, key: str, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]: ...
     def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]:
-        """A view of this store with typed keys and values, as a mapping that keeps its order.
+        """Return a view of this store with typed keys and values, as an ordered mapping.
 
-        key: str, int, bytes, or a tuple[...] of these. value: "json", "msgpack", "str", "bytes", a
-        dataclass, a class of pydantic or msgspec; either may be a marram.Codec, two functions.
-        prefix: what the view's keys begin with; it sees no others.
-        Raises InvalidType: there is no codec for it; Unsupported: a package is missing.
+        key: str, int, bytes, or a tuple[...] of these.
+        value: "json", "msgpack", "str", "bytes", a dataclass, or a pydantic or msgspec class.
+        prefix: what all keys of the view start with; it sees no other keys.
+
+        `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
+        InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
         from marram.api.recipes.typed import AsyncTypedDB, codecs_of
 

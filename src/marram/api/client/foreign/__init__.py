@@ -1,16 +1,18 @@
-"""The same API over an engine that others make: etcd, so far.
+"""marram's API over a foreign engine, that is, a store that is not marram's. So far: etcd.
 
-Owns the mapping of the API's methods to what such an engine offers; not one byte on a wire of
-marram's own. Nothing here is imported before a URL names the engine.
+These modules map the API's methods to the operations of such an engine; they don't use marram's
+wire protocols. They are imported only when a URL names the engine.
 
-    engine.py       the seam: what an engine has to offer, and how it waits
-    url.py          etcd://host:port/prefix
-    keys.py         the keys below the prefix, and what a batch comes to
-    aio.py          each method, written once; views.py: batch, snapshot, transaction
-    watch.py        changes as they are committed
-    etcd.py         the engine: etcd's v3 API; etcd_channels.py: its connections and errors
+    engine.py         the seam: the protocol that an engine implements
+    url.py            etcd://host:port/prefix
+    keys.py           adds and strips the handle's prefix; collects the changes of a batch
+    aio.py            AsyncForeignDB, the handle
+    views.py          batches, snapshots and transactions
+    watch.py          the change feed
+    etcd.py           the engine for etcd's v3 API
+    etcd_channels.py  its connections and errors
 
-Another engine is another file beside etcd.py, and a row in ENGINES.
+To add an engine, put a file beside etcd.py, and add a row to ENGINES.
 
 Threading: constants and pure functions.
 """
@@ -21,8 +23,11 @@ from typing import Final, NamedTuple
 
 
 class Known(NamedTuple):
-    """An engine: its module, its class, the extra of marram's package that brings what it needs,
-    and the port that its URLs mean if they name none."""
+    """A supported engine.
+
+    module, name: where its class is. extra: the extra of marram's package that installs its
+    dependencies. port: its default port.
+    """
 
     module: str
     name: str
@@ -31,9 +36,9 @@ class Known(NamedTuple):
 
 
 ENGINES: Final = {"etcd": Known("marram.api.client.foreign.etcd", "EtcdEngine", "grpc", 2379)}
-"""By the scheme of the URLs; with an s behind it a scheme means TLS."""
+"""The engines by URL scheme. A scheme with an "s" appended means TLS."""
 
 
 def is_foreign(url: str) -> bool:
-    """Whether a URL names an engine that others make."""
+    """Return whether a URL names a foreign engine."""
     return isinstance(url, str) and url.partition("://")[0].removesuffix("s") in ENGINES

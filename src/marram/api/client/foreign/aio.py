@@ -1,12 +1,14 @@
-"""The API over a foreign engine: each method, written once. client/sync.py has them for threads.
+"""AsyncForeignDB: marram's API in terms of the reads and commits of a foreign engine.
 
-Owns what a method comes to in reads and commits of the engine; not how the engine does them.
+RemoteDB (client/sync.py) wraps this class for threads.
 
-R1  a write is sent once. If nobody knows whether it happened it is OutcomeUnknown, never a retry.
-R2  a method that reads and then writes commits only if the key is as it was read, or starts again.
-R3  a call that is cancelled may have happened; other tasks' calls are not affected.
+* A write that may have arrived is not sent again; it raises OutcomeUnknown (rule write-sent-once).
+* A method that reads and then writes commits only if the key is unchanged, and otherwise starts
+  again.
+* A cancelled call may still take effect; it does not affect the calls of other tasks.
 
-Threading: on any loop; the blocking face from any thread.
+Not here: how the engine reads and commits (engine.py).
+Threading: on any event loop; through RemoteDB from any thread.
 """
 
 from __future__ import annotations
@@ -52,7 +54,10 @@ K = TypeVar("K", bound=AsyncKeyMethods)
 
 
 def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
-    """The engine that a URL names. Raises InvalidArgument, Unsupported: a package is missing."""
+    """Create the engine for a target.
+
+    Raises InvalidArgument, or Unsupported if a package is missing.
+    """
     if timeout_s is not None and not timeout_s > 0:
         raise InvalidArgument(f"timeout_s must be positive, not {timeout_s!r}")
     known = ENGINES[target.scheme]
@@ -67,13 +72,13 @@ def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
 
 
 def opened(url: str, timeout_s: float | None) -> AsyncForeignDB:
-    """A handle that connects when it is used. Raises as engine_at()."""
+    """Return a handle that connects on first use. Raises as engine_at()."""
     target = parse_foreign_url(url)
     return AsyncForeignDB(target, engine_at(target, timeout_s), timeout_s)
 
 
 def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncForeignDB]:
-    """marram.connect_async() of such a URL."""
+    """marram.connect_async() for the URL of a foreign engine."""
     db = opened(url, timeout_s)
 
     async def connected() -> AsyncForeignDB:
@@ -108,7 +113,7 @@ def refuses_other_key_methods(cls: type[K]) -> type[K]:
 
 @refuses_other_key_methods
 class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
-    """The keys below a prefix of a foreign engine, on an event loop."""
+    """A handle on the keys below a prefix of a foreign engine, for asyncio."""
 
     __slots__ = ("_keys", "target", "timeout_s")
 
@@ -118,7 +123,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         self.timeout_s: float | None = timeout_s
         self._keys = Keys(engine, target.prefix)
 
-    # -- points ----------------------------------------------------------------------------------
+    # -- single keys -------------------------------------------------------------------------------
 
     @overload
     async def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
@@ -129,10 +134,10 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     async def get(
         self, key: bytes, default: Any = None, *, at_least: Position | None = None
     ) -> Any:
-        """The value of `key`, or `default` where there is none.
+        """Return the value of `key`, or `default` if the key is missing.
 
-        at_least: of a state that holds this position, as every read does. Raises Behind: it is
-        none of this engine's.
+        at_least: every read sees the newest state, so this only raises Behind if the position is
+        not one of this engine's.
         """
         (value,) = await self.get_many([key], at_least=at_least)
         return default if value is None else value
@@ -140,26 +145,30 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     async def put(
         self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int | Acks = 0
     ) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never.
+        """Set `key` to `value`. ttl: the time to live in seconds; None for no expiry.
 
-        Raises InvalidType, InvalidArgument, StoreFull (nothing changed), OutcomeUnknown (R1).
+        Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
+        if the write may have happened.
         """
         self._check_acks(acks)
         await self._keys.commit(Changes().put(key, value, ttl))
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Delete `key`; return whether it existed."""
         self._check_acks(acks)
         return (await self._keys.commit(Changes().delete(key))).removed > 0
 
     async def contains(self, key: bytes) -> bool:
-        """Whether `key` is there."""
+        """Return whether `key` exists."""
         return await self.get(key) is not None
 
     async def compare_and_set(
         self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int | Acks = 0
     ) -> bool:
-        """Set `key` to `new` if it holds `expected` (None: is missing); whether it did."""
+        """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
+
+        expected: None means that the key must be missing. new: None deletes the key.
+        """
         self._check_acks(acks)
         if expected is not None:
             expected = to_bytes(expected, "expected value")
@@ -174,9 +183,9 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return done
 
     async def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
-        """Add to the integer that `key` holds as text, 0 if it is missing; atomic. The sum.
+        """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        create: False to raise NotFound if the key is missing.
+        A missing key counts as 0, or raises NotFound with create=False.
         """
         key, keys = checked_key(key), self._keys
         while True:
@@ -191,7 +200,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
                 return count
 
     async def ttl(self, key: bytes) -> float | None:
-        """Seconds until `key` stops existing, or None. Raises NotFound."""
+        """Return the seconds until `key` expires, or None if it never does. Raises NotFound."""
         self._keys.need("ttl")
         (row,) = (await self._keys.read([checked_key(key)])).rows
         if row is not None and not row.lease:
@@ -202,7 +211,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return left_s
 
     async def expire(self, key: bytes, seconds: float) -> bool:
-        """Let `key` stop existing in `seconds`; returns whether it was there."""
+        """Make `key` expire in `seconds`; return whether the key exists."""
         check_seconds(seconds, "seconds")
         _, done = await self._modify(
             key, lambda row: None if row is None else Changes().put(key, row.value, seconds)
@@ -210,14 +219,17 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return done
 
     async def persist(self, key: bytes) -> bool:
-        """Drop the deadline of `key`; returns whether it had one."""
+        """Remove the time to live of `key`; return whether it had one."""
         _, done = await self._modify(
             key, lambda row: Changes().put(key, row.value) if row and row.lease else None
         )
         return done
 
     async def pop(self, key: bytes, default: Any = MISSING) -> Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
+        """Delete `key` and return its value, atomically.
+
+        If the key is missing, return `default`, or raise NotFound if no default is given.
+        """
         row, _ = await self._modify(key, lambda row: None if row is None else Changes().delete(key))
         if row is not None:
             return row.value
@@ -226,7 +238,10 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return default
 
     async def popitem(self) -> Pair:
-        """Remove and return the first pair in key order. Raises NotFound where there is none."""
+        """Delete the first key in order, and return it with its value.
+
+        Raises NotFound if there are no keys.
+        """
         while True:
             async for key, _ in self.scan(limit=1):
                 value = await self.pop(key, None)
@@ -237,14 +252,14 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
                 raise NotFound("there is no key")
 
     async def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
+        """Set `key` to `default` if it is missing, atomically; return the key's value."""
         default = checked_value(default)
         row, _ = await self._modify(
             key, lambda row: Changes().put(key, default) if row is None else None
         )
         return default if row is None else row.value
 
-    # -- many ------------------------------------------------------------------------------------
+    # -- many --------------------------------------------------------------------------------------
 
     async def put_many(
         self,
@@ -253,7 +268,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         *,
         acks: int | Acks = 0,
     ) -> None:
-        """Set many keys in one atomic batch, which the engine may find too large."""
+        """Set many keys in one atomic batch. The engine may refuse it as too large."""
         async with self.batch(acks=acks) as batch:
             for key, value in items.items() if isinstance(items, Mapping) else items:
                 batch.put(key, value, ttl)
@@ -261,26 +276,26 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """The values of `keys`, in their order, None for missing ones; all of one moment."""
+        """Return the values of `keys` at one point in time, in order; None for missing keys."""
         found = await self._keys.read([to_bytes(key, "key") for key in keys])
         _check_reached(found.at, at_least)
         return [value_of(row) for row in found.rows]
 
     async def count(self) -> int:
-        """How many keys there are."""
+        """Return the number of keys."""
         return (await self._keys.count()).keys
 
     async def clear(self) -> None:
-        """Remove every key below the prefix, in one step."""
+        """Delete every key below the prefix, atomically."""
         await self._keys.commit(Changes().delete_range(b"", None))
 
     def batch(self, *, acks: int | Acks = 0) -> AsyncBatch:
-        """`async with db.batch() as b`: its puts and deletes become one atomic batch."""
+        """`async with db.batch() as b`: collect puts and deletes, and commit them atomically."""
         self._check_acks(acks)
         return AsyncForeignBatch(self._keys)
 
     def snapshot(self, *, at_least: Position | None = None) -> Opening[AsyncSnapshot]:
-        """`async with db.snapshot() as s`: a read view of the state now."""
+        """`async with db.snapshot() as s`: a read-only view of the current state."""
 
         async def opened() -> AsyncSnapshot:
             position = await self._keys.position()
@@ -290,7 +305,10 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return Opening(opened)
 
     def transaction(self, *, acks: int | Acks = 0) -> Opening[AsyncTransaction]:
-        """`async with db.transaction() as t`; raises Conflict at its end where it lost a race."""
+        """`async with db.transaction() as t`: read from a snapshot, and commit at the end.
+
+        The commit raises Conflict if something that the transaction read has changed since.
+        """
         self._check_acks(acks)
 
         async def opened() -> AsyncTransaction:
@@ -301,29 +319,29 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     def source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncForeignSource:
-        """What a watch() reads."""
+        """Return the source of events for watch()."""
         self._keys.need("watch")
         prefix = to_bytes(prefix, "prefix")
         return AsyncForeignSource(
             self._keys, prefix, place_of(after), copies=copies, timeout_s=self.timeout_s
         )
 
-    # -- the engine ------------------------------------------------------------------------------
+    # -- the engine --------------------------------------------------------------------------------
 
     async def position(self) -> Position:
-        """The newest committed position: (which store, sequence)."""
+        """The newest committed position: (id of the store, sequence)."""
         return await self._keys.position()
 
     async def ping(self) -> None:
-        """Return when the engine has answered. Raises ConnectionLost."""
+        """Wait for an answer from the engine. Raises ConnectionLost."""
         await self._keys.position()
 
     async def sync(self) -> None:
-        """Return when the engine has answered: what it acknowledged is durable."""
+        """Wait for an answer from the engine. Every acknowledged write is durable already."""
         await self._keys.position()
 
     async def stats(self) -> dict[str, Any]:
-        """Figures about the engine, nested, with units in the names."""
+        """Return statistics of the engine, as nested dicts; the names include units."""
         at, keys = await self._keys.count()
         figures = await self._keys.engine.stats()
         return {
@@ -347,7 +365,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return f"<marram.AsyncForeignDB {self.target}>"
 
     def __reduce__(self) -> Any:
-        raise Error("an AsyncForeignDB belongs to its process; pass the URL and connect anew")
+        raise Error("an AsyncForeignDB belongs to its process; pass the URL and connect again")
 
     # -- what only marram's own stores and servers have --------------------------------------------
 
@@ -391,7 +409,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         self._keys.need(name)
         raise Unsupported(f"{self._keys.engine.name} has no {name}")
 
-    # -- private ---------------------------------------------------------------------------------
+    # -- private -----------------------------------------------------------------------------------
 
     def _check_acks(self, acks: int | Acks) -> None:
         if acks and checked_acks(acks).replicas:
@@ -403,9 +421,10 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     async def _modify(
         self, key: bytes, change: Callable[[Row | None], Changes | None]
     ) -> tuple[Row | None, bool]:
-        """Read, decide and write as one step (R2): what was read, and whether anything was done.
+        """Read, decide and write atomically; return the row that was read, and whether it wrote.
 
-        change: returns None to leave things as they are.
+        change: returns the changes for a row, or None to write nothing. After a conflict it is
+        called again.
         """
         key = checked_key(key)
         while True:
@@ -421,7 +440,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 
 
 class _Reached:
-    """Pages, if they are of a state that holds a position. Raises Behind."""
+    """The pages of a scan, checked against `at_least`. Raises Behind."""
 
     __slots__ = ("_at_least", "_pages", "_view")
 
@@ -439,6 +458,6 @@ class _Reached:
 
 
 def _check_reached(position: Position, at_least: Position | None) -> None:
-    """Every read holds what was acknowledged before it: so this fails for foreign positions."""
+    """Raise Behind for another store's position. This store's own are always reached."""
     if at_least is not None and (position[0] != at_least[0] or position < at_least):
         raise Behind(f"the newest position is {position}, and {at_least[0]}-{at_least[1]} is not")

@@ -1,19 +1,22 @@
-r"""The seam: what an engine has to offer, so that marram's API stands on it.
+r"""The seam: the protocol that an engine implements, so that marram's API can run on it.
 
-An engine is a class with the methods of Engine, made from a Place (url.py). It has an order of all
-commits (a Position), reads of a moment that is past, and one kind of commit: changes that happen
-together, if what they rest on is still so. Deadlines need leases as well, a watch needs a feed:
-what an engine does not have it names in `lacks`, and the API refuses it.
+An engine is a class with the methods of Engine, constructed from a ForeignTarget (url.py) and a
+timeout. It has to offer a total order of commits (a Position), reads at a past position, and one
+kind of commit: changes that are applied atomically if their preconditions hold. Times to live also
+need leases, and watch() needs a feed. An engine lists what it does not support in `lacks`, and the
+API refuses that.
 
-S1  an answer is as of the position that comes with it, and nothing that was acknowledged before the
-    call is missing.
-S2  a commit happens whole or not at all, and once: if nobody knows whether, it is OutcomeUnknown.
-S3  a method waits by until() and pause() alone (client/waiting.py). So one class serves threads and
-    event loops.
-S4  a range that an engine is given has room for a key: its stop is behind its start, and behind
-    b"\0", the first key there can be.
+* Every answer is as of the position that comes with it, and includes every write that was
+  acknowledged before the call.
+* A commit is applied completely or not at all, and at most once. If the engine can't tell whether
+  it was applied, it raises OutcomeUnknown.
+* A method waits only through until() and pause() (client/waiting.py), so that one class serves
+  threads and event loops.
 
-Threading: an engine is used from any thread, and from any loop.
+Rule engine-ranges-not-empty: a range that is passed to an engine has room for a key. Its stop is
+greater than its start, and greater than b"\0", the smallest possible key.
+
+Threading: an engine is used from any thread, and from any event loop.
 """
 
 from __future__ import annotations
@@ -28,11 +31,11 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 Range = tuple[bytes, bytes | None]
-"""The keys of [start, stop); None: to the last one."""
+"""The keys in [start, stop). A stop of None means no upper bound."""
 
 
 class Row(NamedTuple):
-    """A key and what it holds. changed: the sequence of its last change; lease: 0 for none."""
+    """A key and its value. changed: the sequence of its last change. lease: 0 for none."""
 
     key: bytes
     value: bytes
@@ -41,7 +44,7 @@ class Row(NamedTuple):
 
 
 class Found(NamedTuple):
-    """Keys that were asked for by name, in that order; None for a missing one."""
+    """The rows of keys that were read by name, in the same order; None for a missing key."""
 
     at: Position
     rows: list[Row | None]
@@ -63,7 +66,7 @@ class Count(NamedTuple):
 
 
 class Done(NamedTuple):
-    """A commit. at: its position; removed: how many keys its deletes found."""
+    """The result of a commit. at: its position. removed: how many keys it deleted."""
 
     at: Position
     removed: int
@@ -71,11 +74,11 @@ class Done(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Changes that happen together, and what they rest on. No key is changed twice.
+    """Changes that are applied atomically, and their preconditions. No key is changed twice.
 
-    puts: (key, value, lease); a key goes when its lease ends, 0 for never.
-    unchanged: keys whose last change has to be the one with this sequence, 0 if they are missing.
-    quiet: ranges where nothing was put after the sequence `since`.
+    puts: (key, value, lease). A key expires when its lease ends; lease 0 means never.
+    unchanged: for each key, the sequence that its last change must have; 0 if it must be missing.
+    quiet: ranges in which nothing may have been put after the sequence `since`.
     """
 
     puts: Sequence[tuple[bytes, bytes, int]] = ()
@@ -97,66 +100,76 @@ class Feed(Protocol):
     """Changes as they are committed."""
 
     async def more(self, wait_s: float | None) -> list[Change]:
-        """The next ones, whole commits; [] if none came in that time. Raises as read(), LogGone."""
+        """Return the changes of the next commits, each complete; [] if none came in time.
+
+        Raises as Engine.read(), including LogGone.
+        """
         ...
 
     def close(self) -> None:
-        """End it, also for whoever waits; idempotent, from any thread."""
+        """End the feed, and wake a caller that waits in more(); idempotent, from any thread."""
         ...
 
 
 class Engine(Protocol):
-    """What an engine offers. Its keys are not empty; ranges may begin with b"".
+    """The operations of an engine. Keys are never empty, but a range may start at b"".
 
-    Sequences begin at 1, which an empty store has too.
+    Sequences start at 1, which is also the sequence of an empty store. The argument `at` selects
+    the state after the commit with that sequence; 0 selects the newest.
 
-    at: a sequence, for the state behind that commit; 0 for the newest. Every method raises
-    ConnectionLost, Closed, and ServerError for a refusal that has no class of its own.
+    Every method may raise ConnectionLost, Closed, and ServerError for a refusal that has no class
+    of its own.
     """
 
     name: str
     lacks: Mapping[str, str]
-    """What it cannot do, by the API's name for it; and why, or what does it there."""
+    """The features that it does not support, by the API's names, each with a reason or advice."""
 
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
-        """Keys by name. Raises LogGone: that state is not kept any more."""
+        """Read keys by name. Raises LogGone if the state at `at` is no longer kept."""
         ...
 
     async def scan(self, within: Range, limit: int, *, reverse: bool = False, at: int = 0) -> Page:
-        """At most `limit` rows in key order. Raises as read()."""
+        """Return at most `limit` rows in key order. Raises as read()."""
         ...
 
     async def count(self, within: Range) -> Count:
-        """How many keys there are."""
+        """Count the keys in a range."""
         ...
 
     async def unchanged(self, within: Range, since: int) -> Position | None:
-        """The newest, if a range holds there what it did at that sequence. Raises as read()."""
+        """Return the newest position if the range is as it was at `since`, or else None.
+
+        Raises as read().
+        """
         ...
 
     async def commit(self, commit: Commit) -> Done:
-        """Change keys (S2). Raises Conflict: what it rests on is not so, nothing changed;
-        OutcomeUnknown, InvalidArgument: it is too large, StoreFull."""
+        """Apply changes atomically.
+
+        Raises Conflict if a precondition does not hold: nothing has changed then. Also raises
+        OutcomeUnknown, StoreFull, and InvalidArgument if the commit is too large.
+        """
         ...
 
     async def grant(self, ttl_ms: int) -> int:
-        """A lease that ends after this time, or as soon after it as the engine can."""
+        """Create a lease that ends after this time, or as soon after it as the engine can."""
         ...
 
     async def left_s(self, lease: int) -> float | None:
-        """Seconds until a lease ends; None if it has."""
+        """Return the seconds until a lease ends; None if it has ended."""
         ...
 
     async def watch(self, within: Range, after: int) -> Feed:
-        """What is committed behind that sequence."""
+        """Return a feed of the changes in a range after the sequence `after`."""
         ...
 
     async def stats(self) -> dict[str, Any]:
-        """Figures about the engine, with units in the names."""
+        """Return statistics of the engine; the names include units."""
         ...
 
     def check_open(self) -> None:
-        """Raises Closed, Forked."""
+        """Raise Closed or Forked if the engine can't be used."""
         ...
 
     def close(self) -> None:

@@ -1,13 +1,13 @@
-"""Connections to etcd's members, and what their refusals mean.
+"""The gRPC channels to etcd's members, the login, and the meaning of etcd's errors.
 
-Owns channels, the login, which member is asked and how often; not what is asked (etcd.py).
+* If a connection breaks, a read is retried at the next member. A write is retried only if the
+  connection was never made; a write that may have arrived raises OutcomeUnknown.
+* If etcd no longer accepts the login token, the client logs in again and repeats the call. That is
+  safe, because the call was refused before it ran.
+* A forked child can't use its parent's channels, because gRPC's threads don't exist there.
 
-L1  a read goes on to the next member if the connection to one breaks; a write only if it was not
-    even made. A write that may have arrived is OutcomeUnknown.
-L2  a token that etcd has forgotten is renewed, and the call made again: it was refused unseen.
-L3  a forked child does not use its parent's connections: gRPC's threads are not there.
-
-Threading: any thread, any loop.
+Not here: which requests are sent (etcd.py).
+Threading: any thread, any event loop.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _OPTIONS: Final = [
     # A member that comes back is found at once.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1000),
-    # Else a watch would wait for ever on a connection whose other end is gone without a word.
+    # Else a watch would wait for ever on a connection whose peer has vanished.
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
 ]
@@ -65,19 +65,21 @@ _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
      "etcd has compacted what it held at that position: begin with a new snapshot"),
     ("lease not found", Conflict, "the ttl was over before the key was written; nothing changed"),
 )  # fmt: skip
-"""What a part of etcd's message means."""
+"""(a part of etcd's message, the exception to raise, its text)."""
 
 _BY_ETCD: Final = "etcdserver: "
-"""With this begins what etcd itself says when it refuses a call."""
+"""The start of the message when etcd itself refuses a call."""
 _BROKEN: Final = (
     grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL, grpc.StatusCode.RESOURCE_EXHAUSTED,
 )  # fmt: skip
-"""What gRPC makes of a stream that the other end, or a proxy, reset: the call may have been done.
-Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors"."""
+"""gRPC's codes for a stream that the server or a proxy reset: the call may have run.
+
+Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors".
+"""
 
 
 def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
-    """The exception for a call that failed. writes: whether it may have changed anything."""
+    """Return the exception for a failed call. writes: whether it may have changed anything."""
     code, text = error.code(), error.details() or ""
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
         if writes and not text.startswith(_NOT_SENT):
@@ -103,10 +105,13 @@ def _closed(*, writes: bool) -> Error:
 
 
 class EtcdChannels:
-    """The members of a cluster; calls go to one of them, as long as it answers."""
+    """The channels to the members of an etcd cluster.
+
+    Calls stay with one member while it answers.
+    """
 
     def __init__(self, target: ForeignTarget, timeout_s: float | None) -> None:
-        """timeout_s: how long a call may take; None for any time."""
+        """timeout_s: how long a call may take; None for no limit."""
         self._target = target
         self._timeout_s = timeout_s
         self._credentials = None if target.tls is None else _credentials(target.tls)
@@ -119,10 +124,9 @@ class EtcdChannels:
     async def call(
         self, path: str, request: Any, answer: type[Any], *, writes: bool = False
     ) -> Any:
-        """Ask, and return the answer. Raises what refusal() gives (L1)."""
-        tries = (
-            len(self._channels) + 1
-        )  # of an idle connection one learns by using it that it broke
+        """Send a request, and return the response. Raises the exceptions of refusal()."""
+        # One extra try: that an idle connection has broken shows only when it is used.
+        tries = len(self._channels) + 1
         while True:
             tries -= 1
             try:
@@ -133,7 +137,7 @@ class EtcdChannels:
                 raise _closed(writes=writes) from None
             except grpc.RpcError as error:
                 if tries and any(part in (error.details() or "") for part in _LOGIN_OVER):
-                    self._login = ()  # L2
+                    self._login = ()  # log in again
                     continue
                 meant = refusal(error, writes=writes)
                 if isinstance(meant, ConnectionLost | OutcomeUnknown):
@@ -143,13 +147,13 @@ class EtcdChannels:
                     raise meant from error
 
     async def stream(self, path: str, requests: Any, answer: type[Any]) -> Any:
-        """A call whose answers go on: gRPC's, to iterate over. Use call() before."""
+        """Start a streaming call, and return gRPC's iterator. Use call() first: it logs in."""
         ask = self._channel().stream_stream(
             path,
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=answer.FromString,
         )
-        # A member without a leader hears of no changes: so it has to say that.
+        # A member without a leader receives no changes. This makes it fail the watch instead.
         metadata = (*self._login, ("hasleader", "true"))
         return self._begin(lambda: ask(requests, metadata=metadata))
 
@@ -158,11 +162,11 @@ class EtcdChannels:
         self._member = (self._member + 1) % len(self._channels)
 
     def check_open(self) -> None:
-        """Raises Closed, Forked (L3)."""
+        """Raise Closed or Forked if the channels can't be used."""
         if self._is_closed:
             raise Closed("the handle was closed")
         if self._pid != posix_env().pid():
-            raise Forked("this handle is the parent process's: connect() anew after fork()")
+            raise Forked("this handle is the parent process's: connect() again after fork()")
 
     def close(self) -> None:
         """Close the connections; idempotent."""
@@ -183,7 +187,7 @@ class EtcdChannels:
         )
 
     def _begin(self, ask: Callable[[], T]) -> T:
-        """Begin a call. Raises Closed: another thread closed the handle just now."""
+        """Start a call. Raises Closed if another thread has just closed the handle."""
         try:
             return ask()
         except ValueError:  # what gRPC says of a closed channel
@@ -208,13 +212,13 @@ class EtcdChannels:
                 channel = grpc.insecure_channel(host, _OPTIONS)
             else:
                 channel = grpc.secure_channel(host, self._credentials, _OPTIONS)
-            # Of two threads that get here, the one that is late leaves its channel unused.
+            # If two threads race here, one of their channels is simply not used again.
             self._channels[member] = channel
         return channel
 
 
 def _credentials(tls: Tls) -> grpc.ChannelCredentials:
-    """Raises InvalidArgument: a file is not what it should be."""
+    """Load the TLS files. Raises InvalidArgument if one is unusable."""
     if tls.insecure:
         raise InvalidArgument(
             "gRPC checks every certificate: give ca=FILE instead of insecure=true"

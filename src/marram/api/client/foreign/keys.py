@@ -1,12 +1,11 @@
-"""The keys of a handle: those of an engine that begin with its prefix, which nobody else sees.
+"""The keys of a handle: those keys of an engine that start with the handle's prefix.
 
-Owns adding and removing the prefix, what a batch comes to in the end, and refusing what the engine
-lacks; not what a method of the API does (aio.py).
+Keys adds and strips the prefix, and refuses what the engine lacks. Changes reduces a batch to one
+change for each key, with the same result as applying the batch in order. Pages reads a scan; all
+its pages are at the position of the first.
 
-K1  a batch's changes count in their order, though an engine is told of each key once.
-K2  a scan shows one position: that of its first page.
-
-Threading: Keys from any thread; a Changes or a Pages by one at a time.
+Not here: the methods of the API (aio.py).
+Threading: Keys from any thread; a Changes or a Pages by one thread at a time.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from marram.foundation.coding.prefix import prefix_range
 
 
 class Keys:
-    """An engine, as far as it is this handle's."""
+    """An engine, restricted to the keys below a prefix."""
 
     __slots__ = ("engine", "prefix")
 
@@ -31,29 +30,29 @@ class Keys:
         self.prefix: bytes = prefix
 
     def need(self, name: str) -> None:
-        """Raises Unsupported if the engine lacks what the API calls so; Closed."""
+        """Raise Unsupported if the engine lacks the feature `name`; or Closed."""
         self.engine.check_open()
         reason = self.engine.lacks.get(name)
         if reason is not None:
             raise Unsupported(f"{self.engine.name} has no {name}: {reason}")
 
     def within(self, start: bytes, stop: bytes | None) -> Range:
-        """A range of this handle's keys as one of the engine's."""
+        """Convert a range of this handle's keys to a range of the engine's."""
         stop = None if stop is None else self.prefix + stop
         return prefix_range(self.prefix, self.prefix + start, stop)
 
     async def position(self) -> Position:
-        """The newest."""
+        """Return the newest position."""
         return (await self.read([b"\0"])).at
 
     async def read(self, keys: Sequence[bytes], at: int = 0) -> Found:
-        """Engine.read(), of this handle's keys; an empty one is missing."""
+        """Engine.read() for this handle's keys. The empty key is always missing."""
         found = await self.engine.read([self.prefix + key for key in keys if key], at)
         rows = iter(found.rows)
         return Found(found.at, [next(rows) if key else None for key in keys])
 
     async def scan(self, slices: Slices, at: int) -> Page:
-        """Engine.scan(), of the next slice."""
+        """Engine.scan() for the next slice."""
         within = self.within(slices.low, slices.high)
         if not has_room(within):
             return Page((await self.read([b"\0"], at)).at, [], more=False)
@@ -93,12 +92,12 @@ class Keys:
         )
 
     def _ranges(self, ranges: Iterable[Range]) -> list[Range]:
-        """Ranges of this handle's keys, as the engine takes them."""
+        """Convert ranges for the engine, and leave out the empty ones."""
         return [within for within in (self.within(*each) for each in ranges) if has_room(within)]
 
 
 def has_room(within: Range) -> bool:
-    r"""Whether a range can hold a key (engine.py S4).
+    r"""Return whether a range can contain a key (rule engine-ranges-not-empty).
 
     >>> has_room((b"", b"\0")), has_room((b"", b"\0\0"))
     (False, True)
@@ -108,7 +107,7 @@ def has_room(within: Range) -> bool:
 
 
 class Changes:
-    """The changes of a batch or transaction, and what they come to (K1)."""
+    """The changes of a batch or transaction, reduced to the last one for each key."""
 
     __slots__ = ("_count", "_deletes", "_ranges", "puts")
 
@@ -149,7 +148,7 @@ class Changes:
         return self
 
     def deletes(self) -> Iterator[Range]:
-        """What is deleted in the end: no range has a key of `puts`."""
+        """Yield the ranges to delete, split so that none contains a key of `puts`."""
         for key in self._deletes:
             yield key, key + b"\0"
         for start, stop in self._ranges:
@@ -167,7 +166,7 @@ def _inside(keys: Mapping[bytes, object], start: bytes, stop: bytes | None) -> I
 
 
 class View:
-    """The position that reads are as of: the newest, until one is set."""
+    """The position at which reads are made; the newest, until one is set."""
 
     __slots__ = ("is_closed", "position")
 
@@ -177,14 +176,14 @@ class View:
 
     @property
     def at(self) -> int:
-        """The sequence to read at, 0 for the newest. Raises InvalidArgument: it was closed."""
+        """The sequence to read at; 0 for the newest. Raises InvalidArgument once it is closed."""
         if self.is_closed:
             raise InvalidArgument("the snapshot is closed")
         return 0 if self.position is None else self.position.sequence
 
 
 class Pages:
-    """The chunks of a scan (K2), as opening.py's Rows and Lists take them."""
+    """The chunks of a scan, all at one position; see Chunks in handles/opening.py."""
 
     __slots__ = ("_keys", "_slices", "_view", "changed")
 
@@ -211,5 +210,5 @@ class Pages:
 
 
 def value_of(row: Row | None) -> bytes | None:
-    """What a key holds; None where it is missing."""
+    """Return a row's value; None for a missing key."""
     return None if row is None else row.value

@@ -1,9 +1,9 @@
-"""Where a foreign engine is: etcd://[user:password@]host[:port][,host[:port]...][/prefix].
+"""URLs of foreign engines: etcd://[user:password@]host[:port][,host[:port]...][/prefix].
 
-etcds:// is the same over TLS, and may name files as marrams:// does (client/url.py). The prefix is
-that of all keys of the handle, with a "/" behind it; without one the handle has all keys.
+etcds:// is the same over TLS, and may name files as marrams:// does (client/url.py). All keys of
+the handle are stored below the prefix, followed by "/". Without a prefix the handle sees all keys.
 
-Owns the syntax, and that a password does not leak: str() and repr() mask it.
+str() and repr() mask the password, and errors never repeat it.
 
 Threading: frozen values.
 """
@@ -30,7 +30,7 @@ _URL = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ForeignTarget:
-    """An engine, and which of its keys are meant. hosts: host:port of each member that is named."""
+    """A parsed URL of a foreign engine. hosts: host:port of each node that it names."""
 
     scheme: str
     hosts: tuple[str, ...]
@@ -55,7 +55,7 @@ class ForeignTarget:
 
 
 def parse_foreign_url(url: str) -> ForeignTarget:
-    """The place that a URL names. Raises InvalidArgument, without repeating a password.
+    """Parse a URL. Raises InvalidArgument, without repeating a password.
 
     >>> parse_foreign_url("etcd://one,two:2479/config").hosts
     ('one:2379', 'two:2479')
@@ -73,7 +73,7 @@ def parse_foreign_url(url: str) -> ForeignTarget:
     return ForeignTarget(
         match["scheme"],
         tuple(address_of(*host) for host in hosts),
-        # Else the keys of "app" would be among those of "ap".
+        # Without the "/", a handle on "ap" would see the keys of "app".
         prefix if not prefix or prefix.endswith(b"/") else prefix + b"/",
         unquote(match["user"] or ""),
         unquote(match["password"] or ""),

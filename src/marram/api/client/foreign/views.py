@@ -1,11 +1,9 @@
-"""Batch, snapshot and transaction over a foreign engine.
+"""Batches, snapshots and transactions over a foreign engine.
 
-Owns what a transaction has been shown, for that has to be so yet when it commits.
+A transaction records the revision of each key that it reads. It commits only if all of these keys
+are unchanged, the missing ones are still missing, and nothing was put into a range that it scanned.
 
-V1  a transaction commits only if each key that it was shown is unchanged, a missing one still
-    missing, and nothing was put into a range that it scanned.
-
-Threading: one task, or thread, at a time each.
+Threading: each object by one task or thread at a time.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ from marram.foundation.arguments import checked_count, ended, scan_bounds, to_by
 from marram.foundation.coding.position import Position
 
 _CHECKED_ROWS = 100
-"""Rows that a transaction's scan fetches at once: every one of them is checked at its end."""
+"""The rows that a transaction's scan fetches at once. Each one becomes a check in the commit."""
 
 
 class AsyncForeignBatch(AsyncBatch):
@@ -50,7 +48,7 @@ class AsyncForeignBatch(AsyncBatch):
 
 
 class AsyncForeignSnapshot(AsyncSnapshot):
-    """A snapshot that lasts as long as the engine keeps its state: then reading raises LogGone."""
+    """A snapshot that lasts as long as the engine keeps its state. Then reads raise LogGone."""
 
     __slots__ = ("_keys", "view")
 
@@ -61,17 +59,17 @@ class AsyncForeignSnapshot(AsyncSnapshot):
 
     @property
     def position(self) -> Position:
-        """The position it shows."""
+        """The position that the snapshot shows."""
         assert self.view.position is not None
         return self.view.position
 
     async def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `keys` at the position, None for missing ones."""
+        """Return the values of `keys`, with None for missing ones."""
         found = await self._keys.read([to_bytes(key, "key") for key in keys], self.view.at)
         return [value_of(row) for row in found.rows]
 
     async def close(self) -> None:
-        """Refuse reads from now on; idempotent. The engine holds nothing for it."""
+        """Refuse further reads; idempotent. The engine has nothing to release."""
         self.view.is_closed = True
 
     async def _value(self, key: bytes) -> bytes | None:
@@ -83,7 +81,7 @@ class AsyncForeignSnapshot(AsyncSnapshot):
 
 
 class _Noted:
-    """Chunks as a transaction sees them, which notes what of the store it was shown (V1)."""
+    """The chunks of a transaction's scan. It records the revision of each stored row it returns."""
 
     __slots__ = ("_chunks", "_pages", "_shown", "_written")
 
@@ -106,7 +104,7 @@ class _Noted:
 
 
 class AsyncForeignTransaction(AsyncTransaction):
-    """A transaction that notes what it was shown (V1)."""
+    """A transaction that records the revisions of what it reads, and checks them in its commit."""
 
     __slots__ = ("_has_ended", "_keys", "_log", "_shown", "_snapshot")
 
@@ -124,7 +122,7 @@ class AsyncForeignTransaction(AsyncTransaction):
         return self._snapshot.position
 
     async def commit(self) -> None:
-        """Commit now. Raises Conflict: nothing was written."""
+        """Commit now. Raises Conflict; nothing is written then."""
         log, self._log = self._log, ReadsAndWrites(Changes())
         self._has_ended = True
         at = self._snapshot.view.at if log.writes else 0
@@ -133,7 +131,7 @@ class AsyncForeignTransaction(AsyncTransaction):
             await self._keys.commit(log.writes, self._shown, log.ranges, at)
 
     async def rollback(self) -> None:
-        """Forget the writes."""
+        """Discard the writes."""
         self._log = ReadsAndWrites(Changes())
         self._has_ended = True
         await self._snapshot.close()

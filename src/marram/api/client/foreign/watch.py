@@ -1,15 +1,17 @@
 """db.watch() over a foreign engine.
 
-Owns the events and their positions, the first copy, and how a feed goes on when its connection
-breaks; iterating is api/handles/watch.py's and aio_watch.py's.
+This module turns the engine's changes into events with positions, makes the initial copy, and
+resumes the feed after a broken connection.
 
-W1  a position within a commit counts the changes with the feed's prefix: go on with the same one.
-W2  an iteration does not end while the store holds what it has not told: a feed may be late, so
-    the store is asked first.
-W3  a first copy begins with the deletion of all that there may be, and shows one moment, from which
-    the changes go on.
+* A position within a commit counts only the changes that have the feed's prefix, so it is valid
+  only for a feed with the same prefix.
+* An iteration does not time out while the store has changes that were not delivered. The engine's
+  feed may lag, so the store is asked before a timeout is reported.
+* An initial copy starts with the deletion of the whole range, and shows one point in time. The
+  changes continue from there.
 
-Threading: more() by one task, or thread, at a time; close() from any thread.
+Not here: iteration (handles/watch.py, handles/aio_watch.py).
+Threading: more() by one task or thread at a time; close() from any thread.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from marram.foundation.coding.prefix import after_prefix
 
 
 class AsyncForeignSource:
-    """The changes of a handle's keys."""
+    """The source of events for a watch on a foreign engine."""
 
     def __init__(
         self,
@@ -45,15 +47,15 @@ class AsyncForeignSource:
         self._is_open = True
         self._feed: Feed | None = None
         self._copy: _Copy | None = None
-        self._equal_at = 0  # a sequence that all that was told leads to, behind `after`
+        self._equal_at = 0  # the range is known to be unchanged from `after` up to this sequence
 
     async def begin(self) -> None:
-        """Have it begin here and now, if nothing else was said."""
+        """Start at the current position, unless `after` or an initial copy was requested."""
         if self._after is None and not self._copies:
             self._after = FeedPosition(*await self._keys.position())
 
     async def more(self, wait_s: float | None) -> list[Event]:
-        """The next events, [] if none came in time. Raises LogGone, ConnectionLost."""
+        """Return the next events; [] if none came in time. Raises LogGone, ConnectionLost."""
         until_ns = self._timeouts.end_of(wait_s)
         while self._is_open:
             try:
@@ -76,7 +78,7 @@ class AsyncForeignSource:
         return []
 
     def close(self) -> None:
-        """End it, also for whoever waits; idempotent."""
+        """End the feed, and wake a caller that waits in more(); idempotent."""
         self._is_open = False
         feed = self._feed
         if feed is not None:
@@ -107,24 +109,24 @@ class AsyncForeignSource:
         return self._events_of(changes, self._after) if changes else []
 
     async def _follow(self, after: FeedPosition) -> Feed:
-        """The changes behind a place. Raises LogGone."""
+        """Open the engine's feed after a position. Raises LogGone."""
         newest = await self._keys.position()
         if after.epoch != newest.epoch or after.sequence > newest.sequence:
             raise LogGone(f"{after} is not here, the newest position is {newest}")
         return await self._keys.engine.watch(self._within, _last_complete(after))
 
     async def _is_behind(self, after: FeedPosition) -> bool:
-        """Whether the feed owes something (W2)."""
+        """Return whether the store has changes that the feed has not delivered yet."""
         try:
             since = max(_last_complete(after), self._equal_at)
             newest = await self._keys.engine.unchanged(self._within, since)
         except LogGone:
-            return False  # nothing came for so long that it is not kept: the feed is not late
+            return False  # quiet for so long that the revision is compacted: the feed is current
         self._equal_at = self._equal_at if newest is None else newest.sequence
         return newest is None
 
     def _events_of(self, changes: list[Change], after: FeedPosition) -> list[Event]:
-        """The events of whole commits; what `after` has of the first was told before."""
+        """Convert complete commits to events, skipping the changes up to `after`."""
         events = []
         bare, number, last = len(self._keys.prefix), 0, len(changes) - 1
         for at, (key, value, sequence) in enumerate(changes):
@@ -140,17 +142,17 @@ class AsyncForeignSource:
 
 
 class _Copy:
-    """All there is, as events (W3)."""
+    """The initial copy: all keys with the prefix, as events."""
 
     def __init__(self, keys: Keys, prefix: bytes) -> None:
         stop = after_prefix(prefix)
         self._view = View()
         self._pages = Pages(keys, Slices(prefix, None, None, False, None, CHUNK_ROWS), self._view)
-        # One is held back: the last one has the position from which the changes go on.
+        # One event is always kept back, because the last one has to carry the position.
         self._last = Event("delete_range", prefix, stop, 0, "", "")
 
     async def next(self) -> tuple[list[Event], FeedPosition | None]:
-        """The next events, and with the last ones where to go on."""
+        """Return the next events; with the last ones, also the position to continue from."""
         rows = await self._pages.fetch()
         if rows is None:
             assert self._view.position is not None
@@ -162,5 +164,5 @@ class _Copy:
 
 
 def _last_complete(after: FeedPosition) -> int:
-    """The newest commit that was told whole."""
+    """Return the sequence of the newest commit that was delivered completely."""
     return after.sequence - 1 if after.part else after.sequence
