@@ -280,21 +280,15 @@ class Server:
     async def _serve_on(self, sockets: dict[str, socket.socket]) -> None:
         config = self.config
         loop = asyncio.get_running_loop()
-        password = None
-        if self._password:
-            password = Password(self._password.encode(), self.env.random_bytes(RANDOM_BYTES))
-        settings = config.node_settings(password, self._primary_password)
-        self._password = self._primary_password = ""
         has_port = "resp" in sockets and self._local is None
-        settings.port = sockets["resp"].getsockname()[1] if has_port else 0
+        settings = self._node_settings(sockets["resp"].getsockname()[1] if has_port else 0)
         self.node = Node(self.store, settings, self.env, loop)
-        self.node.on_shutdown = self._shut_down
-        self.node.copies.connect = Target
         self._committer = Committer(self.store, self.env, loop)
         self.clients = Clients(self.node, self._committer, config, loop)
-        self.node.scripts.shell = self._bystanders = Bystanders(self.clients)
+        self._bystanders = Bystanders(self.clients)
         self._recent = Recent(self.store, self.node, self.clients, self.env, _TICK_S)
-        self._begin_replication(loop)
+        self._links = LinkShell(self._committer, self.clients, loop, self.tls)
+        self._connect_node()
         max_frame = config.max_key_bytes + config.max_value_bytes + _FRAME_FIELDS_BYTES
         kind = RespConnection if self._local is None else LocalConnection
         factories: dict[str, Callable[[], Any]] = {
@@ -328,20 +322,40 @@ class Server:
             await self._start_grpc(sockets["grpc"])
         self._tick()
 
-    def _begin_replication(self, loop: asyncio.AbstractEventLoop) -> None:
-        replication = self.node.replication
-        self._links = LinkShell(self._committer, self.clients, loop, self.tls)
-        replication.shell = self._links
+    def _node_settings(self, resp_port: int) -> Settings:
+        """Return the node's settings, and forget the passwords that were kept for them."""
+        password = None
+        if self._password:
+            password = Password(self._password.encode(), self.env.random_bytes(RANDOM_BYTES))
+        settings = self.config.node_settings(password, self._primary_password)
+        settings.port = resp_port
+        self._password = self._primary_password = ""
+        return settings
+
+    def _connect_node(self) -> None:
+        """Set the hooks between the node and the server, and let the node take its role.
+
+        A node works without a server, as in tests and in `marram shell`. What it needs sockets or a
+        process for is a hook, and this is the only place where the server sets them. They can't be
+        arguments of Node(), because most of the objects behind them need the node.
+        """
+        node, replication, committer = self.node, self.node.replication, self._committer
+        node.on_shutdown = self._shut_down  # for SHUTDOWN
+        node.copies.connect = Target  # for MIGRATE
+        node.scripts.shell = self._bystanders  # answers other clients while a script is busy
+        replication.shell = self._links  # connects to other servers
         replication.address = " ".join(
             f"{name}={self._announced(at)}" for name, at in self.addresses.items()
         )
-        self._committer.audience = replication
-        joins, beside = self.config.cluster, ""
+        committer.audience = replication  # is notified of the log's progress
+
+        # Taking the role uses the hooks above, and creates the membership of a cluster's node.
+        cluster, other_shard = self.config.cluster, ""
         if self.config.group:
-            joins, beside = "new", joins
-        replication.open(self.config.replica_of, joins, beside)
+            cluster, other_shard = "new", cluster
+        replication.open(self.config.replica_of, cluster, other_shard)
         if replication.membership is not None:
-            self._committer.on_doubt = replication.membership.ask
+            committer.on_doubt = replication.membership.ask  # confirms leadership for reads
 
     def _announced(self, address: str) -> str:
         """Where others are told that a listener is."""
