@@ -1,13 +1,14 @@
-"""Lua, fenced in: the interpreter that runs scripts (EVAL).
+"""The sandboxed Lua interpreter that runs scripts (EVAL) and functions (FCALL).
 
-Owns what a script finds around it, and how its values become arguments and replies; not the scripts
-themselves, nor what their commands do (node/scripts.py).
+    runtime.py          the interpreter: compiling, running, and its memory limit
+    sandbox.lua         the globals that a script sees, and turning its result into a reply
+    lines.py            removes tail calls from bytecode, so that errors have a line number
+    redis_libraries.py  Redis's libraries `bit` and `struct`
+    cjson.lua           Redis's library `cjson`
+    cmsgpack.lua        Redis's library `cmsgpack`
 
-    runtime.py     the interpreter, its memory and its end
-    sandbox.lua    a script's globals
-    cjson.lua, cmsgpack.lua, words.py (bit, struct): Redis's libraries
+Lua itself comes from the package lupa, in the extra `scripts`; foundation/native/lua.py binds it.
 
-Lua itself is lupa's, of the extra `scripts`; native/lua.py is the way to it.
-
-Threading: as its user; one script at a time.
+Not here: the cache of scripts, and running their commands (server/node/scripts.py).
+Threading: the caller's thread; one script at a time.
 """

@@ -1,6 +1,7 @@
--- cjson: JSON as Redis's scripts know it, texts and limits of lua-cjson 2.1.
+-- cjson: JSON for scripts, as in Redis, with the error texts and limits of lua-cjson 2.1.
 --
--- Owns encode() and decode(); what they are set to ends with the script: note_change() is told of it.
+-- The settings of encode() and decode() last for one script. Changing one calls note_change(), so
+-- that the sandbox resets them before the next script.
 
 return function(fail, note_change)
   local byte, char, concat, find, floor, format, gsub, sub =
@@ -38,7 +39,7 @@ return function(fail, note_change)
     return format('%.' .. set.precision .. 'g', value)
   end
 
-  -- How long it is as an array; nil: it is none.
+  -- Return the length of a table as an array, or nil if it is not an array.
   local function length(t)
     local most, count = 0, 0
     for key in next, t do
@@ -122,7 +123,7 @@ return function(fail, note_change)
                 0x80 + floor(code / 64) % 64, 0x80 + code % 64)
   end
 
-  -- What a \u stands for, two of them for a pair of surrogates; and where the next letter is.
+  -- Decode a \u escape, or two for a surrogate pair. Also return the position after it.
   local function read_unicode(text, at)
     local code = tonumber(text:match('^\\u(%x%x%x%x)', at) or '', 16)
     if not code or (code >= 0xDC00 and code < 0xE000) then return nil end
@@ -132,7 +133,8 @@ return function(fail, note_change)
     return utf8(0x10000 + (code - 0xD800) * 1024 + low - 0xDC00), at + 12
   end
 
-  -- The string whose first quote is at `at`, and what follows; or nil and what is wrong, where.
+  -- Return the string whose opening quote is at `at`, and the position after it. On an error, return
+  -- nil, what is wrong, and where.
   local function read_string(text, at)
     local from, parts = at + 1, nil
     while true do
@@ -164,7 +166,7 @@ return function(fail, note_change)
     end
   end
 
-  -- What is at `at`, for an error.
+  -- Describe the token at `at`, for an error message.
   local function token_at(text, at)
     local letter = sub(text, at, at)
     if letter == '"' then
@@ -217,7 +219,7 @@ return function(fail, note_change)
     end
   end
 
-  -- The value at `at`, and where what follows it begins.
+  -- Return the value at `at`, and the position after it.
   function read(text, at, depth)
     local letter = sub(text, at, at)
     if letter == '"' then

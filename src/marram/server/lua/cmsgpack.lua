@@ -1,6 +1,6 @@
--- cmsgpack: MessagePack as Redis's scripts know it, texts and limits of lua-cmsgpack 0.4.
+-- cmsgpack: MessagePack for scripts, as in Redis, with the error texts and limits of lua-cmsgpack 0.4.
 --
--- Owns pack() and unpack(); a float's bytes are Python's business (ask).
+-- Floats are encoded and decoded in Python (redis_libraries.py), through ask().
 
 return function(fail, ask)
   local byte, char, concat, floor, sub = string.byte, string.char, table.concat, math.floor, string.sub
@@ -11,7 +11,7 @@ return function(fail, ask)
 
   -- Writing ---------------------------------------------------------------------------------------
 
-  -- A whole number of [0, 256 ^ size), most significant byte first.
+  -- Encode an integer in [0, 256 ^ size), most significant byte first.
   local function big_endian(value, size)
     if size == 8 then
       local high = floor(value / WORD)
@@ -40,7 +40,7 @@ return function(fail, ask)
     return '\211' .. big_endian(WORD + high, 4) .. big_endian(value - high * WORD, 4)
   end
 
-  -- What says how many follow: `small` + count up to `most`, else a kind and 1, 2 or 4 bytes.
+  -- Encode a length: `small` + count if count <= `most`, else a type byte and 1, 2 or 4 bytes.
   local function head(count, small, most, one, two, four)
     if count <= most then return char(small + count) end
     if one and count < 256 then return char(one, count) end
@@ -163,7 +163,8 @@ return function(fail, ask)
     return concat(out)
   end
 
-  -- Up to `limit` values from `offset` on: a table, how many, and where the next begins.
+  -- Read up to `limit` values from `offset` on. Return them in a table, their number, and the
+  -- offset of the next one.
   local function read_some(text, limit, offset)
     if type(text) ~= 'string' then
       fail("bad argument #1 to 'unpack' (string expected, got " .. type(text) .. ')')

@@ -1,8 +1,11 @@
-"""Keeps the lines of `return f()`: Lua forgets who called, and so where an error happened.
+"""Removes tail calls from Lua 5.1 bytecode, so that an error in `return f()` has a line number.
 
-Owns one change to Lua 5.1's bytecode: a tail call becomes a call whose results are returned, which
-is what follows it anyway. Redis has no need of this: its functions are C's, whose callers are kept.
-It also sees whether the code sets globals.
+A tail call replaces the caller's stack frame, and with it the line that an error should name.
+keep_lines() turns each tail call into a normal call. The next instruction already returns its
+results, so nothing else has to change. Redis does not need this: its functions are written in C,
+and Lua keeps the frame of a C function's caller.
+
+The same pass finds out whether the code assigns to a global.
 
 Threading: pure functions.
 """
@@ -13,8 +16,8 @@ from struct import Struct
 from typing import Final
 
 _HEADER: Final = b"\x1bLuaQ\x00\x01\x04\x08\x04\x08\x00"
-"""Lua 5.1 with integers of 4 bytes, sizes and numbers of 8; of another machine nothing is
-changed.
+"""Lua 5.1, little-endian, with 4-byte ints and 8-byte sizes and numbers. Bytecode with another
+header is left as it is.
 """
 
 _INT: Final = Struct("<i")
@@ -27,7 +30,7 @@ _CONSTANT_SIZES: Final = {0: 0, 1: 1, 3: 8}  # nil, boolean, number; 4 is a stri
 
 
 def keep_lines(dumped: bytes) -> tuple[bytes, bool]:
-    """A function that string.dump() gave, without tail calls; whether it may set globals."""
+    """Return the output of string.dump() without tail calls, and whether it may set a global."""
     if not dumped.startswith(_HEADER):
         return dumped, True
     code = bytearray(dumped)
@@ -36,13 +39,13 @@ def keep_lines(dumped: bytes) -> tuple[bytes, bool]:
 
 
 def _change(code: bytearray, at: int) -> tuple[int, bool]:
-    """Change the function that begins there, and those within it.
+    """Patch the function that begins at offset `at`, and the functions nested in it.
 
-    Returns where it ends, and whether any of them sets a global.
+    Returns the offset of its end, and whether any of them sets a global.
     """
     sets_globals = False
-    at = _after_string(code, at)  # its source
-    at += 2 * 4 + 4  # the lines of its definition; upvalues, parameters, variable ones, stack
+    at = _after_string(code, at)  # the name of its source
+    at += 2 * 4 + 4  # first and last line; upvalue and parameter counts, vararg flag, stack size
     count, at = _count(code, at)
     for place in range(at, at + 4 * count, 4):
         opcode = code[place] & _OPCODE
@@ -62,7 +65,7 @@ def _change(code: bytearray, at: int) -> tuple[int, bool]:
     count, at = _count(code, at)
     at += 4 * count  # a line for each instruction
     count, at = _count(code, at)
-    for _ in range(count):  # local variables, and where they are
+    for _ in range(count):  # local variables: the name, and the range of instructions
         at = _after_string(code, at) + 2 * 4
     count, at = _count(code, at)
     for _ in range(count):  # names of upvalues

@@ -1,7 +1,8 @@
-"""What Lua 5.1 has no words for: `bit` and `struct`, Redis's libraries for scripts, and floats.
+"""Redis's Lua libraries `bit` and `struct`, and the float encoding for `cmsgpack`.
 
-Owns functions on plain values, by the names that sandbox.lua calls them by. Each gives a tuple of
-results, or raises ArgumentError, whose text the script gets with its line.
+Lua 5.1 has neither bit operations nor binary packing, so they are written in Python. sandbox.lua
+calls them by their names in FUNCTIONS. Each takes plain values and returns a tuple of results, or
+raises ArgumentError, which the script gets as an error with its line number.
 
 Threading: pure functions.
 """
@@ -23,18 +24,18 @@ _EXACT: Final = 1 << 63  # Lua's numbers are floats; lupa takes integers up to h
 
 
 class ArgumentError(Error):
-    """A script gave a function what it does not take."""
+    """A script passed a function an invalid argument."""
 
 
 def _number(value: Any, function: str, at: int) -> float | int:
-    """A number, or a string that reads as one, as everywhere in Lua."""
+    """Return an argument as a number. As everywhere in Lua, a numeric string is accepted."""
     if type(value) in (int, float):
         return value  # type: ignore[no-any-return]
     if isinstance(value, bytes):
         text = value.strip()
         is_hex = text.lstrip(b"+-")[:2].lower() == b"0x"
         with suppress(ValueError, OverflowError):
-            if b"_" not in text:  # which Python takes
+            if b"_" not in text:  # Python accepts 1_000, Lua does not
                 return float(int(text, 16)) if is_hex else float(text)
     raise _wrong(function, at, f"number expected, got {_kind(value)}")
 
@@ -60,7 +61,7 @@ def _wrong(function: str, at: int, why: str) -> ArgumentError:
 
 
 def _bits(value: Any, function: str, at: int = 1) -> int:
-    """The 32 bits of a number, [0, 2**32)."""
+    """Return an argument as an unsigned 32-bit integer."""
     number = _number(value, function, at)
     if isinstance(number, float):
         number = round(number) if abs(number) < _EXACT else 0
@@ -107,7 +108,7 @@ def _hex(value: Any = None, digits: Any = 8, *_: Any) -> tuple[bytes]:
 
 
 class _Item(NamedTuple):
-    """One item of a format. padding: bytes before it, if it begins at 0 + what is before."""
+    """One item of a format. It is padded to start at a multiple of `alignment` bytes."""
 
     letter: str
     size: int
@@ -122,7 +123,7 @@ _SIZES: Final = {
 
 
 def _items(layout: bytes, function: str) -> Iterator[_Item]:
-    """A format's items: letters, some with a number; "<", ">" and "!" hold for what follows."""
+    """Parse a format: letters, some with a size. "<", ">" and "!" apply to the items after them."""
     text = layout.decode("latin-1")
     order, most_aligned, at = "little", 1, 0
     while at < len(text):
@@ -240,7 +241,7 @@ def _size(layout: Any = None, *_: Any) -> tuple[int]:
 
 
 def _float_written(number: float) -> tuple[bytes]:
-    """As MessagePack has it: in four bytes if nothing is lost."""
+    """Encode a float as MessagePack: as float 32 if that is exact, otherwise as float 64."""
     try:
         short = struct.pack(">f", number)
     except OverflowError:
@@ -254,7 +255,7 @@ def _float_read(data: bytes) -> tuple[float]:
     return struct.unpack(">f" if len(data) == 4 else ">d", data)
 
 
-WORDS: Final[dict[bytes, Callable[..., tuple[Any, ...]]]] = {
+FUNCTIONS: Final[dict[bytes, Callable[..., tuple[Any, ...]]]] = {
     b"bit.tobit": lambda value=None, *_: (_signed(_bits(value, "tobit")),),
     b"bit.bnot": lambda value=None, *_: (_signed(~_bits(value, "bnot")),),
     b"bit.band": _folded("band", lambda a, b: a & b),

@@ -1,15 +1,16 @@
-"""The interpreter: compiles scripts, runs them, and survives what they do to it.
+"""The Lua interpreter: it compiles and runs scripts, and limits their memory.
 
-Owns the memory that scripts may use, and what Lua and Python say to each other; the fence is
-sandbox.lua's, commands and who may run them are the user's of this class.
+Lua 5.1 does not collect garbage when an allocation fails, and such a failure outside a protected
+call ends the process. The first two rules prevent that; the third keeps the sandbox closed.
 
-Lua 5.1 does not collect garbage because memory is short, and where it fails outside of a protected
-call it ends the process. So:
+* Python checks that there is room before it passes anything to Lua. A quarter of the limit always
+  stays free.
+* After a script that leaves more than a quarter of the limit in use, or runs out of memory, the
+  interpreter is marked as spent. The next script gets a new one.
+* Python code that Lua calls never raises. A script could catch the exception, and reach Python
+  through that object.
 
-R1  before Python gives Lua anything, there is room for it: a quarter of the limit stays free.
-R2  after a script that came near the limit its interpreter is given up, and the next one is new.
-R3  what Lua calls never raises: a script could catch the exception, and reach Python by it.
-
+Not here: the sandbox (sandbox.lua), and running commands and checking permissions (the Host).
 Threading: one thread at a time.
 """
 
@@ -30,38 +31,38 @@ from marram.foundation.protocol.replies import ErrorReply, Reply, Simple, text_t
 from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyLimits, ReplyParser
 from marram.server.lua.lines import keep_lines
-from marram.server.lua.redis_libraries import WORDS, ArgumentError
+from marram.server.lua.redis_libraries import FUNCTIONS, ArgumentError
 
 _logger = logging.getLogger("marram.server.scripts")
 
 MAX_BYTES: Final = 256 << 20
-"""What all that a script has may take."""
+"""The memory limit of an interpreter."""
 
-_EACH: Final = 64  # bytes that Lua needs for an argument beyond its own
+_EACH: Final = 64  # Lua's overhead for one argument, in bytes
 _VALUE, _ERROR = 1, 2  # as in sandbox.lua
 _LOG_LEVELS: Final = (logging.DEBUG, logging.DEBUG, logging.INFO, logging.WARNING)
 _NO_MEMORY: Final = "ERR not enough memory"
 MISSING: Final = "ERR scripts need the package lupa: pip install 'marram[scripts]'"
 FLAGS: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
-"""What a script or a function can say of itself."""
+"""The flags that a script or a function can declare."""
 FUNCTION_NAME: Final = re.compile(rb"[A-Za-z0-9_]+")
-"""Of a function, or a library."""
+"""A valid name for a function or a library."""
 BAD_NAME: Final = (
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one "
     "character long"
 )
-_SHORT: Final = 10**17  # from here on 17 digits, as numbers are written for commands, are too few
+_SHORT: Final = 10**17  # below this, "%.17g" writes an integer in full
 
 
 class Host:
-    """What a script can reach; here, nothing. None of these raises."""
+    """What a script can ask of the server. This base class does nothing. No method may raise."""
 
     def call(self, protocol: int, words: list[bytes]) -> Reply:
-        """Run a command."""
+        """Run a command, and return its reply for that version of RESP."""
         return None
 
     def look(self) -> str:
-        """Called now and then: why the script has to end, or ""."""
+        """Called periodically while a script runs. Return why it must stop, or ""."""
         return ""
 
     def allows(self, words: list[bytes]) -> bool | ErrorReply:
@@ -70,7 +71,7 @@ class Host:
 
 
 class Function(NamedTuple):
-    """A function of a library. flags: as it gave them; body: for Lua.run_function()."""
+    """A function of a library. flags: those it was registered with. body: for run_function()."""
 
     name: bytes
     description: bytes | None
@@ -79,7 +80,7 @@ class Function(NamedTuple):
 
 
 class ScriptError(Error):
-    """A script failed, or does not compile. at: "@user_script:3", or ""."""
+    """A script failed or does not compile. at: the location, such as "@user_script:3", or ""."""
 
     def __init__(self, text: str, at: str = "") -> None:
         super().__init__(text)
@@ -87,23 +88,23 @@ class ScriptError(Error):
 
 
 class Lua(Interpreter):
-    """An interpreter. Raises ScriptError: lupa is not installed.
+    """An interpreter. Raises ScriptError if lupa is not installed.
 
-    is_spent: the next script should have another one (R2).
+    is_spent: a script used so much memory that the next one should get a new interpreter.
     """
 
     def __init__(self, host: Host, version: str, max_bytes: int = MAX_BYTES) -> None:
-        """version: what scripts are told that Redis's is. max_bytes: what all of them may take."""
+        """version: the Redis version that scripts see. max_bytes: the limit for all scripts."""
         try:
             super().__init__(max_bytes)
         except ImportError:
             raise ScriptError(MISSING) from None
         self.is_spent: bool = False
         self._protocol = 2  # of the replies that the script gets
-        self._room = max_bytes * 3 // 4  # R1
-        self._quiet = max_bytes // 4  # beyond it the garbage is collected after a script
+        self._room = max_bytes * 3 // 4  # a quarter stays free
+        self._quiet = max_bytes // 4  # using more than this after a script sets is_spent
         self._host = host
-        self._registered: list[Function] = []  # of the library that is loaded
+        self._registered: list[Function] = []  # by the library that is being loaded
         self._compile, self._start, self._load = self.begin(
             _source("sandbox"), b"=sandbox", _source("cjson"), _source("cmsgpack"),
             max_bytes >> 10, version.encode(),
@@ -120,7 +121,7 @@ class Lua(Interpreter):
         }
 
     def compile(self, text: bytes) -> Any:
-        """A script as a function for run_function(). Raises ScriptError."""
+        """Compile a script into a function for run_function(). Raises ScriptError."""
         self._check_room(3 * len(text))
         try:
             function = self.call(self._compile, text, b"@user_script")
@@ -132,7 +133,7 @@ class Lua(Interpreter):
         return function
 
     def load_library(self, text: bytes) -> list[Function]:
-        """Compile a library and run it, so that it names its functions. Raises ScriptError."""
+        """Compile and run a library, and return the functions it registers. Raises ScriptError."""
         self._check_room(3 * len(text))
         self._registered = []
         try:
@@ -146,9 +147,9 @@ class Lua(Interpreter):
         return self._registered
 
     def run_function(self, function: Any, words: Sequence[bytes], at: int, stop: int) -> Reply:
-        """Run what compile() gave, or a library's; the reply is what it returns.
+        """Run a compiled script or a library's function, and return its result as a reply.
 
-        words[at:stop] are its keys, words[stop:] its arguments. Raises ScriptError.
+        words[at:stop] are its keys, and words[stop:] its arguments. Raises ScriptError.
         """
         # HOT: every script.
         size = 0
@@ -158,7 +159,7 @@ class Lua(Interpreter):
         self._protocol = 2
         try:
             answer = self.run(self._start, function, words, at, stop)
-        except MemoryError as error:  # run() returns all others
+        except MemoryError as error:  # run() returns all other errors as values
             _logger.warning("a script ended its interpreter: %s", error)
             self.is_spent = True
             raise ScriptError(_NO_MEMORY) from None
@@ -175,14 +176,14 @@ class Lua(Interpreter):
             raise ScriptError(_NO_MEMORY)
 
     def _has_room(self, size_bytes: int) -> bool:
-        """Whether Lua can be given so much (R1)."""
+        """Whether Lua has room for that many bytes, if need be after collecting garbage."""
         if self.used_bytes() + size_bytes < self._room:
             return True
         self.collect()
         return self.used_bytes() + size_bytes < self._room
 
     def called(self, words: list[Any]) -> Any:
-        """redis.call(): a plain value; or a text, and what it is."""
+        """Handle redis.call(). Return a plain value, (RESP, _VALUE), or (error text, _ERROR)."""
         # HOT: every command of a script.
         try:
             refusal = _make_words(words)
@@ -203,30 +204,30 @@ class Lua(Interpreter):
             if not self._has_room(2 * len(reply)):  # type: ignore[arg-type]
                 return text_to_wire(_NO_MEMORY), _ERROR
             return reply if kind is bytes else (reply, _VALUE)
-        except Exception:  # R3
-            _logger.exception("a script's command failed in a way it must not")
+        except Exception:  # a script must never get hold of a Python exception
+            _logger.exception("a script's command failed unexpectedly")
             return b"ERR internal error", _ERROR
 
     def asked(self, given: list[Any]) -> Any:
-        """Everything else: a name, and what it takes."""
+        """Handle any other call from sandbox.lua: the name of a function, then its arguments."""
         name, *args = given
         try:
             answer = self._answers.get(name)
             if answer is not None:
                 return answer(*args)
-            results = WORDS[name](*args)
+            results = FUNCTIONS[name](*args)
             size = sum([len(result) for result in results if type(result) is bytes])
             return (True, *results) if self._has_room(size) else (False, b"not enough memory")
         except ArgumentError as error:
             return False, text_to_wire(str(error))
-        except Exception:  # R3
-            _logger.exception("a function for scripts failed in a way it must not")
+        except Exception:  # a script must never get hold of a Python exception
+            _logger.exception("a library function for scripts failed unexpectedly")
             return False, b"internal error"
 
     def _register(
         self, name: bytes, body: Any, description: bytes | None, flags: bytes
     ) -> tuple[bool, bytes | None]:
-        """redis.register_function()."""
+        """Handle redis.register_function()."""
         words = tuple(wire_to_text(flags).lower().split(",")) if flags else ()
         if not FUNCTION_NAME.fullmatch(name):
             return False, BAD_NAME.encode()
@@ -254,7 +255,7 @@ def _source(name: str) -> bytes:
 
 
 def _make_words(given: list[Any]) -> str:
-    """Make a command's words of what a script gave; returns why they are none, or ""."""
+    """Convert the arguments of a command to bytes, in place. Return an error text, or ""."""
     for place, word in enumerate(given):
         kind = type(word)
         if kind is bytes:
@@ -273,15 +274,16 @@ def _log(level: int, text: bytes) -> tuple[bool]:
     return (True,)
 
 
-_ANY: Final = ReplyLimits(max_line_bytes=1 << 30)  # its writes are made: it is answered
+# By now the script has made its writes, so its reply must not be refused for a long line.
+_REPLY_LIMITS: Final = ReplyLimits(max_line_bytes=1 << 30)
 
 
 def _reply(answer: Any) -> Reply:
-    """What sandbox.lua gives for a script's result. Raises ScriptError."""
+    """Convert what sandbox.lua returns for a script into a reply. Raises ScriptError."""
     if type(answer) is not tuple:
         return whole(answer) if type(answer) is float else answer
     text, kind, *at = answer
     if kind == _ERROR:
         raise ScriptError(wire_to_text(text), wire_to_text(at[0]) if at and at[0] else "")
-    (reply,) = ReplyParser(_ANY).feed(text)
+    (reply,) = ReplyParser(_REPLY_LIMITS).feed(text)
     return reply

@@ -1,14 +1,18 @@
--- The world of a script: Redis's globals, which nobody can change, and nothing else.
+-- The sandbox: a script sees Redis's globals, read-only, and nothing else.
 --
--- Owns the fence, the conversions between Lua's values and replies, and where an error happened; not
--- what commands do. `call` runs one, `host` is all else that Python does. Neither ever raises:
--- pcall() would give the exception to the script, and from that a way leads everywhere.
+-- This file also turns a script's result into a reply, and finds the line of an error. It reaches
+-- Python through `call`, which runs a command, and `host`, which does everything else. Neither ever
+-- raises a Python exception: pcall() would hand it to the script, which could reach all of Python
+-- through it.
 --
--- L1  nothing that a script did is there for the next: what they share is behind proxies that refuse
---     writes, and its settings (cjson's, setresp's) end with it.
--- L2  once `over` is set each line raises, so that no pcall() swallows a script's end.
---     What a library of functions keeps in its variables stays with it: it has no others.
--- L3  what a script returns goes as RESP, in one string, unless it is_plain (native/lua.py L1).
+-- * A script leaves nothing behind for the next one. Shared tables are behind proxies that refuse
+--   writes, and its settings (cjson's, and redis.setresp()) are reset. Only a library of functions
+--   keeps state, and only in its own local variables.
+-- * Once `over` is set, every line of the script raises, so no pcall() can keep the script alive.
+-- * A script's result goes to Python as one RESP string, unless it is a string, a number, nil, or a
+--   table that is_plain() accepts (foundation/native/lua.py).
+--
+-- Not here: what commands do.
 
 local call, pcall_command, host, is_plain, cjson_text, cmsgpack_text, limit_kb, version = ...
 
@@ -19,11 +23,11 @@ local insert, loadstring, setfenv, setmetatable = table.insert, loadstring, setf
 local dump, collectgarbage, getinfo, sethook = string.dump, collectgarbage, debug.getinfo, debug.sethook
 local create, resume, max = coroutine.create, coroutine.resume, math.max
 
-local STEPS = 100000     -- between two looks at the time
+local STEPS = 100000     -- Lua instructions between two calls of look()
 local MAX_DEPTH = 30     -- of a reply
-local VALUE, ERROR = 1, 2 -- what a second result says of the first
+local VALUE, ERROR = 1, 2 -- a second result, which says that the first is RESP, or an error text
 
--- Where the script is: our own chunks are called "=...".
+-- The innermost stack frame of the script. The names of our own chunks begin with "=" (byte 61).
 local function place()
   local level = 2
   while true do
@@ -35,13 +39,13 @@ local function place()
   end
 end
 
--- Raises as Lua's own functions do: with the script's line.
+-- Raise an error as Lua's own functions do: a string with the script's line.
 local function fail(text)
   local info = place()
   error(info and format('%s:%d: %s', info.short_src, info.currentline, text) or text, 0)
 end
 
--- Raises as Redis's functions do.
+-- Raise an error as Redis's functions do: a table with the field `err`.
 local function refuse(text) error({err = 'ERR ' .. text}, 0) end
 
 local function results(ok, ...)
@@ -50,9 +54,9 @@ local function results(ok, ...)
 end
 local function ask(...) return results(host(...)) end
 
--- The fence ---------------------------------------------------------------------------------------
+-- Read-only globals -------------------------------------------------------------------------------
 
-local locked, nothing = {}, nil -- what is behind each proxy
+local locked, nothing = {}, nil -- locked: the table behind each proxy
 local READONLY = 'Attempt to modify a readonly table'
 local function keep_out() fail(READONLY) end
 local function lock(content)
@@ -60,7 +64,7 @@ local function lock(content)
   locked[proxy] = content
   return setmetatable(proxy, {__index = content, __newindex = keep_out, __metatable = nothing})
 end
-nothing = lock({}) -- what getmetatable() gives of all of them
+nothing = lock({}) -- what getmetatable() returns for any proxy
 getmetatable(nothing).__metatable = nothing
 
 local function copy(library)
@@ -94,7 +98,7 @@ function own.rawset(t, ...)
 end
 function own.rawget(t, ...) return rawget(locked[t] or t, ...) end
 
--- An error that Redis's functions raised is a table; pcall() gives its text.
+-- Redis's functions raise a table, but a script's pcall() returns only its text.
 local function caught(ok, ...)
   local what = ...
   if not ok and type(what) == 'table' and type(rawget(what, 'err')) == 'string' then
@@ -109,7 +113,7 @@ local function compile(text, name, scope)
   local f, message = loadstring(text, name)
   if not f then return nil, message end
   local code, sets_globals = ask('keep_lines', dump(f))
-  -- HOT: what sets no global reads them where they are, not through the proxy that refuses writes.
+  -- HOT: code that sets no global needs no write protection, so it reads them without the proxy.
   return setfenv(loadstring(code, name), scope or (sets_globals and globals or own))
 end
 function own.loadstring(text, name) return compile(text, name) end
@@ -134,7 +138,7 @@ end
 
 string.dump = nil
 own.string, own.math = lock(copy(string)), lock(copy(math))
-getmetatable('').__metatable = nothing -- else it leads to the table that all strings share
+getmetatable('').__metatable = nothing -- or a script could change the table that all strings share
 
 local tables = copy(table)
 function tables.insert(t, ...)
@@ -143,31 +147,31 @@ function tables.insert(t, ...)
 end
 own.table = lock(tables)
 
--- The end of a script -----------------------------------------------------------------------------
+-- Stopping a script -------------------------------------------------------------------------------
 
-local over -- why it has to end
-local is_changed -- something has to be put back before the next one (L1)
-local collect_kb = limit_kb / 4 -- that are used when garbage is looked for
+local over -- why the script must stop, or nil
+local is_changed -- something must be reset before the next script
+local collect_kb = limit_kb / 4 -- collect garbage when more than this is in use
 local function look()
   if not over then
     if collectgarbage('count') > collect_kb then
       collectgarbage()
-      -- Half of what is free then: a script that needs much would else do little but collect.
+      -- Wait until half of the free memory is used, or a large script would do little but collect.
       collect_kb = max(limit_kb / 4, (collectgarbage('count') + limit_kb) / 2)
     end
     over = host('look')
     if not over then return end
     is_changed = true
   end
-  sethook(look, 'l') -- of this coroutine
-  if byte(getinfo(2, 'S').source) ~= 61 then error(over, 0) end -- not in the midst of our own
+  sethook(look, 'l') -- from now on at every line of this coroutine
+  if byte(getinfo(2, 'S').source) ~= 61 then error(over, 0) end -- but not inside our own code
 end
 sethook(look, '', STEPS)
 
 local coroutines = copy(coroutine)
 function coroutines.create(f)
   local made = create(f)
-  sethook(made, look, '', STEPS) -- each has its own
+  sethook(made, look, '', STEPS) -- each coroutine has its own hook
   return made
 end
 local function passed_on(ok, ...)
@@ -188,7 +192,8 @@ local protocol = 2 -- of the replies that the script gets
 
 local function one_line(text) return (text:gsub('[\r\n]', ' ')) end
 
--- Add a value's RESP to `out`. An array ends at its first nil; what is no value is null.
+-- Append a value to `out` as RESP. An array ends at its first nil. A value that RESP has no type
+-- for, such as a function, becomes null.
 local function write(out, value, depth)
   local kind = type(value)
   if kind == 'string' then out[#out + 1] = format('$%d\r\n', #value) .. value .. '\r\n' return end
@@ -280,7 +285,7 @@ function redis.acl_check_cmd(...)
   if kind == ERROR then error({err = value}, 0) end
   return value
 end
-function redis.replicate_commands() return true end -- what a script changed is what is logged
+function redis.replicate_commands() return true end -- the log always has a script's effects
 function redis.set_repl(flags)
   if type(flags) ~= 'number' or flags < 0 or flags > 3 then
     refuse('Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.')
@@ -313,7 +318,7 @@ local function describe(what)
   return {tostring(text or 'ERR unknown error'), info and info.source .. ':' .. info.currentline}
 end
 
--- A script's first result, for Python: as it is, or RESP and VALUE.
+-- Return a script's first result for Python: unchanged, or as RESP followed by VALUE.
 local function finish(value)
   local kind = type(value)
   if kind == 'string' or kind == 'number' then return value end
@@ -326,7 +331,7 @@ end
 
 local function put_back()
   if over then
-    sethook(look, '', STEPS) -- first: it looks at each line as yet
+    sethook(look, '', STEPS) -- do this first: the hook still runs at every line
     over = nil
   end
   protocol, is_changed = 2, false
@@ -354,7 +359,7 @@ local function words_of(flags)
   return concat(words, ',')
 end
 
--- What a call with a table says, in the order in which it is looked at.
+-- Read the named arguments of redis.register_function{...}, checking them in the table's order.
 local function named(given)
   check(type(given) == 'table', 'calling redis.register_function with a single argument is only ' ..
     'applicable to Lua table (representing named arguments).')
@@ -395,7 +400,7 @@ local function register(...)
     check(is_text(name), 'first argument to redis.register_function must be a string')
     check(type(f) == 'function', 'second argument to redis.register_function must be a function')
   end
-  local function run() -- a library's gets its arguments as such
+  local function run() -- a library's function gets keys and arguments as parameters, not as globals
     local keys, args = own.KEYS, own.ARGV
     own.KEYS, own.ARGV = nil, nil
     return f(keys, args)
@@ -404,7 +409,7 @@ local function register(...)
   check(ok, why)
 end
 
--- While a library is loaded it finds this alone; its functions find what scripts do.
+-- The only globals that a library sees while it is loaded. Its functions later see a script's.
 local at_load = {register_function = register}
 for _, name in ipairs{'log', 'LOG_DEBUG', 'LOG_VERBOSE', 'LOG_NOTICE', 'LOG_WARNING',
                       'REDIS_VERSION', 'REDIS_VERSION_NUM'} do
@@ -418,7 +423,7 @@ local seen_by_library = setmetatable({}, {
 })
 locked[seen_by_library] = own
 
--- Whether a library's text compiles, and why not; else whether it runs, and why not.
+-- Compile and run a library. Return whether it compiled, and the text of an error or nil.
 local function load_library(text)
   local f, message = compile(text, '@user_function', seen_by_library)
   if not f then return false, message end
