@@ -14,7 +14,7 @@ export function Activity() {
   const [commands, slow, clients] = data;
   return html`<div class="view"><${Problem} error=${error} />
     <${Panel} title="Clients" note="of Redis's protocol and of frames">
-      <${Part} reply=${clients} of=${clientRows} label="Clients" empty="Nobody is connected."
+      <${Part} reply=${clients} of=${clientRows} label="Clients" empty="No clients are connected."
         columns=${[["Address"], ["Name"], ["User"], ["Connected", "number"], ["Idle", "number"],
           ["Last command"], ["Actions", "mute"]]}
         last=${(client) => html`<button class="quiet" onClick=${() => setEnding(client)}>End</button>`} /><//>

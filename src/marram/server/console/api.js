@@ -22,14 +22,14 @@ export function onLoginWanted(tell) {
   listeners.add(tell);
 }
 
-/** Be this user from now on; null: nobody. */
+/** Log in as this user from now on; null logs out. */
 export function logIn(name, password) {
   if (name === null) return sessionStorage.removeItem(LOGIN);
   const bytes = new TextEncoder().encode(`${name}:${password}`);
   sessionStorage.setItem(LOGIN, btoa(String.fromCharCode(...bytes)));
 }
 
-/** Whether somebody gave a password. */
+/** Whether the user has entered a password. */
 export function isLoggedIn() {
   return sessionStorage.getItem(LOGIN) !== null;
 }

@@ -1,4 +1,4 @@
-// Changes that replace only what somebody saw: compare-and-set for every type.
+// Changes that replace only the value that the user saw: compare-and-set for every type.
 //
 // Owns what happens when a race is lost: nothing is saved, what is there now is shown, and only
 // saving again replaces that.
@@ -35,10 +35,10 @@ export function ChangeDialog({ title, verb = "Save", isDangerous, plan, onClose,
         onDone();
       }}>
     ${children}
-    ${lost && html`<${Notice} kind="warning">Somebody else was faster: it is now${" "}
-      <code>${lost.map(told).join(", ")}</code>. Nothing was saved.<//>`}<//>`;
+    ${lost && html`<${Notice} kind="warning">Another client changed it first: it is now${" "}
+      <code>${lost.map(described).join(", ")}</code>. Nothing was saved.<//>`}<//>`;
 }
 
-function told(reply) {
+function described(reply) {
   return reply === null ? "not there" : shown(reply).slice(0, 200) || "empty";
 }

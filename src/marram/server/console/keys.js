@@ -33,7 +33,7 @@ export function Keys({ params, stats }) {
   const prefix = keyOf(params.prefix ?? "");
   const name = params.key === undefined ? null : keyOf(params.key);
   const [isAdding, setAdding] = useState(false);
-  const [version, setVersion] = useState(0);  // of the list: after a change it is read anew
+  const [version, setVersion] = useState(0);  // of the list: after a change it is reloaded
   const set = (changes, replace) => go("keys", { ...params, ...changes }, replace);
   useEffect(() => {
     if (isSearching) search();

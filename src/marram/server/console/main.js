@@ -22,7 +22,7 @@ const VIEWS = [
 const THEMES = { auto: "light", light: "dark", dark: "auto" };
 const KEYS = [
   ["1 … 6", "a view"], ["/", "search keys"], ["↑ ↓ PgUp PgDn", "go through keys"],
-  ["Enter", "to the value"], ["e", "edit the value"], ["r", "read it anew"], ["n", "new key"],
+  ["Enter", "to the value"], ["e", "edit the value"], ["r", "reload it"], ["n", "new key"],
   ["Escape", "close, or back to the list"], ["?", "this help"],
 ];
 
@@ -30,7 +30,7 @@ function App() {
   const [place, setPlace] = useState(here);
   const [isAsking, setAsking] = useState(false);
   const [isHelping, setHelping] = useState(false);
-  const [login, setLogin] = useState(0);  // counts them: all is asked anew
+  const [login, setLogin] = useState(0);  // counts logins: each one reloads everything
   const known = VIEWS.find(([name]) => name === place.view) ?? VIEWS[0];
   const [view, title, View] = known;
   const isCalm = view === "keys" || view === "console";
@@ -113,7 +113,7 @@ function Login({ onDone }) {
     <${Problem} error=${error} /><button class="main">Log in</button></form></main>`;
 }
 
-/** Keys that work everywhere, but where somebody types. */
+/** Keys that work everywhere, except while the user is typing. */
 function press(event, setHelping) {
   const typing = event.target.closest?.("input, textarea, select");
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;

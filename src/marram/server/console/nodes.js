@@ -9,14 +9,14 @@ const SLOTS = 16384;
 const COLORS = ["green", "sand", "blue", "red", "plum", "teal"];
 
 export function Nodes({ stats }) {
-  // A server that is in no group refuses the question: once, for it counts what it refuses.
+  // A server that is in no cluster refuses the command. Ask only once: each refusal counts as an error.
   const isAlone = useRef(false);
   const { data, error } = useLive(async () => {
     if (isAlone.current) return { group: null };
-    const [told] = await askAll([["CLUSTER", "STATUS"]]);
-    if (told.error && told.error.code !== "bad_request") throw Object.assign(new Error(), told.error);
-    isAlone.current = Boolean(told.error);
-    return { group: told.error ? null : JSON.parse(told) };
+    const [status] = await askAll([["CLUSTER", "STATUS"]]);
+    if (status.error && status.error.code !== "bad_request") throw Object.assign(new Error(), status.error);
+    isAlone.current = Boolean(status.error);
+    return { group: status.error ? null : JSON.parse(status) };
   }, 2000);
   if (!data) return error ? html`<${Problem} error=${error} />` : null;
   return html`<div class="view"><${Problem} error=${error} />

@@ -2,7 +2,7 @@
 
 import { html, useEffect, useRef, useState } from "./preact-htm-3.1.1.js";
 
-/** What `load` gives, again every so often while somebody looks: {data, error, again}.
+/** What `load` gives, again every so often while the page is visible: {data, error, again}.
  *
  * everyMs: 0 for once; firstMs: when to begin, for what may soon be another thing.
  */
@@ -70,7 +70,7 @@ export function Notice({ kind = "bad", children }) {
     ${children}</div>`;
 }
 
-/** What a refusal means for whoever looks at the page. */
+/** What a refusal means for the user of the console. */
 export function Problem({ error }) {
   if (!error) return null;
   if (error.code === "forbidden") {

@@ -1,4 +1,4 @@
-// Where somebody is: #/view?name=value&... in the URL, so that it can be kept and sent.
+// The user's current view: #/view?name=value&... in the URL, so that it can be bookmarked and shared.
 //
 // Owns reading and writing it. Values are escaped by who has them (idOf() in bytes.js).
 

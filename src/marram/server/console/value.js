@@ -93,7 +93,7 @@ function Text({ name, value, total, onChange }) {
         <button onClick=${() => setDraft(null)}>Cancel</button>
         <button class="main" onClick=${submit}>${lost ? "Save all the same" : "Save"}</button></div>
       <${Problem} error=${error} />
-      ${lost && html`<${Notice} kind="warning">Somebody else was faster, and nothing was saved. It is now:
+      ${lost && html`<${Notice} kind="warning">Another client changed it first, and nothing was saved. It is now:
         <pre>${lost[0] === null ? "(deleted)" : shown(lost[0]).slice(0, 2000)}</pre>
         <button onClick=${() => { forget(); onChange(); }}>Take theirs</button><//>`}
       <textarea ref=${editor} class="value" aria-label="Value" spellcheck="false" value=${draft}
