@@ -1,4 +1,4 @@
-"""TLS on every door: who is let in, who is told why not, and certificates that change meanwhile."""
+"""TLS on every listener: which clients are accepted, why others are not, and reloading files."""
 
 from __future__ import annotations
 
@@ -66,7 +66,9 @@ def running(office: Office, tmp_path: Path) -> Iterator[Running]:
         yield running
 
 
-def test_every_door_speaks_it_to_who_has_a_certificate(running: Running, office: Office) -> None:
+def test_every_listener_speaks_it_to_a_client_with_a_certificate(
+    running: Running, office: Office
+) -> None:
     me = office.issue("me")
     with marram.connect(url(running, ca=office.ca, **me)) as db:
         db.put(b"k", bytes(3_000_000))
@@ -116,9 +118,9 @@ def test_files_that_change_count_for_who_comes_next(
         caplog.set_level(logging.INFO)
         Path(own["key"]).write_text("no key")
         running.call(lambda server: server.reload())
-        assert "of no use" in caplog.text
+        assert "could not be reloaded" in caplog.text
         office.issue("server")
-        until(lambda: "read anew" in caplog.text, "the server to look")
+        until(lambda: "were reloaded" in caplog.text, "the server to look")
         with marram.connect(url(running, ca=office.ca)) as db:
             db.put(b"k", b"v")
 

@@ -1,8 +1,9 @@
-"""serve: the server, with a flag for each of its options.
+"""`marram serve`: the command line of the server, with a flag for each of its options.
 
-Owns how options become flags; the options are server/config.py's. By argparse, not click as the
-other commands are: serving RESP and frames needs no package.
+It uses argparse, while the other commands use click, so that serving RESP and the framed protocol
+needs no third-party package.
 
+Not here: the options themselves (server/config.py).
 Threading: the main thread.
 """
 
@@ -39,7 +40,7 @@ _PR_SET_THP_DISABLE: Final = 41
 
 
 def serve(arguments: Sequence[str]) -> int:
-    """Run a server as the arguments say, until it is told to stop; returns the exit code."""
+    """Run a server with these arguments until it is asked to stop, and return the exit code."""
     parser = _parser()
     try:
         flags, unknown = parser.parse_known_args(arguments)
@@ -48,7 +49,7 @@ def serve(arguments: Sequence[str]) -> int:
             return 0
         values = {option.name: getattr(flags, option.name) for option in OPTIONS}
         if unknown:
-            values |= _mistaken(unknown[0])
+            values |= _unknown_flag(unknown[0])
         config = load(values, os.environ, flags.config)
     except InvalidArgument as error:
         return _refused(" ".join(str(error).split()))
@@ -57,7 +58,7 @@ def serve(arguments: Sequence[str]) -> int:
     if flags.processes > 1:
         if not isinstance(config.resp_port, int) or not config.resp_port:
             return _refused("--processes needs a --resp-port to count from")
-        return _serve_together(config, config.resp_port, flags.processes, arguments)
+        return _serve_local_cluster(config, config.resp_port, flags.processes, arguments)
     if not config.huge_pages:
         _refuse_huge_pages()
     from marram.server.app import serve as run_server
@@ -66,42 +67,44 @@ def serve(arguments: Sequence[str]) -> int:
 
 
 def _refuse_huge_pages() -> None:
-    """Have the kernel give this process small pages, whatever it asks for; nothing off Linux."""
+    """Turn off transparent huge pages for this process. Does nothing except on Linux."""
     import ctypes
 
     with suppress(AttributeError):
         ctypes.CDLL(None).prctl(_PR_SET_THP_DISABLE, 1, 0, 0, 0)
 
 
-def _serve_together(config: ServerConfig, port: int, count: int, arguments: Sequence[str]) -> int:
-    """Run so many servers that share the keys, one directory each below the one that is named."""
+def _serve_local_cluster(
+    config: ServerConfig, port: int, count: int, arguments: Sequence[str]
+) -> int:
+    """Run `count` servers as the shards of one cluster, each in a subdirectory of config.dir."""
     from pathlib import Path
 
     from marram.cli.cluster.local_cluster import LocalCluster
 
     host = "127.0.0.1" if config.host in ("", "0.0.0.0", "::") else config.host
     ports = {"http": config.http_port, "grpc": config.grpc_port}
-    crew = LocalCluster(
+    cluster = LocalCluster(
         Path(config.dir), port, count, 1,
         [*arguments, "--processes", "1"], host, config.password, _tls(config), config.backup_dir,
-        [door for door, port in ports.items() if port == OFF],
+        [name for name, port in ports.items() if port == OFF],
     )  # fmt: skip
-    why_not = crew.why_not()
+    why_not = cluster.why_not()
     with suppress(KeyboardInterrupt):
         if not why_not:
-            with crew.run():
-                why_not = crew.await_ready()
+            with cluster.run():
+                why_not = cluster.await_ready()
                 if not why_not:
-                    nodes = ",".join(crew.addresses)
+                    nodes = ",".join(cluster.addresses)
                     print(f"marram ready dir={config.dir} nodes={nodes}", flush=True)
-                    why_not = crew.wait_for_one()
+                    why_not = cluster.wait_for_one()
     if why_not:
         print(f"Error: {why_not}", file=sys.stderr)
     return 1 if why_not else 0
 
 
 def _tls(config: ServerConfig) -> Tls | None:
-    """How the servers are connected to from here: as they connect to each other."""
+    """Return the TLS settings for connecting to the servers: those they use among themselves."""
     from marram.api.client.tls import Tls
 
     if not config.tls_cert:
@@ -116,12 +119,12 @@ def _refused(line: str) -> int:
 
 class _Parser(ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        """Have the caller tell it."""
+        """Raise InvalidArgument instead of exiting, so that the caller reports the error."""
         raise InvalidArgument(message)
 
 
-def _mistaken(word: str) -> dict[str, str]:
-    """A flag that does not exist, for load() to name the nearest one."""
+def _unknown_flag(word: str) -> dict[str, str]:
+    """Return an unknown flag as a value for load(), whose error suggests the closest name."""
     if not word.startswith("--"):
         raise InvalidArgument(f"unexpected argument {word!r}")
     return {word[2:].partition("=")[0].replace("-", "_"): ""}

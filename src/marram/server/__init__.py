@@ -1,26 +1,25 @@
-"""The asyncio shell around the node: listeners, back-pressure, commits, configuration.
+"""The server: a node behind RESP, HTTP, gRPC and the framed protocol, on an asyncio event loop.
 
-Owns sockets and the event loop; not what a command does (marram.commands), not the turn
-(marram.server.node), not the bytes of a protocol (marram.foundation.protocol).
+    app.py      serve(): opens the store, listens, runs, drains and closes
+    config.py   ServerConfig: the values of all options, from flags, the environment and a file
+    listeners/  a listener for each protocol: the sockets around the node
+    node/       sessions, and the pipeline that every request goes through
+    commands/   the commands that act on the server instead of on data, and the command table
+    commit.py   drives the store's group commit, and releases the replies that wait for it
+    cluster/    the node's part in replication, elections and sharding
+    lua/        the sandboxed interpreter for scripts
+    target.py   a connection to another server, for MIGRATE
+    tls.py      certificates, and reloading them without a restart
+    logs.py     log lines, for people or as JSON
+    metrics.py  the Prometheus metrics
+    recent.py   samples of the last half hour, for the web console
+    console/    the web console: static files
+    screen.py   the welcome text for a terminal
+    systemd.py  socket activation and readiness notification
 
-    app.py         serve(config): open the store, listen, run, drain, close
-    config.py      ServerConfig: one field an option; file, environment, flags
-    commit.py      drives the store's commit groups, releases the replies that wait for them
-    node/          sessions, and the one pipeline that every request goes through
-    lua/           the language of EVAL's scripts, in a sandbox
-    replication/   the node's part in replication
-    sharding/      a group among others that share the keys
-    doors/         RESP, HTTP and frames: sockets around the node
-    target.py      a connection to another server, for MIGRATE
-    tls.py         certificates, and new ones without a restart
-    metrics.py     Prometheus
-    recent.py      figures of the last half an hour
-    page/          the page in the browser: files, served as they are
-    logs.py        log lines for people and for machines
-    systemd.py     sockets from systemd, and telling it how the server is
-    screen.py      what a person sees who starts it on a terminal
-
-Threading: everything runs on one event loop; commit.py has one thread for syncs.
+Not here: the commands on data (marram.commands), and the codecs of the protocols
+(marram.foundation.protocol).
+Threading: everything runs on one event loop; commit.py has one more thread, for syncs.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
-"""The server: open the store, listen, run until told to stop, drain, close.
+"""The server's life cycle: open the store, listen, run until asked to stop, drain, close.
 
-Owns the order of starting and stopping, signals, and what is printed; everything that happens in
-between belongs to the modules it puts together.
+Server creates the node, the committer and the listeners, and connects them. serve() runs a Server
+as a process: it adds logging, signals, the ready line and the exit code.
 
-S1  the ready line is printed once, when every listener accepts.
-S2  stopping: nothing new is accepted, running commands finish, replies leave, the log is synced and
-    the store closed; what takes longer than shutdown_timeout_s is cut off. Nothing that was
-    acknowledged depends on any of it.
-S3  a failure to start is one line on stderr.
+* The ready line is printed once, when every listener accepts connections.
+* When the server stops, it accepts nothing new, lets running commands finish and sends their
+  replies, then syncs the log and closes the store. What takes longer than shutdown_timeout_s is cut
+  off. No acknowledged write depends on an orderly stop.
+* A failure to start is reported as one line on stderr.
 
-Threading: the event loop's; serve() belongs on the main thread, for the signals.
+Not here: anything that happens to a request (listeners/, node/).
+Threading: the event loop's thread. serve() installs signal handlers, so it needs the main thread.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ _logger = logging.getLogger("marram.server")
 
 _TICK_S: Final = 0.1
 _TICKS_A_SECOND: Final = 10
-_FRAME_FIELDS_BYTES: Final = 9  # of a frame, beside key and value
+_FRAME_FIELDS_BYTES: Final = 9  # what a frame has besides its key and value
 _GC_THRESHOLDS: Final = (10_000, 50, 20)
 _SPARE_FILES: Final = 64  # descriptors of the store, the loop and the standard streams
 
@@ -72,27 +73,27 @@ EXIT_INTERRUPTED: Final = 130
 
 
 class StartFailed(Error):
-    """The server cannot start; the message is for the person who started it."""
+    """The server cannot start. The message is written for the operator."""
 
 
 class PortTaken(StartFailed):
-    """Somebody else listens there."""
+    """Another process is listening on the port."""
 
 
-class Door(Protocol):
-    """A listener with requests instead of clients."""
+class RequestListener(Protocol):
+    """The HTTP or gRPC listener, which manages its own connections. Clients does not see them."""
 
     def tick(self) -> None:
-        """Every second."""
+        """Called once a second."""
         ...
 
     async def stop(self) -> None:
-        """Accept no more; return once running requests are answered, or took too long."""
+        """Stop accepting, and return once running requests are answered or have timed out."""
         ...
 
 
 class Server:
-    """One server in a running event loop: start(), wait_stopped() or stop(). Single use."""
+    """A server in a running event loop: start(), wait_stopped(), stop(). It can't be restarted."""
 
     def __init__(
         self,
@@ -101,16 +102,19 @@ class Server:
         local: socket.socket | None = None,
         given: Mapping[str, socket.socket] | None = None,
     ) -> None:
-        """env: a stand-in for the operating system's files and clocks. local: a Unix socket that
-        listens, to speak RESP on with this user's processes, instead of resp_port. given: sockets
-        that listen, by listener, instead of host and port; they are the server's then.
+        """Create a server; start() opens the store and the sockets.
+
+        env: a stand-in for the operating system's files and clocks.
+        local: a listening Unix socket on which RESP is served to this user's processes, instead of
+        on resp_port.
+        given: listening sockets by the name of their listener, to use instead of binding host and
+        port. The server takes them over.
         """
         self.env: Env = env or posix_env()
         self._password = config.password
         self._primary_password = config.primary_password or config.password
-        self.config: ServerConfig = replace(
-            config, password="", primary_password=""
-        )  # two digests are kept from here on
+        # The config outlives the start, after which only digests of the password are kept.
+        self.config: ServerConfig = replace(config, password="", primary_password="")
         self.directory: str = os.path.abspath(config.dir)
         self.addresses: dict[str, str] = {}
         self.store: Store
@@ -123,19 +127,19 @@ class Server:
         self._local = local
         self._given = dict(given or {})
         self._listeners: list[Listener] = []
-        self._doors: list[Door] = []
+        self._doors: list[RequestListener] = []
         self.tls: Tls | None = None
-        self._metrics: Metrics | None = None  # where HTTP is on
+        self._metrics: Metrics | None = None  # None if HTTP is off
         self._tick_timer: asyncio.TimerHandle | None = None
         self._ticks = 0
         self._stopping = asyncio.Event()
         self._closed = False
         self._save_first = False
 
-    # -- a life ------------------------------------------------------------------------------------
+    # -- life cycle --------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Open the store and listen. Raises Error, OSError: nothing is left open."""
+        """Open the store and listen. Raises Error or OSError, and then leaves nothing open."""
         config = self.config = _with_what_is_installed(self.config)
         replace(config, password=self._password).check_exposure()
         if config.tls_cert:
@@ -144,7 +148,7 @@ class Server:
         self.store = Store.open(self.directory, self.env, config.store_options())
         sockets: dict[str, socket.socket] = {}
         if self._local is not None:
-            sockets["resp"] = self._local.dup()  # who gave it may want to try again
+            sockets["resp"] = self._local.dup()  # the caller may retry with the original
             self.addresses["resp"] = f"unix:{self.directory}/{OWNER_SOCKET}"
         try:
             if self._local is not None:
@@ -159,7 +163,7 @@ class Server:
                 except PortTaken as error:
                     if name != "grpc" or port != ServerConfig().grpc_port:
                         raise
-                    # a second server on this machine, which was told its other ports
+                    # Probably a second server on this machine, with only its other ports changed.
                     reason = f"{error}; choose another --grpc-port"
                     event(_logger, logging.WARNING, "gRPC is off", reason=reason)
                     continue
@@ -180,7 +184,7 @@ class Server:
         if self.tls is None and not is_loopback(config.host):
             event(
                 _logger, logging.WARNING, "no TLS", host=config.host,
-                reason="whoever is on the way can read and change what clients send",
+                reason="anyone on the network path can read and change what clients send",
             )  # fmt: skip
         event(
             _logger, logging.INFO, "ready", directory=self.directory, pid=self.env.pid(),
@@ -188,34 +192,34 @@ class Server:
         )  # fmt: skip
 
     def request_stop(self) -> None:
-        """Have wait_stopped() return; from the loop's thread."""
+        """Make wait_stopped() return. Call it on the event loop's thread."""
         self._stopping.set()
 
     def reload(self) -> None:
-        """SIGHUP: read anew what can change while the server runs. There is no log to reopen."""
+        """Handle SIGHUP: reload the TLS files. There is no log file to reopen."""
         event(_logger, logging.INFO, "SIGHUP")
         if self.tls is not None:
             self.tls.reload()
 
     def _shut_down(self, save: bool) -> None:
-        """SHUTDOWN: as a signal would; `save` makes a checkpoint first."""
+        """Handle SHUTDOWN: stop as on a signal. With `save`, make a checkpoint before closing."""
         if not self.node.scripts.stop():
             event(_logger, logging.WARNING, "ended at once", reason="a script is busy, and wrote")
-            os._exit(0)  # nothing of the script is in the log yet, all that was acknowledged is
+            os._exit(0)  # the log has every acknowledged write, and nothing of the script
         self._save_first = save
         self.request_stop()
 
     @property
     def is_stopping(self) -> bool:
-        """Whether wait_stopped() returns."""
+        """Whether a stop was requested."""
         return self._stopping.is_set()
 
     async def wait_stopped(self) -> None:
-        """Return once somebody asked for the end."""
+        """Wait until a stop is requested. The caller then calls stop()."""
         await self._stopping.wait()
 
     async def stop(self) -> None:
-        """Drain and close (S2); idempotent."""
+        """Drain the connections and close the store. Further calls do nothing."""
         if self._closed:
             return
         self._closed = True
@@ -232,9 +236,9 @@ class Server:
         self._bystanders.close()
         self.node.feeds.stop()
         self.node.waiting.end_all()
-        doors = asyncio.gather(*[door.stop() for door in self._doors])
+        stopped = asyncio.gather(*[each.stop() for each in self._doors])
         await self._drain(deadline)
-        await doors
+        await stopped
         await self._end_links()
         if self._tick_timer is not None:
             self._tick_timer.cancel()
@@ -248,12 +252,13 @@ class Server:
     # -- figures -----------------------------------------------------------------------------------
 
     def figures(self) -> dict[str, Any]:
-        """STATS: the store's figures and the server's, plain values."""
+        """Return the statistics of the store and the server as plain values, for STATS."""
         clients = self.clients
         return {
             **self.store.stats(),
             "replication": replication_stats(self.node.replication),
-            "stalls": self.node.upkeep.stalls.figures(),  # the store holds nobody back here
+            # In a server it is the node that stalls writers, not the store.
+            "stalls": self.node.upkeep.stalls.figures(),
             "backup": self.node.upkeep.backups.figures(),
             "server": {
                 "version": __version__,
@@ -267,7 +272,7 @@ class Server:
         }
 
     def why_not_ready(self) -> str | None:
-        """Why requests are not taken now; None where they are. A replica takes reads."""
+        """Return why requests can't be served now, or None. A replica only has to serve reads."""
         if self._closed:
             return "the server is stopping"
         failure = self.store.failure
@@ -358,12 +363,12 @@ class Server:
             committer.on_doubt = replication.membership.ask  # confirms leadership for reads
 
     def _announced(self, address: str) -> str:
-        """Where others are told that a listener is."""
+        """Return the address of a listener as it is announced to clients and other servers."""
         announce = self.config.announce
         return f"{announce}:{address.rpartition(':')[2]}" if announce else address
 
     async def _start_http(self, sock: socket.socket) -> None:
-        # Imported here: a server without HTTP needs none of it installed.
+        # Imported here, so that a server without HTTP does not need these packages.
         from marram.server.listeners.http.app import Api
         from marram.server.listeners.http.listener import HttpListener
         from marram.server.metrics import Metrics
@@ -382,7 +387,8 @@ class Server:
         from marram.server.listeners.calls import Calls
         from marram.server.listeners.grpc import GrpcListener
 
-        sock.close()  # grpc takes no sockets; this one has found the port, or told who is there
+        # grpc can't take over a socket. This one only chose the port, or showed that it is free.
+        sock.close()
         listener = GrpcListener(self.config, self.why_not_ready, self.tls)
         if self._metrics is not None:
             self._metrics.grpc_requests = listener.requests
@@ -391,7 +397,7 @@ class Server:
         await listener.start(calls, self.store, self.addresses["grpc"])
 
     def _tick(self) -> None:
-        # At first: there is a next one, whatever comes of this one.
+        # Schedule the next tick first, so that an exception below does not end the ticks.
         self._tick_timer = asyncio.get_running_loop().call_later(_TICK_S, self._tick)
         self._ticks += 1
         self.node.tick()
@@ -400,16 +406,16 @@ class Server:
         self._recent.tick()
         if self._ticks % _TICKS_A_SECOND == 0:
             if self.tls is not None:
-                self.tls.look()
-            for door in self._doors:
-                door.tick()
+                self.tls.check_files()
+            for listener in self._doors:
+                listener.tick()
 
     # -- stopping ----------------------------------------------------------------------------------
 
     async def _end_links(self) -> None:
         over = asyncio.Event()
         self.node.replication.stop(over.set)
-        with suppress(TimeoutError):  # the store's closing aborts what is still under way
+        with suppress(TimeoutError):  # closing the store aborts what is still in flight
             async with asyncio.timeout(self.config.shutdown_timeout_s):
                 await over.wait()
         await self._links.close()
@@ -417,11 +423,11 @@ class Server:
     def _checkpoint(self) -> None:
         try:
             self.store.checkpoint()
-        except Error as error:  # everything is in the log all the same
+        except Error as error:  # no data is lost: it is all in the log
             event(_logger, logging.ERROR, "checkpoint failed", error=str(error))
 
     async def _drain(self, deadline: float) -> None:
-        """Let connections end on their own terms until the deadline, then end them."""
+        """Let connections finish their requests until the deadline, then abort the rest."""
         loop = asyncio.get_running_loop()
         for connection in list(self.clients.connections):
             connection.finish()
@@ -435,14 +441,15 @@ class Server:
 
 
 Life = Callable[[ServerConfig], Coroutine[Any, Any, int]]
-"""Starts a server, ends it, and gives the process's exit code."""
+"""Starts a server, stops it, and returns the exit code for the process."""
 
 
 def serve(config: ServerConfig, live: Life | None = None) -> int:
-    """Run a server until it is told to stop; returns the process's exit code.
+    """Run a server until it is asked to stop, and return the exit code for the process.
 
-    0: stopped as told. 1: it could not start, or the store failed. 2: the configuration is wrong.
-    130: interrupted before it was ready. live: another life than `marram serve` has.
+    The code is 0 after a requested stop, 1 if the server could not start or the store failed, 2 if
+    the configuration is wrong, and 130 if it was interrupted before it was ready.
+    live: runs the server in place of _main(), for example as the owner of a shared store.
     """
     with logs.installed(config.log_format, config.log_level):
         try:
@@ -475,13 +482,14 @@ async def _main(config: ServerConfig) -> int:
 
 @contextlib.contextmanager
 def collector_tuned() -> Iterator[None]:
-    """Have the garbage collector suit a server with much in memory."""
-    # What is there now stays: a full collection need not look at it ever again. With a million keys
-    # that is 20 ms instead of 150 (CPython 3.11).
+    """Tune the garbage collector for a server with many objects, while the context lasts."""
+    # Most objects that exist now are there to stay, so full collections can skip them. With a
+    # million keys, a collection then takes 20 ms instead of 150 ms (CPython 3.11).
     gc.collect()
     gc.freeze()
-    # Strings are nothing to the collector, keys with deadlines are: with the default thresholds it
-    # took 12 % of the time of storing 100,000 of those, 65 ms at once; so, 4 % and 25 ms.
+    # The collector ignores plain strings, but tracks keys that have an expiry time. While storing
+    # 100,000 of those, it took 12 % of the time with the default thresholds, in pauses of up to
+    # 65 ms. With these it takes 4 %, and 25 ms.
     before = gc.get_threshold()
     gc.set_threshold(*_GC_THRESHOLDS)
     try:
@@ -492,7 +500,7 @@ def collector_tuned() -> Iterator[None]:
 
 
 def ready_line(server: Server) -> str:
-    """The one line that says that every listener accepts (S1)."""
+    """Return the line that is printed once every listener accepts connections."""
     listeners = "".join(f" {name}={at}" for name, at in server.addresses.items())
     upstream_connection = server.node.replication.upstream_connection
     role = "" if upstream_connection is None else f" replica-of={upstream_connection.upstream}"
@@ -500,20 +508,21 @@ def ready_line(server: Server) -> str:
 
 
 def install_signals(server: Server) -> None:
-    """Have SIGTERM and SIGINT end it, at once where they come twice; SIGHUP reloads."""
+    """Make SIGTERM and SIGINT stop the server, and SIGHUP reload. A second stop exits at once."""
     loop = asyncio.get_running_loop()
     asked = False
 
     def stop() -> None:
         nonlocal asked
         if asked:
-            os._exit(EXIT_FAILED)  # told twice: at once. What was acknowledged is on disk
+            os._exit(EXIT_FAILED)  # the second signal; every acknowledged write is in the log
         asked = True
         server.request_stop()
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop)
-        # The loop learns of it by a socket, and once it goes on; a busy script learns of it here.
+        # The loop gets the signal through its wakeup socket, but only when it runs again. A busy
+        # script blocks the loop, so this handler stops the script.
         signal.signal(number, lambda *_: server.node.scripts.stop())
     loop.add_signal_handler(signal.SIGHUP, server.reload)
 
@@ -542,7 +551,8 @@ def _loop_factory(name: str) -> Callable[[], asyncio.AbstractEventLoop]:
     return uvloop.new_event_loop
 
 
-# By listener: how it is called, the extra it needs, what that is for, and how much it is missed.
+# For each optional listener: its name in messages, the extra that installs its packages, the
+# modules that import them, and the level at which their absence is logged.
 _EXTRAS: Final = {
     "http": ("HTTP", "server", ("marram.server.listeners.http.listener", "marram.server.metrics"),
              logging.WARNING),
@@ -551,10 +561,12 @@ _EXTRAS: Final = {
 
 
 def _with_what_is_installed(config: ServerConfig) -> ServerConfig:
-    """The configuration, without the listeners whose packages are missing and whose port is the
-    default.
+    """Return the configuration with each listener turned off whose packages are missing.
+
+    Raises StartFailed instead if that listener's port is not the default: the operator asked for
+    it.
     """
-    # grpc's core would write what strangers send into our log, as it is.
+    # Otherwise grpc's core writes what any client sends to stderr, unescaped.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     for name, (shown, extra, modules, level) in _EXTRAS.items():
         option = f"{name}_port"
@@ -567,7 +579,7 @@ def _with_what_is_installed(config: ServerConfig) -> ServerConfig:
         except ModuleNotFoundError as error:
             hint = f'it needs {error.name}: pip install "marram[{extra}]"'
             if port != getattr(ServerConfig(), option):
-                what = f"cannot listen for {shown}: {hint}; or say --{name}-port off"
+                what = f"cannot listen for {shown}: {hint}; or pass --{name}-port off"
                 raise StartFailed(what) from None
             event(_logger, level, f"{shown} is off", reason=hint)
             off: dict[str, Any] = {option: OFF}
@@ -576,10 +588,10 @@ def _with_what_is_installed(config: ServerConfig) -> ServerConfig:
 
 
 def _listen(host: str, port: int, backlog: int, name: str) -> socket.socket:
-    """A listening socket. Raises StartFailed, and if that is why, PortTaken."""
+    """Return a listening socket. Raises PortTaken if the port is in use, otherwise StartFailed."""
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        # "localhost" is two addresses; the older one is the one everybody tries.
+        # "localhost" has two addresses. Prefer IPv4, which every client tries.
         family, _, _, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
         both = host == "::" and socket.has_dualstack_ipv6()
         sock = socket.create_server(
@@ -600,14 +612,17 @@ def _address_of(sock: socket.socket) -> str:
 
 
 def _resp_limits(settings: Settings) -> RespLimits:
-    """As they are now: CONFIG SET changes them for connections to come."""
+    """Return the current limits. CONFIG SET changes them for new connections only."""
     return RespLimits(
         max_bulk_bytes=settings.max_bulk_bytes, max_buffer_bytes=settings.max_request_bytes
     )
 
 
 def _raise_file_limit(config: ServerConfig) -> ServerConfig:
-    """Have the system allow descriptors for all clients and tables there may be, or have fewer."""
+    """Raise the process's limit on open files to what the configured clients and tables need.
+
+    If the system does not allow that many, return a configuration with lower limits, and log them.
+    """
     import resource
 
     tables = config.max_open_tables if _may_have_tables(config) else 0
@@ -638,7 +653,7 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
 
 
 def _may_have_tables(config: ServerConfig) -> bool:
-    """Whether the store is, or will be, of the engine that holds tables open."""
+    """Whether the store has, or will have, the lsm engine, which keeps table files open."""
     if config.engine == AUTO:
         return os.path.isdir(os.path.join(config.dir, TABLES))
     return config.engine == LSM

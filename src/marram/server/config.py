@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from marram.server.node.passwords import Password
 
 DEFAULT_FILE: Final = "marram.toml"
-"""Read where it exists in the working directory and no other file is named."""
+"""The file that is read if it exists in the working directory and no other file is named."""
 
 _FILE_MAX = 1 * MIB
 _SHOWN_MAX = 80  # characters of a wrong name in a message
@@ -42,7 +42,7 @@ OFF: Final = "off"
 """The value of a port whose listener is disabled."""
 
 AUTO: Final = "auto"
-"""The engine that is there already."""
+"""The engine of the existing store, or the default engine for a new one."""
 
 
 # -- kinds of values -----------------------------------------------------------------------------
@@ -50,10 +50,11 @@ AUTO: Final = "auto"
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A type of option: how its text is read, and what a typed value must be.
+    """The type of an option: how its text is parsed, and what a typed value must be.
 
-    name: for messages ("must be an integer"). read: from text; raises ValueError.
-    accepts: whether a value that came typed (TOML, code) is one.
+    name: completes "must be ..." in messages, for example "an integer".
+    read: parses text; raises ValueError.
+    accepts: whether a value that is already typed, as from TOML or from code, has this type.
     """
 
     name: str
@@ -120,7 +121,7 @@ def _is_list(value: Any) -> bool:
     return isinstance(value, list | tuple) and all(isinstance(item, str) for item in value)
 
 
-# No text option means anything with a NUL in it, and the system refuses one in a path.
+# A NUL makes no sense in any text option, and the operating system refuses one in a path.
 TEXT: Final = Kind("text", str, lambda value: isinstance(value, str) and "\0" not in value)
 SWITCH: Final = Kind("true or false", _read_switch, lambda value: isinstance(value, bool))
 INTEGER: Final = Kind("an integer", _read_integer, _is_integer)
@@ -133,7 +134,7 @@ LIST: Final = Kind("a list of words", _read_list, _is_list)
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """One option. unit: of the value, "" where it has none; minimum, maximum: inclusive."""
+    """An option as `marram serve` reads it. _option_of() makes it from the Declaration."""
 
     name: str
     kind: Kind
@@ -147,18 +148,18 @@ class Option:
 
     @property
     def flag(self) -> str:
-        """On the command line: --resp-port. A switch also has its --no- form."""
+        """The flag, such as --resp-port. A switch also has a --no- form."""
         return _as_flag(self.name)
 
     @property
     def variable(self) -> str:
-        """In the environment: MARRAM_RESP_PORT."""
+        """The environment variable, such as MARRAM_RESP_PORT."""
         return _as_variable(self.name)
 
     def convert(self, value: Any, source: str) -> Any:
-        """The value of this option that `value`, text or typed, stands for.
+        """Parse `value` if it is text, check it, and return it. Raises InvalidArgument.
 
-        source: for messages, for instance "--resp-port". Raises InvalidArgument.
+        source: where the value came from, for messages; for example "--resp-port".
         """
         kind = self.kind
         if isinstance(value, str) and kind is not TEXT:
@@ -171,8 +172,10 @@ class Option:
         if kind is LIST:
             return tuple(value)
         if self.choices and value not in self.choices:
-            wish = f"must be one of {', '.join(self.choices)}{_suggestion(value, self.choices)}"
-            raise self._refusal(value, source, wish)
+            requirement = (
+                f"must be one of {', '.join(self.choices)}{_suggestion(value, self.choices)}"
+            )
+            raise self._refusal(value, source, requirement)
         if _is_number(value):
             self._check_bounds(value, source)
         return value
@@ -184,9 +187,9 @@ class Option:
         if self.maximum is not None and not value <= self.maximum:
             raise self._refusal(value, source, f"must be at most {self.maximum:.15g}")
 
-    def _refusal(self, value: Any, source: str, wish: str) -> InvalidArgument:
+    def _refusal(self, value: Any, source: str, requirement: str) -> InvalidArgument:
         shown = "" if self.secret else f", not {_shown(value)}"
-        return InvalidArgument(f"{source} {wish}{shown}")
+        return InvalidArgument(f"{source} {requirement}{shown}")
 
 
 _KIND_BY_SYNTAX: Final = {"port": PORT, "duration": DURATION}
@@ -393,11 +396,11 @@ class ServerConfig:
                 raise InvalidArgument(f"replica_of: {error}, nor none") from None
         self._check_cluster()
         if bool(self.tls_cert) != bool(self.tls_key):
-            raise InvalidArgument("tls_cert and tls_key go together")
+            raise InvalidArgument("tls_cert and tls_key must be given together")
         if (self.tls_client_ca or self.tls_ca) and not self.tls_cert:
             raise InvalidArgument("tls_client_ca and tls_ca need tls_cert and tls_key")
         if self.backup_every and not self.backup_dir:
-            raise InvalidArgument("backup_every needs backup_dir: where to put them")
+            raise InvalidArgument("backup_every needs backup_dir, the directory for the backups")
         if self.resp_port == self.http_port == self.frame_port == self.grpc_port == OFF:
             raise InvalidArgument("every listener is off")
 
@@ -405,7 +408,7 @@ class ServerConfig:
         if self.read_lease_ms * 2 > self.election_timeout_ms:
             raise InvalidArgument("read_lease_ms is more than half of election_timeout_ms")
         if self.group and self.cluster in ("", "new"):
-            raise InvalidArgument("group new needs cluster HOST:PORT: a member of another group")
+            raise InvalidArgument("group new needs cluster HOST:PORT, a node of another shard")
         if not self.cluster:
             return
         if self.cluster != "new":
@@ -414,12 +417,15 @@ class ServerConfig:
             except InvalidArgument as error:
                 raise InvalidArgument(f"cluster: {error}, nor new") from None
         if self.durability != "sync":
-            raise InvalidArgument("a member of a group votes by what its disk has: cluster needs "
-                                  "durability sync")  # fmt: skip
+            raise InvalidArgument(
+                "cluster needs durability sync: a node votes by what is on its disk"
+            )
         if self.frame_port == OFF:
-            raise InvalidArgument("members of a group talk by their frame ports, and it is off")
+            raise InvalidArgument(
+                "cluster needs a frame_port: the nodes connect to each other there"
+            )
         if self.min_acks or self.replica_of:
-            raise InvalidArgument("cluster goes neither with min_acks nor with replica_of")
+            raise InvalidArgument("cluster can't be combined with min_acks or replica_of")
 
     def store_options(self) -> Options:
         """Return the options of the store. Raises InvalidArgument."""
@@ -460,12 +466,15 @@ class ServerConfig:
         return values
 
     def check_exposure(self) -> None:
-        """Keeps G4. Raises InvalidArgument."""
+        """Raise InvalidArgument if the server would listen beyond loopback without a password.
+
+        allow_network_without_password permits that.
+        """
         if self.password or self.allow_network_without_password or is_loopback(self.host):
             return
         raise InvalidArgument(
             f"refusing to listen on {self.host} without a password: set MARRAM_PASSWORD or "
-            "--password-file, or say --allow-network-without-password"
+            "--password-file, or pass --allow-network-without-password"
         )
 
 
@@ -488,12 +497,13 @@ def load(
     file: str | None = None,
     other_variables: Iterable[str] = ("MARRAM_CONFIG", *compiled.VARIABLES),
 ) -> ServerConfig:
-    """The configuration from all its sources (G1).
+    """Return the configuration from the defaults, the file, the environment and the flags.
 
-    flags: values by option name, text or typed; None counts as not given. environ: the process's
-    environment. file: a TOML file; None for MARRAM_CONFIG, or marram.toml where it exists.
-    other_variables: names that begin with MARRAM_ and are no options.
-    Raises InvalidArgument: an unknown key or a bad value, with its source in the message.
+    flags: values by option name, as text or typed; None means not given.
+    environ: the process's environment.
+    file: a TOML file; None for the one in MARRAM_CONFIG, or else marram.toml if it exists.
+    other_variables: the variables that begin with MARRAM_ but are not options.
+    Raises InvalidArgument for an unknown name or a bad value; the message names the source.
     """
     values: dict[str, Any] = {}
     values.update(_from_file(file or environ.get("MARRAM_CONFIG")))
@@ -516,7 +526,7 @@ def load(
 
 
 def served_directory(environ: Mapping[str, str]) -> str:
-    """The directory that `serve` has without flags (G1). Raises InvalidArgument, as load()."""
+    """Return the directory that `marram serve` would use without flags. Raises InvalidArgument."""
     given = environ.get("MARRAM_DIR") or _from_file(environ.get("MARRAM_CONFIG")).get("dir")
     return given or _BY_NAME["dir"].default
 
@@ -536,9 +546,9 @@ def _from_file(path: str | None) -> dict[str, Any]:
 
 
 def values_of(text: bytes, name: str) -> dict[str, Any]:
-    """The values in a file's text, by option. name: of the file, for messages.
+    """Return the values in the text of a file, by option. `name` is the file's, for messages.
 
-    Raises InvalidArgument: not TOML, an unknown key, a bad value.
+    Raises InvalidArgument if the text is not TOML, or has an unknown key or a bad value.
     """
     import tomllib
 
@@ -548,8 +558,8 @@ def values_of(text: bytes, name: str) -> dict[str, Any]:
         table = tomllib.loads(text.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise InvalidArgument(f"{name} is not TOML: {error}") from None
-    except (RecursionError, ValueError):  # nested without end, or digits without end
-        raise InvalidArgument(f"{name} is not TOML that options could be written in") from None
+    except (RecursionError, ValueError):  # too deeply nested, or a number with too many digits
+        raise InvalidArgument(f"{name} is nested too deeply, or has too long a number") from None
     values = {}
     for key, value in table.items():
         found = _find(key, f"{name}: ", str)
@@ -568,7 +578,10 @@ def _from_environment(environ: Mapping[str, str], others: frozenset[str]) -> dic
 
 
 def _find(name: str, where: str, written: Callable[[str], str]) -> Option:
-    """The option of that name. where: begins the complaint; written: how a name looks there."""
+    """Return the option with that name. Raises InvalidArgument.
+
+    where: the start of the error message. written: spells a name as that source does.
+    """
     found = _BY_NAME.get(name)
     if found is None:
         shown = name[:_SHOWN_MAX]
@@ -579,10 +592,10 @@ def _find(name: str, where: str, written: Callable[[str], str]) -> Option:
 
 
 def _shown(value: object) -> str:
-    """A wrong value, as far as a message has room for it."""
+    """Return a bad value as text that is short enough for a message."""
     try:
         return repr(value)[:_SHOWN_MAX]
-    except (ValueError, RecursionError):  # an integer of thousands of digits, lists in lists
+    except (ValueError, RecursionError):  # an integer with thousands of digits, or deep nesting
         return f"this {type(value).__name__}"
 
 
@@ -612,7 +625,7 @@ def _read_password(path: str, name: str = "password_file") -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach `host`; a name other than localhost counts as no."""
+    """Whether only this machine can reach `host`. False for any name other than localhost."""
     if host.lower() in ("localhost", "127.0.0.1"):
         return True
     import ipaddress

@@ -1,14 +1,14 @@
-"""Log lines: one event a line, for people on a terminal, as JSON for machines.
+"""The server's log: one event a line on stderr, for people on a terminal or as JSON.
 
-Owns the formats and where the lines go (stderr); not what is logged, which each module decides.
+A module logs with logging.getLogger("marram.<part>"), and with event() to add fields to a line.
 
-H1  one record is one line, whatever clients put into it: control bytes are escaped.
-H2  an event that comes in floods is written REPEATS_MAX times a second; the first line after that
-    says how many were left out. Whoever makes the server complain cannot fill its disk with it.
-H3  fields hold no secrets and no whole keys or values: shown() truncates them where they are made.
+* A record is one line, whatever a client put into it: control characters are escaped.
+* The same event is written at most REPEATS_MAX times a second, so a client that provokes errors
+  can't fill the disk. The first line for it in the next second says how many were left out.
+* Fields contain no secrets, and no whole keys or values: the caller truncates those with shown().
 
-Modules log with logging.getLogger("marram.<part>"); event() adds fields to a line. Threading:
-logging's own lock.
+Not here: what is logged, which each module decides.
+Threading: any thread; the logging module has its own lock.
 """
 
 from __future__ import annotations
@@ -22,28 +22,28 @@ from datetime import UTC, datetime
 from typing import IO, Any, Final
 
 _OWN: Final = ("marram", "uvicorn", "asyncio", "starlette")
-"""The loggers whose lines are ours to write."""
+"""The loggers whose records go into the server's log."""
 
 REPEATS_MAX: Final = 20
 
 _SHOWN_BYTES: Final = 64
-_REMEMBERED_MAX: Final = 1000  # different events in a second
+_REMEMBERED_MAX: Final = 1000  # how many different events are counted in one second
 
 
 def event(logger: logging.Logger, level: int, name: str, /, **fields: Any) -> None:
-    """Log the event `name`, a short constant text, with fields (plain values)."""
+    """Log an event. `name` is a short constant text, and the fields are plain values."""
     if logger.isEnabledFor(level):
         logger.log(level, "%s", name, extra={"marram_fields": fields})
 
 
 def shown(data: bytes, limit: int = _SHOWN_BYTES) -> str:
-    """Bytes a client sent, safe and short enough for a line: printable text, else escapes."""
+    """Return a client's bytes as text for a log line: truncated, and escaped if not printable."""
     text = data[:limit].decode("utf-8", "backslashreplace")
     return _escape(text) + (f"... ({len(data)} bytes)" if len(data) > limit else "")
 
 
 def one_line(text: str) -> str:
-    """The text with control bytes and line ends escaped."""
+    """Return the text with control characters and line ends escaped."""
     return _escape(text)
 
 
@@ -51,7 +51,7 @@ class HumanFormatter(logging.Formatter):
     """12:34:56 warning store: message  key=value"""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line; a traceback follows on lines of its own."""
+        """Return one line. A traceback follows on lines of its own."""
         clock = datetime.fromtimestamp(record.created).strftime("%H:%M:%S")
         part = record.name.removeprefix("marram.")
         level = "" if record.levelno == logging.INFO else f"{record.levelname.lower()} "
@@ -66,7 +66,7 @@ class JsonFormatter(logging.Formatter):
     """{"time": "...Z", "level": "info", "logger": "marram.store", "event": "...", ...fields}"""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line, always."""
+        """Return one line, which also holds the traceback if there is one."""
         line: dict[str, Any] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
@@ -78,12 +78,12 @@ class JsonFormatter(logging.Formatter):
         trace = _trace(self, record)
         if trace:
             line["traceback"] = trace
-        # ASCII: json escapes every control byte and everything a terminal might act on.
+        # With ensure_ascii, json escapes every character that a terminal might act on.
         return json.dumps(line, ensure_ascii=True, default=str)
 
 
 class RepeatFilter(logging.Filter):
-    """Keeps H2. An event is what a line says, its fields aside."""
+    """Limits each event to REPEATS_MAX lines a second. Events are compared without their fields."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -116,10 +116,10 @@ class RepeatFilter(logging.Filter):
 
 @contextmanager
 def installed(form: str, level: str, stream: IO[str] | None = None) -> Iterator[None]:
-    """Write our lines to `stream` (stderr by default) while the context lasts.
+    """Write the server's log to `stream` (stderr by default) while the context lasts.
 
-    form: "human", "json", or "auto": human where the stream is a terminal. level: the least
-    severe to write, as in ServerConfig.log_level.
+    form: "human", "json", or "auto", which is "human" if the stream is a terminal.
+    level: the lowest severity to write, as in ServerConfig.log_level.
     """
     stream = stream or sys.stderr
     handler = logging.StreamHandler(stream)
@@ -129,7 +129,7 @@ def installed(form: str, level: str, stream: IO[str] | None = None) -> Iterator[
     loggers = [logging.getLogger(name) for name in _OWN]
     before = [(logger.level, logger.propagate) for logger in loggers]
     for logger in loggers:
-        # Others' libraries speak of what they do; only what goes wrong there is our news.
+        # From other libraries, only warnings and errors are of interest.
         least = logging.getLevelNamesMapping()[level.upper()]
         logger.setLevel(least if logger.name == "marram" else max(least, logging.WARNING))
         logger.propagate = False
@@ -149,7 +149,7 @@ def _fields(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> str:
-    """The traceback, where there is one; its lines quote what clients sent, too."""
+    """Return the traceback, or "". It is escaped too, because it may quote what a client sent."""
     if not record.exc_info:
         return ""
     lines = formatter.formatException(record.exc_info).split("\n")
@@ -157,7 +157,7 @@ def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> str:
 
 
 def _escape(text: str) -> str:
-    """Printable characters as they are; escapes for all else: controls, marks that turn text."""
+    """Escape all that is not printable, such as control characters and bidirectional marks."""
     if text.isprintable():
         return text
     return "".join(

@@ -1,6 +1,8 @@
-"""What a person sees who starts the server on a terminal: where it is, and lines to try.
+"""The welcome text of a server that was started on a terminal: its addresses, and commands to try.
 
-Owns the text; rich, where it is installed, only colours it. Threading: called once.
+If the package rich is installed, it colours the text.
+
+Threading: called once, on the main thread.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ _HEADING: Final = re.compile(r"^  (\S[^:]*):", re.MULTILINE)
 def show(
     config: ServerConfig, addresses: dict[str, str], directory: str, figures: dict[str, Any]
 ) -> None:
-    """Print the screen to stdout. figures: as lines() takes them."""
+    """Print the text of lines() to stdout."""
     text = lines(config, addresses, directory, figures)
     try:
         from rich.console import Console
@@ -34,7 +36,7 @@ def show(
 def lines(
     config: ServerConfig, addresses: dict[str, str], directory: str, figures: dict[str, Any]
 ) -> str:
-    """The screen's text, with lines to copy. figures: the server's (STATS)."""
+    """Return the welcome text. `figures` is what Server.figures() returns."""
     durable = {
         "sync": "a write is answered once it is on disk",
         "interval": f"writes are synced every {config.interval_ms} ms",
@@ -67,7 +69,7 @@ def lines(
 
 
 def _about_role(figures: dict[str, Any]) -> list[str]:
-    """Whom the store follows, or what replicas have to have; nothing for a primary alone."""
+    """Return a line on the store's upstream, or on min_acks; none for a primary without that."""
     upstream = figures.get("upstream")
     if upstream is not None:
         at = f"{upstream['host']}:{upstream['port']}"
@@ -78,7 +80,7 @@ def _about_role(figures: dict[str, Any]) -> list[str]:
 
 
 def _about_lsm(figures: dict[str, Any] | None) -> list[str]:
-    """The levels, and whether they hold writers back."""
+    """Return lines on the lsm engine's levels and memory, and on whether writers are throttled."""
     if figures is None:
         return []
     levels = [
@@ -102,7 +104,7 @@ def _count(count: int, noun: str) -> str:
 
 
 def _size(size_bytes: int) -> str:
-    """64.0 MiB."""
+    """Return a size as text, such as "64.0 MiB"."""
     size = float(size_bytes)
     for unit in ("bytes", "KiB", "MiB", "GiB", "TiB"):
         if size < 1024 or unit == "TiB":

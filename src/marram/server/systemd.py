@@ -1,9 +1,10 @@
-"""What systemd asks of a service: listeners that it opened, and to be told how it is.
+"""systemd's socket activation and readiness notification.
 
-Owns reading LISTEN_FDS and writing to NOTIFY_SOCKET; without them, as anywhere else, nothing
-happens. Protocols: sd_listen_fds(3) and sd_notify(3).
+listeners() implements sd_listen_fds(3), and notify() implements sd_notify(3). Both do nothing
+unless systemd has set their environment variables, LISTEN_FDS and NOTIFY_SOCKET.
 
-Threading: the main thread, before there are others.
+Threading: the main thread. listeners() changes the environment, so call it before other threads
+start.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env
 
 NAMES: Final = ("resp", "http", "frame")
-"""What FileDescriptorName= may be; gRPC opens its own."""
+"""The allowed values of FileDescriptorName=. gRPC can only open its own socket."""
 
 _FIRST: Final = 3  # the first descriptor that is handed over
 
@@ -24,9 +25,10 @@ _FIRST: Final = 3  # the first descriptor that is handed over
 def listeners(
     env: Env, environ: MutableMapping[str, str], first: int = _FIRST
 ) -> dict[str, socket.socket]:
-    """The sockets that were opened for this process, by name; no child sees them again.
+    """Return the sockets that systemd opened for this process, by name.
 
-    Raises InvalidArgument: one has another name than a listener.
+    The variables are removed from `environ`, and child processes do not inherit the sockets.
+    Raises InvalidArgument if a socket's name is not in NAMES, or occurs twice.
     """
     pid = environ.pop("LISTEN_PID", "")
     count = environ.pop("LISTEN_FDS", "0")
@@ -48,7 +50,7 @@ def listeners(
 
 
 def notify(environ: MutableMapping[str, str], state: str) -> None:
-    """Tell systemd, if it asked: "READY=1", "STOPPING=1". Whoever does not listen misses it."""
+    """Send systemd a state, such as "READY=1", if it asked for that. Errors are ignored."""
     path = environ.get("NOTIFY_SOCKET", "")
     if not path:
         return

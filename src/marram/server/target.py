@@ -1,8 +1,7 @@
-"""A connection to another server that speaks RESP, for MIGRATE.
+"""A blocking RESP connection to another server: the target of MIGRATE.
 
-Owns its socket; what is said is server/node/migration.py's.
-
-Threading: one thread at a time, which may block.
+Not here: the commands that are sent (node/migration.py).
+Threading: one thread at a time. The calls block, so not the event loop's.
 """
 
 from __future__ import annotations
@@ -18,19 +17,22 @@ _READ_BYTES: Final = 64 << 10
 
 
 class Target:
-    """One connection."""
+    """A connection to the target server."""
 
     def __init__(self, host: str, port: int, timeout_s: float) -> None:
-        """Connect. timeout_s: for this, and for each wait later. Raises OSError."""
+        """Connect. timeout_s limits this, and each later wait. Raises OSError."""
         try:
             self._socket = socket.create_connection((host, port), timeout=timeout_s)
-        except (UnicodeError, OverflowError) as error:  # no name or port that can be
+        except (UnicodeError, OverflowError) as error:  # an impossible host name or port
             raise OSError(str(error)) from error
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._parser = ReplyParser()
 
     def exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
-        """The replies to some commands, which are short. Raises OSError, ProtocolError."""
+        """Send commands and return their replies. Raises OSError or ProtocolError.
+
+        The replies must be short, because none is read until all commands are sent.
+        """
         self._socket.sendall(b"".join(map(encode_command, commands)))
         replies: list[Reply] = []
         while len(replies) < len(commands):
@@ -43,5 +45,5 @@ class Target:
         return replies
 
     def close(self) -> None:
-        """End it; idempotent."""
+        """Close the connection. Further calls do nothing."""
         self._socket.close()

@@ -1,16 +1,18 @@
-"""TLS of a server: its certificate, whom it trusts, and both made anew when the files change.
+"""A server's TLS contexts, for its listeners and for its connections to other servers.
 
-Owns the contexts of listeners and of links to other servers; not who may do what.
+Changed files are reloaded without a restart: within a second, or at once on SIGHUP. They apply to
+all new connections. If the new files can't be used, for example because the key does not match the
+certificate, an error is logged and the old ones stay in use.
 
-T1  a change of the files counts for all connections to come, without a restart: within a second, or
-    at once after SIGHUP. Files that do not fit together are told, and the old ones go on counting.
-T2  a client that is refused is a line in the log that says why.
+A listener keeps one context for its whole life, so that context is only a proxy: it hands each new
+connection to the current real one. A new certificate authority is therefore trusted at once, and a
+removed one is not trusted any more. A client can't get around that by resuming a TLS session,
+because only the context that created a session knows it.
 
-A listener keeps one context for ever, which gives each connection the present one. So a new
-authority counts at once, and one that was taken out is not trusted any more: also not by a session
-that a client kept, for those are known to the context that made them.
+Every refused handshake is logged, with the reason.
 
-Threading: the event loop's; gRPC asks for pairs() on its own threads.
+Not here: users and their permissions (node/users.py).
+Threading: the event loop's thread; gRPC calls pairs() from its own threads.
 """
 
 from __future__ import annotations
@@ -28,15 +30,19 @@ from marram.server.logs import event
 _logger = logging.getLogger("marram.server")
 
 HANDSHAKE_S: Final = 10.0
-"""How long a client may take to agree on keys."""
+"""How long a client may take for the TLS handshake."""
 
 GOODBYE_S: Final = 1.0
-"""... and to answer that the connection ends; one that reads nothing just now never does."""
+"""How long to wait for a client's answer to close_notify. One that is not reading never answers."""
 
 
 class Files(NamedTuple):
-    """PEM files. client_ca: whose certificates clients need, "" for none. ca: whom this server
-    trusts where it connects to another one; "" for client_ca, or the system's authorities."""
+    """The paths of the PEM files.
+
+    client_ca: the authorities that must have signed a client's certificate; "" to require none.
+    ca: the authorities that this server trusts when it connects to another one; "" for those of
+    client_ca, or else the system's.
+    """
 
     cert: str
     key: str
@@ -44,15 +50,15 @@ class Files(NamedTuple):
     ca: str = ""
 
     def read(self) -> tuple[bytes, ...]:
-        """What is in them now. Raises OSError."""
+        """Return the current contents of the files. Raises OSError."""
         return tuple(_read(path) for path in self)
 
 
 class _Handshake(ssl.SSLObject):
-    """Tells of clients that were refused (T2)."""
+    """An SSLObject that logs why a client was refused."""
 
     def do_handshake(self) -> None:
-        """SSLObject's."""
+        """Continue the handshake, and log a failure."""
         try:
             super().do_handshake()
         except ssl.SSLWantReadError:
@@ -64,33 +70,33 @@ class _Handshake(ssl.SSLObject):
 
 
 class _Listener(ssl.SSLContext):
-    """current(): the context that a new connection is to have."""
+    """A listener's permanent context. It passes each new connection on to current()."""
 
     current: Callable[[], ssl.SSLContext]
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """SSLContext's."""
+        """Wrap a new connection with the current context."""
         return self.current().wrap_bio(*args, **kwargs)
 
 
 class Tls:
-    """Of one server."""
+    """The TLS files of a server, and the contexts made from them."""
 
     def __init__(self, files: Files) -> None:
-        """Raises InvalidArgument: a file is not what it should be."""
+        """Load the files. Raises InvalidArgument if one is missing or invalid."""
         self._files = files
         self._content: tuple[bytes, ...] = ()
         self._seen: tuple[Any, ...] = ()
         self._current: ssl.SSLContext
         self.link: ssl.SSLContext
-        """For connections to other servers."""
+        """The current context for connections to other servers."""
         self.load()
         self.listener: ssl.SSLContext = _Listener(ssl.PROTOCOL_TLS_SERVER)
-        """For listeners, for ever."""
+        """The context for listeners. It stays valid across reloads."""
         self.listener.current = lambda: self._current
 
     def load(self) -> None:
-        """Read the files. Raises InvalidArgument; then nothing changed."""
+        """Read the files. Raises InvalidArgument, and then the contexts are unchanged."""
         files = self._files
         self._seen = self._stamps()
         try:
@@ -110,23 +116,23 @@ class Tls:
         self._content, self._current, self.link = content, current, link
 
     def reload(self) -> None:
-        """load(), and tell how that went (T1)."""
+        """Call load(), and log a failure or a change instead of raising."""
         before = self._content
         try:
             self.load()
         except InvalidArgument as error:
-            event(_logger, logging.ERROR, "TLS files are of no use", reason=str(error))
+            event(_logger, logging.ERROR, "TLS files could not be reloaded", reason=str(error))
         else:
             if self._content != before:
-                event(_logger, logging.INFO, "TLS files were read anew", cert=self._files.cert)
+                event(_logger, logging.INFO, "TLS files were reloaded", cert=self._files.cert)
 
-    def look(self) -> None:
-        """Every second: see whether a file changed (T1)."""
+    def check_files(self) -> None:
+        """Reload if a file has changed. Called once a second."""
         if self._stamps() != self._seen:
             self.reload()
 
     def pairs(self) -> tuple[Sequence[tuple[bytes, bytes]], bytes | None]:
-        """((key, certificates),) and the authorities of clients, as gRPC takes them."""
+        """Return ((key, certificates),) and the authorities for clients, as gRPC takes them."""
         cert, key, client_ca, _ = self._content
         return ((key, cert),), client_ca or None
 
@@ -147,7 +153,7 @@ def _context(files: Files, protocol: int) -> ssl.SSLContext:
 
 
 def _no_password() -> str:
-    """Nobody is there to type it: without this OpenSSL would ask on the terminal."""
+    """Refuse an encrypted key. Without this callback, OpenSSL would prompt on the terminal."""
     raise InvalidArgument("TLS: the key is encrypted; give one that is not")
 
 

@@ -1,7 +1,6 @@
-"""INFO's text as figures, under the names that DB.stats() uses.
+"""Parses the reply of INFO into statistics with the names that DB.stats() uses.
 
-Owns the way from the one to the other; the fields of INFO are the node's (server/node/info.py).
-
+Not here: which fields INFO has (server/node/info.py).
 Threading: pure functions.
 """
 
@@ -18,11 +17,11 @@ STATS_COMMAND = (
     b"INFO", b"server", b"memory", b"marram", b"lsm", b"stats", b"clients", b"keyspace",
     b"replication",
 )  # fmt: skip
-"""The command whose answer store_figures() can read."""
+"""The command whose reply has all the sections that store_figures() reads."""
 
 
 def info_sections(text: bytes) -> dict[str, dict[str, Any]]:
-    """INFO's text as figures by section, numbers as numbers."""
+    """Parse INFO's text into its fields by section. Numeric values become numbers."""
     sections: dict[str, dict[str, Any]] = {}
     section: dict[str, Any] = {}
     for line in text.decode("utf-8", "replace").splitlines():
@@ -35,7 +34,7 @@ def info_sections(text: bytes) -> dict[str, dict[str, Any]]:
 
 
 def store_figures(sections: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-    """INFO's figures under the names of DB.stats()."""
+    """Return the fields from info_sections() with the names and nesting of DB.stats()."""
     own = sections.get("marram", {})
     keyspaces = {
         name.removeprefix("db"): _keyspace_figures(str(text))
@@ -93,7 +92,7 @@ _LSM_FLAT = frozenset(("compaction_debt_bytes",))
 
 
 def _lsm_figures(section: Mapping[str, Any]) -> dict[str, Any]:
-    """The section of the lsm engine, nested as DB.stats()["lsm"] is."""
+    """Return the lsm section, nested like DB.stats()["lsm"]."""
     levels: list[dict[str, Any]] = []
     found: dict[str, Any] = {"levels": levels}
     for name, value in section.items():
@@ -111,7 +110,7 @@ def _lsm_figures(section: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _eviction_figures(memory: Mapping[str, Any], stats: Mapping[str, Any]) -> dict[str, Any]:
-    """Redis's names of policies are other ones than those of open()."""
+    """Return the eviction statistics, with the policy named as in open(), not as in Redis."""
     policy = str(memory.get("maxmemory_policy", "noeviction")).removeprefix("allkeys-")
     return {
         "policy": {"noeviction": "none", "volatile-ttl": "ttl"}.get(policy, policy),
@@ -124,13 +123,13 @@ _REDIS_ONLY = re.compile(r"master_failover_state|master_repl.*|second_repl.*|rep
 
 
 def _replication_figures(section: Mapping[str, Any]) -> dict[str, Any]:
-    """The section about replication, without what is there for Redis's tools alone."""
+    """Return the replication section, without the fields that exist only for Redis's tools."""
     found = {name: value for name, value in section.items() if not _REDIS_ONLY.fullmatch(name)}
     return {"replication": found} if found else {}
 
 
 def _keyspace_figures(text: str) -> dict[str, int]:
-    """ "keys=3,expires=1,..." as figures."""
+    """Parse a line such as "keys=3,expires=1,..."."""
     parts = dict(part.partition("=")[::2] for part in text.split(","))
     found = {"keys": parts.get("keys", ""), "volatile_keys": parts.get("expires", "")}
     return {name: int(text) if _INTEGER.fullmatch(text) else 0 for name, text in found.items()}

@@ -1,9 +1,11 @@
-"""INFO's text, and MEMORY STATS's figures.
+"""The replies of INFO and MEMORY STATS.
 
-Owns the fields' names and their order by section. Names and meanings are Redis's where Redis has
-them; what marram has of its own is in sections Marram, Lsm and Machine, with units in the names.
-Counts of keys are what the engine knows without looking: exact ones are DBSIZE's.
+A field that Redis has too has Redis's name and meaning. marram's own fields are in the sections
+Marram, Lsm and Machine, with their units in their names. Key counts are the engine's estimates,
+which need no lookups; DBSIZE gives the exact count.
 
+Not here: the counters, and the fields of the sections Replication (server/cluster/figures.py) and
+Machine (storage/tools/machine.py).
 Threading: the thread that owns the node.
 """
 
@@ -29,7 +31,7 @@ Fields = dict[str, Any]
 
 
 def text(node: Node, wanted: Sequence[bytes]) -> bytes:
-    """INFO: the sections asked for, in lower case; none asked means the default ones."""
+    """Return the reply of INFO. wanted: section names in lower case; empty for the default ones."""
     names = {name.decode("utf-8", "replace") for name in wanted} or {"default"}
     parts = []
     for title, (build, by_default) in _SECTIONS.items():
@@ -44,7 +46,7 @@ def text(node: Node, wanted: Sequence[bytes]) -> bytes:
 
 
 def memory(node: Node) -> dict[bytes, int | float]:
-    """MEMORY STATS."""
+    """Return the reply of MEMORY STATS."""
     engine = node.store.engine
     used = engine.memory_bytes()
     dataset = min(engine.data_bytes(), used)
@@ -75,7 +77,7 @@ def _clients_bytes(node: Node) -> int:
 
 
 def _human(size: float) -> str:
-    """1.50M, as Redis writes it.
+    """Return a size as Redis writes it.
 
     >>> _human(0), _human(1536), _human(1 << 30)
     ('0B', '1.50K', '1.00G')
@@ -231,7 +233,7 @@ def _machine(node: Node) -> Fields:
 
 
 def _lsm(node: Node) -> Fields | None:
-    """The nested figures of the lsm engine, flat; None for another engine."""
+    """Return the lsm engine's nested statistics as flat fields; None for another engine."""
     figures: Fields | None = node.store.engine.stats().get("lsm")
     if figures is None:
         return None
@@ -349,3 +351,4 @@ _SECTIONS: Final[dict[str, tuple[Callable[[Any], Fields | None], bool]]] = {
     "Cluster": (_cluster, True),
     "Keyspace": (_keyspace, True),
 }
+"""For each section, in order: the function that builds it, and whether a plain INFO includes it."""

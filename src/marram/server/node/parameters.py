@@ -1,18 +1,21 @@
-"""CONFIG's table: every parameter that can be asked for, and what setting it means.
+"""The parameters of CONFIG GET and CONFIG SET: their names, values as text, and Redis's errors.
 
-Owns names, the text of values, validation with Redis's messages, and which parameters are real; not
-what a setting does, which is its reader's business (`on_change` tells them).
+There are three kinds of parameter:
 
-Three kinds:
-    real    backed by a field of Settings; setting one takes effect at once
-    fixed   a fact about this server; setting it to what it is already succeeds, to anything
-            else fails and says why
-    compat  Redis tunes something by it that marram does not have. Validated, kept, given back,
-            without effect: test suites and frameworks set these and stop where they cannot.
+    changeable  setting it takes effect at once
+    fixed       a fact about this server. Setting it to its current value succeeds; any other
+                value is refused, with the reason
+    compat      tunes something in Redis that marram does not have. The value is validated, kept
+                and returned, but has no effect. Test suites and frameworks set these, and give up
+                if they can't
 
-P1  set() sets all of its pairs or, with an error, none.
-P2  no parameter that can be set names a file or a program.
+An option is a parameter if its declaration has a Redis name (foundation/options.py), so a new
+option needs no code here.
 
+* set() validates all its pairs before it applies any, so an error changes nothing.
+* No changeable parameter names a file or a program.
+
+Not here: what a setting does. The node is notified of changes through `on_change`.
 Threading: the thread that owns the node.
 """
 
@@ -35,7 +38,7 @@ from marram.storage.store.store import Store
 
 
 class _Refused(Exception):
-    """A value does not fit; the text goes behind Redis's "CONFIG SET failed (...) - "."""
+    """A value is refused. The text follows Redis's "CONFIG SET failed (...) - " in the reply."""
 
 
 # -- kinds of values -------------------------------------------------------------------------------
@@ -43,11 +46,11 @@ class _Refused(Exception):
 
 class _Kind(Protocol):
     def parse(self, text: bytes) -> Any:
-        """The value a text stands for. Raises _Refused."""
+        """Return the value for a text. Raises _Refused."""
         ...
 
     def show(self, value: Any) -> bytes:
-        """The text of a value."""
+        """Return the text for a value."""
         ...
 
 
@@ -71,7 +74,7 @@ class _Number:
 
 
 class _Memory(_Number):
-    """Bytes, with a unit or without: 100mb, 1g (powers of 1000: k, m, g; of 1024: kb, mb, gb)."""
+    """A size in bytes, such as 100mb. k, m and g are powers of 1000; kb, mb and gb of 1024."""
 
     def parse(self, text: bytes) -> int:
         match = re.fullmatch(rb"([0-9]{1,20})([a-z]*)", text.lower())
@@ -133,7 +136,7 @@ class _Translated:
 
 
 class _Words:
-    """Words that each look like something, a multiple of `step` of them."""
+    """Words that each match `pattern`. Their number must be a multiple of `step`."""
 
     def __init__(self, pattern: bytes, refusal: str, step: int = 1) -> None:
         self._pattern = re.compile(pattern)
@@ -180,16 +183,16 @@ _SWITCH: Final = _Switch()
 # -- parameters ------------------------------------------------------------------------------------
 
 Apply = Callable[[], None]
-"""Puts a validated value into force; cannot fail (P1)."""
+"""Applies a validated value. It must not fail, or set() would be left half done."""
 
 
 class _Parameter(Protocol):
     def get(self) -> bytes:
-        """Its present text."""
+        """Return the current value as text."""
         ...
 
     def prepare(self, text: bytes) -> Apply:
-        """Validate a new text. Raises _Refused."""
+        """Validate a new value, and return the function that applies it. Raises _Refused."""
         ...
 
 
@@ -212,7 +215,7 @@ _IMMUTABLE: Final = "can't set immutable config"
 
 
 class _Fixed:
-    """A fact. kind: how texts compare, and the complaint about nonsense."""
+    """A value that can't be changed. `why` is the error for any other valid value."""
 
     def __init__(self, value: Any, kind: _Kind, why: str = _IMMUTABLE) -> None:
         self._value = value
@@ -228,8 +231,8 @@ class _Fixed:
         return lambda: None
 
 
-class _Shown:
-    """A fact that may change, or is known later. value: gives it, of `kind`; why: see _Fixed."""
+class _FixedLookup:
+    """Like _Fixed, for a value that changes by itself or is known only later."""
 
     def __init__(self, value: Callable[[], Any], kind: _Kind, why: str = _IMMUTABLE) -> None:
         self._value = value
@@ -244,7 +247,7 @@ class _Shown:
 
 
 class _Compat:
-    """Kept and given back."""
+    """A value that is kept and returned, but has no effect."""
 
     def __init__(self, value: Any, kind: _Kind) -> None:
         self._value = value
@@ -263,7 +266,10 @@ class _Compat:
 
 
 class _Password:
-    """requirepass: never shown. A server that presents its own to others presents the new one."""
+    """requirepass. CONFIG GET never shows it.
+
+    If the server presents its own password to other servers, it presents the new one from then on.
+    """
 
     def __init__(self, settings: Settings, keep: Callable[[bytes], Password]) -> None:
         self._settings = settings
@@ -328,10 +334,10 @@ class _OutputLimits:
 
 
 class Parameters:
-    """The table over one node's settings and its store's options."""
+    """The CONFIG parameters of one node and its store."""
 
     on_change: Callable[[], None] | None
-    """Called after set() changed anything."""
+    """Called after each successful set()."""
 
     def __init__(
         self,
@@ -340,7 +346,11 @@ class Parameters:
         keep: Callable[[bytes], Password],
         upstream: Callable[[], str],
     ) -> None:
-        """keep: makes what is kept of a password. upstream: whom the node follows, as CONFIG's."""
+        """Build the table.
+
+        keep: turns a password into the digests that are kept of it.
+        upstream: returns the server that the node follows, in the form that `replicaof` has.
+        """
         self.on_change = None
         self._table: dict[bytes, _Parameter] = {
             **_declared(settings, store),
@@ -348,13 +358,16 @@ class Parameters:
             b"client-output-buffer-limit": _OutputLimits(settings),
             **_fixed(settings),
             **_compat(),
-            b"dir": _Shown(lambda: store.directory, _TEXT, "can't set protected config"),
-            b"replicaof": _Shown(upstream, _TEXT),
-            b"slaveof": _Shown(upstream, _TEXT),
+            b"dir": _FixedLookup(lambda: store.directory, _TEXT, "can't set protected config"),
+            b"replicaof": _FixedLookup(upstream, _TEXT),
+            b"slaveof": _FixedLookup(upstream, _TEXT),
         }
 
     def get(self, patterns: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Names and values of the parameters that match a glob, any case; names as asked for."""
+        """Return the names and values of the parameters that match any of the glob patterns.
+
+        Case is ignored. A name without wildcards is returned as the client spelled it.
+        """
         found: dict[bytes, bytes] = {}
         for pattern in patterns:
             glob = Glob(pattern.lower())
@@ -366,7 +379,7 @@ class Parameters:
         return found
 
     def set(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-        """Set all of them or, with CommandError, none (P1)."""
+        """Set all of the parameters, or raise CommandError and set none."""
         prepared: dict[bytes, Apply] = {}
         for given, text in pairs:
             name = given.lower()
@@ -471,9 +484,9 @@ def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
     return {
         b"appendonly": _Fixed(True, _SWITCH, "marram's log cannot be turned off"),
         b"databases": _Fixed(16, _NUMBER),
-        b"port": _Shown(lambda: settings.port, _NUMBER),
+        b"port": _FixedLookup(lambda: settings.port, _NUMBER),
         b"tls-port": _Fixed(0, _NUMBER),
-        b"bind": _Shown(lambda: settings.host, _TEXT),
+        b"bind": _FixedLookup(lambda: settings.host, _TEXT),
         b"cluster-enabled": _Fixed(False, _SWITCH),
         b"io-threads": _Fixed(1, _NUMBER),
         b"daemonize": _Fixed(False, _SWITCH),
@@ -519,7 +532,7 @@ _COMPAT_SWITCHES: Final = {
 def _compat() -> dict[bytes, _Parameter]:
     signed = _Number(-(1 << 31), INT32_MAX)
     table: dict[bytes, _Parameter] = {
-        # marram decides by the log's size when to checkpoint.
+        # No effect: checkpoints are triggered by the size of the log.
         b"save": _Compat(b"", _Words(rb"[0-9]{1,10}", "Invalid save parameters", step=2)),
         b"list-max-listpack-size": _Compat(-2, signed),
         b"list-max-ziplist-size": _Compat(-2, signed),
