@@ -5,10 +5,9 @@ others use, and it is what a busy server runs out of. Both sync their logs once 
 --instructions counts those that the servers' own code takes, by valgrind: the same in each run, but
 blind to what the kernel does, and to how long memory lets an instruction wait.
 
-F1  the servers take turns, command by command, on the same data, and the ratios are taken turn by
-    turn.
-F2  what the rows need is made anew for both before the first one; where a row takes elements away,
-    before each of its turns, so that there always are some. The loading is not measured.
+The servers take turns, command by command, on the same data, and ratios are computed per turn. The
+data is rebuilt on both before the first row. For a row that removes elements, it is rebuilt before
+each turn, so that it never runs out. Loading the data is not measured.
 
 Linux alone, with redis-benchmark. Threading: the main thread; servers are processes.
 """
@@ -139,7 +138,7 @@ def data() -> Iterator[Words]:
 
 
 def large(key: str) -> Iterator[Words]:
-    """The commands that make a collection of _LARGE elements anew."""
+    """The commands that rebuild a collection of _LARGE elements."""
     yield ("DEL", key)
     for first in range(0, _LARGE, 50):
         members = [f"m:{n:012}" for n in range(first, first + 50)]

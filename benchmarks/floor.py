@@ -4,7 +4,7 @@ The client, the kernel and the disk take their part of each request, whatever a 
 measures floor.c, which does nothing, beside redis-server and marram: where it is hardly faster than
 they are, no server can be much faster.
 
-F1  all run at the same time, and take turns; the ratios are taken turn by turn.
+All servers run at the same time and are measured in turn; ratios are computed per turn.
 
 Linux alone, with redis-benchmark and a C compiler. Threading: the main thread; servers are
 processes.

@@ -5,7 +5,7 @@
 
 One thread reads random rows of 16 + 1024 bytes, in turn from a hundredth of the keys, which are
 neighbours and stay cached, and from all keys, which mostly do not. In each round a fifth of the
-rows is put anew and the store left to settle; then it reads for --seconds with nothing else going
+rows is rewritten and the store left to settle; then it reads for --seconds with nothing else going
 on, and then for as long as db.compact() takes in another thread. Prints the latencies of each, the
 two kinds of reads apart, and the ratios round by round, which are what to quote. Each value is
 compared with the one expected, outside the timed part; exit status 1 where one was wrong.

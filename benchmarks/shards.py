@@ -6,7 +6,7 @@
 
 rates: SET and GET of redis-benchmark over 50 connections, by how many groups share the keys; rounds
 alternate, and the medians are given with the processor time that the servers took for a request.
-idle: the processor time that each server takes while nobody asks anything: what it costs to belong
+idle: the processor time that each server takes without any requests: what it costs to belong
 to a group, and groups to know of each other. grow: three groups with so many keys take in a fourth,
 while one client goes on with SET and GET; how long that takes, what moves, and the client's
 latencies before, during and after.

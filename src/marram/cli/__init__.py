@@ -1,23 +1,26 @@
 """The command line: `marram COMMAND`.
 
-Owns arguments, terminals, exit codes and messages for people; not what is done (the library's).
+Owns arguments, terminal output, exit codes and messages for users. The work itself is done by the
+library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
 
-    main.py        the entry point: works, with a clear line, even without the extras
-    app.py         the click group, its commands by name, errors as one line
-    options.py     options that commands share; opening what they name
-    oneshot.py     get put delete scan
-    upkeep.py      checkpoint verify stats
-    backups.py     backup restore
-    doctor.py      doctor, and all its checks
-    transfer.py    dump load; sink.py is where rows go
-    redis_import.py  import, from what redis_source.py reads
-    serve.py       serve
-    bench.py       bench; marram.cli.bench measures
-    shell.py       shell; session.py runs its lines, with backends.py, words.py, parse.py,
-                   grammar.py, completion.py, render.py, prompt.py
-    progress.py    progress bars, on terminals only
-
-Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
+    main.py       the entry point; names the extra to install if one is missing
+    app.py        the table of commands, and errors printed as one line
+    options.py    options that commands share, and opening the store that they name
+    oneshot.py    get, put, delete, scan
+    upkeep.py     stats, checkpoint, verify
+    tables.py     compact, convert
+    backups.py    backup, restore
+    doctor.py     doctor, and its health checks
+    transfer.py   dump, load
+    sink.py       bulk writes to a directory or a server, for load, import and migrate
+    serve.py      serve
+    render.py     replies and values as text that is safe to print
+    levels.py     the lsm engine's statistics as a text chart
+    progress.py   progress bars
+    shell/        the interactive shell
+    imports/      import from Redis; migrate from other Python stores
+    cluster/      cluster, promote, follow, diverged
+    bench/        the load generator, and comparisons with other stores
 
 Threading: the main thread.
 """

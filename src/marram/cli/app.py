@@ -1,12 +1,14 @@
-"""The click group: which commands there are, and how anything that goes wrong is told.
+"""The click group: the table of commands, and how errors are reported.
 
-Owns the table of commands, loaded one by one when used, and the exit codes:
+Owns the exit codes:
 
     0 success    1 failure    2 bad usage    130 interrupted
 
-E1  an error is one line on stderr, and nothing of it on stdout.
-E2  a person's mistake, a missing file or a lost server never shows a traceback.
-E3  `marram get` loads neither an event loop nor a server.
+An error is printed as one line on stderr, never on stdout. A user's mistake, a missing file or a
+lost connection never shows a traceback.
+
+A command's module is imported only when the command is used, so `marram get` loads neither an event
+loop nor the server.
 
 Threading: the main thread.
 """
@@ -57,7 +59,7 @@ EXIT_INTERRUPTED = 130
 
 
 class _Commands(click.Group):
-    """The group; a command's module is imported when the command is asked for (E3)."""
+    """A click group that imports a command's module on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [*_COMMANDS, *self.commands]
@@ -107,7 +109,7 @@ def serve(arguments: tuple[str, ...]) -> int:
 @marram.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def version(as_json: bool) -> None:
-    """Print the version, and whether the hot parts run compiled."""
+    """Print the version, and whether the hot modules are compiled."""
     from marram.cli.options import print_json
     from marram.compiled import state
 
@@ -132,7 +134,7 @@ def run(arguments: Sequence[str]) -> int:
         return _tell(error.format_message(), error.exit_code)
     except (click.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
-    except BrokenPipeError:  # whoever read our output has read enough
+    except BrokenPipeError:  # the reader of stdout has closed it, as `head` does
         return EXIT_FAILED
     except (Error, OSError) as error:
         return _tell(describe(error), EXIT_FAILED)

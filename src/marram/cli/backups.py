@@ -1,7 +1,7 @@
-"""backup, restore: copies of a store, and the way back from them.
+"""The commands backup and restore.
 
-Owns their arguments and reports; the work is the library's (tools/backup.py, restore.py,
-series.py).
+Owns their arguments and output. Not here: the copying itself (storage/tools/backup.py, restore.py
+and series.py).
 
 Threading: the main thread.
 """
@@ -30,19 +30,19 @@ _DAY_S = 24 * 3600
 @click.command()
 @whole_place_options
 @json_option
-@click.option("--list", "lists", is_flag=True, help="List the backups in TARGET; make none.")
-@click.option("--add", is_flag=True, help="Add to the backups in TARGET what was written since the "
-              "last: `marram serve --backup-every` does the same beside its work.")  # fmt: skip
+@click.option("--list", "lists", is_flag=True, help="Only list the backups in TARGET.")
+@click.option("--add", is_flag=True, help="Incremental: add the writes since the last backup in "
+              "TARGET. `marram serve --backup-every` does this in the background.")  # fmt: skip
 @click.option("--keep-days", type=click.IntRange(1, 36500), default=7, show_default=True,
-              help="With --add: remove what only older moments need.")  # fmt: skip
+              help="With --add: how many days back a restore must be possible.")  # fmt: skip
 @click.argument("target", type=click.Path(file_okay=False))
 def backup(
     place: Place, as_json: bool, lists: bool, add: bool, keep_days: int, target: str
 ) -> None:
     """Copy a store into the new directory TARGET.
 
-    The copy is consistent, and a store itself. With --connect the server makes it, beside its
-    other work, and TARGET is a name below the directory it was started with (--backup-dir).
+    The copy is a consistent snapshot, and is itself a store. With --connect the server makes it in
+    the background, and TARGET is a name inside the server's --backup-dir.
     """
     if lists:
         _list(os.path.abspath(target), as_json)
@@ -86,7 +86,7 @@ def _list(root: str, as_json: bool) -> None:
     from marram.storage.tools.series import backups_in, size_of
 
     env = posix_env()
-    if not env.exists(root):  # maybe the disk is not mounted: that is not the same as no backup
+    if not env.exists(root):  # the disk may not be mounted, so don't report "no backups"
         raise InvalidArgument(f"{root} does not exist")
     rows = []
     for each in backups_in(env, root):
@@ -109,14 +109,14 @@ def _list(root: str, as_json: bool) -> None:
 @click.command()
 @directory_options
 @json_option
-@click.option("--to", "moment", metavar="TIME|POSITION", help="As of then: 2026-12-20T07:30:00 "
-              "(this machine's time; with Z: UTC), or 3-1234 [all there is].")  # fmt: skip
+@click.option("--to", "moment", metavar="TIME|POSITION", help="Restore to this point in time, as in"
+              " 2026-12-20T07:30:00 (local; with Z: UTC), or 3-1234 [the latest].")  # fmt: skip
 @click.argument("source", type=click.Path(file_okay=False))
 def restore(place: Place, as_json: bool, moment: str | None, source: str) -> None:
     """Copy the backup in SOURCE into --dir.
 
-    SOURCE is a backup, or a directory of them, whose newest is taken that holds the moment. It is
-    checked first; --dir must be new or empty.
+    SOURCE is a backup, or a directory of backups; then the newest one that covers --to is used. The
+    backup is verified first. --dir must be new or empty.
     """
     from marram.foundation.env import posix_env
     from marram.storage.tools.restore import moment_of

@@ -1,11 +1,11 @@
-"""doctor: what is wrong with a store, or will be, and what to do about it.
+"""The command doctor: health checks of a server or a store's directory, with advice.
 
-Owns the checks and their words; the figures are INFO's (server/node/info.py), or of a directory
-that is looked at without opening it (tools/machine.py).
+A server's figures come from INFO (server/node/info.py). A directory is inspected without opening
+the store (storage/tools/machine.py).
 
-D1  each check is a function of the figures: it gives a Finding, or None. It is silent about figures
-    that are not there.
-D2  worst first. What costs speed alone is advice, and does not change the exit code.
+Each check is a function of those figures that returns a Finding or None. A check whose figures are
+missing returns None. Findings are printed worst first. One of level ADVICE, such as a setting that
+only costs speed, does not change the exit code.
 
 Threading: the main thread.
 """
@@ -32,11 +32,11 @@ _DAY_S: Final = 24 * 3600
 _TRIES: Final = 5
 
 Figures = dict[str, dict[str, Any]]
-"""By section, as INFO has them; "cluster" is what CLUSTER STATUS says."""
+"""INFO's fields by section. The section "cluster" is the reply of CLUSTER STATUS."""
 
 
 class Level(IntEnum):
-    """How much it matters."""
+    """How urgent a finding is."""
 
     ADVICE = 1
     SOON = 2
@@ -59,7 +59,7 @@ Check = Callable[[Figures], Finding | None]
 
 
 def failed_store(figures: Figures) -> Finding | None:
-    """A write to the disk failed, and the store takes no more."""
+    """A write to the disk failed, so the store refuses further writes."""
     failure = figures["marram"].get("store_failure")
     if not failure:
         return None
@@ -67,12 +67,12 @@ def failed_store(figures: Figures) -> Finding | None:
         Level.NOW,
         "failed store",
         f"the store has failed: {failure}",
-        "see to the disk, then restart the server: what was acknowledged is on disk",
+        "check the disk, then restart the server: all acknowledged writes are on disk",
     )
 
 
 def damage(figures: Figures) -> Finding | None:
-    """Bytes are not what was written: the store does not open, or a read will fail."""
+    """Files are corrupt: the store won't open, or a read will fail."""
     problems = figures["machine"].get("problems")
     if not problems:
         return None
@@ -80,12 +80,12 @@ def damage(figures: Figures) -> Finding | None:
         Level.NOW,
         "damage",
         "; ".join(problems),
-        "see to the disk, then `marram restore` a backup, or copy the data of a replica",
+        "check the disk, then `marram restore` a backup, or copy the data of a replica",
     )
 
 
 def full_disk(figures: Figures) -> Finding | None:
-    """There is less free than the next checkpoint may take, or a GiB."""
+    """The disk has less free space than the next checkpoint may need, or less than 1 GiB."""
     free = figures["machine"].get("disk_free_bytes")
     wanted = max(_GIB, figures["marram"].get("data_bytes", 0))
     if free is None or free >= wanted:
@@ -94,12 +94,12 @@ def full_disk(figures: Figures) -> Finding | None:
         Level.NOW,
         "disk nearly full",
         f"the disk has {size_text(free)} left, and a checkpoint may need {size_text(wanted)}",
-        "make room, or move the store to a larger disk",
+        "free some space, or move the store to a larger disk",
     )
 
 
 def unreclaimed_log(figures: Figures) -> Finding | None:
-    """Checkpoints fail, so that the log grows."""
+    """Checkpoints fail, so the log keeps growing."""
     error = figures["marram"].get("checkpoint_last_error")
     if not error:
         return None
@@ -108,12 +108,12 @@ def unreclaimed_log(figures: Figures) -> Finding | None:
         Level.NOW,
         "log cannot be reclaimed",
         f"the last checkpoint failed, and the log has {size}: {error}",
-        "see to the cause, then `marram checkpoint`",
+        "fix the cause, then run `marram checkpoint`",
     )
 
 
 def held_log(figures: Figures) -> Finding | None:
-    """Somebody who is behind keeps more of the log than it is allowed."""
+    """Lagging readers of the log keep more old log on disk than the limit allows."""
     own = figures["marram"]
     kept, limit = own.get("history_kept_bytes", 0), own.get("history_limit_bytes", 0)
     if kept <= limit or not own.get("history_held_by"):
@@ -122,12 +122,12 @@ def held_log(figures: Figures) -> Finding | None:
         Level.SOON,
         "log is held",
         f"{size_text(kept)} of old log are kept for {own['history_held_by']}",
-        "see why they are behind: on a full disk the log goes, and they start anew",
+        "find out why they lag: on a full disk the old log is deleted, and they need a full copy",
     )
 
 
 def weak_durability(figures: Figures) -> Finding | None:
-    """A power cut loses what was acknowledged."""
+    """A power cut would lose acknowledged writes."""
     lost = {"none": "all that the system has not written yet", "interval": "the last interval"}
     durability = figures["marram"].get("durability")
     if durability not in lost:
@@ -159,7 +159,7 @@ def old_backup(figures: Figures) -> Finding | None:
             Level.NOW,
             "backup fails",
             f"the last backup failed: {own['backup_last_error']}",
-            "see to the cause; it is tried again",
+            "fix the cause; the server will retry",
         )
     age_s = figures["server"]["server_time_usec"] // 1_000_000 - last_s
     if not last_s or age_s <= 2 * every_s + 600:
@@ -186,14 +186,14 @@ def exposed_data(figures: Figures) -> Finding | None:
 
 
 def remains(figures: Figures) -> Finding | None:
-    """Batches that a deposed primary had alone wait for somebody to look at them."""
+    """There are diverged-*.log files: unreplicated writes of a former primary, to be reviewed."""
     count = figures["machine"].get("files_set_aside")
     if not count:
         return None
     return Finding(
         Level.SOON,
         "writes set aside",
-        f"{count} files hold writes that were taken back when another server became primary",
+        f"{count} files hold writes that were rolled back when another server became primary",
         "see `marram diverged --help`",
     )
 
@@ -215,7 +215,7 @@ def leftovers(figures: Figures) -> Finding | None:
 
 
 def troubled_group(figures: Figures) -> Finding | None:
-    """A member is silent, or nobody leads."""
+    """A node does not respond, or a shard has no leader."""
     problems = figures["cluster"].get("problems")
     if not problems:
         return None
@@ -223,27 +223,27 @@ def troubled_group(figures: Figures) -> Finding | None:
 
 
 def group_of_two(figures: Figures) -> Finding | None:
-    """A group that stands still if either fails."""
+    """A shard has two voters, so it stops if either fails."""
     for group in figures["cluster"].get("groups", ()):
         if sum(member["role"] != "learner" for member in group["members"]) == 2:
             return Finding(
                 Level.SOON,
                 "group of two",
-                "a group has two voters: if either is lost, it takes no writes",
+                "a shard has two voters: if either is lost, it refuses writes",
                 "start a third with --cluster HOST:PORT",
             )
     return None
 
 
 def lagging_replica(figures: Figures) -> Finding | None:
-    """A replica is far behind, or away from its primary."""
+    """A replica lags by 10 seconds or more, or is disconnected from its primary."""
     told = figures["replication"]
     if told.get("link_state", "connected") != "connected":
         return Finding(
             Level.NOW,
             "replica alone",
             f"the primary is not connected: {told.get('link_trouble') or told['link_state']}",
-            "see to the primary, or `marram promote` this one",
+            "check the primary, or `marram promote` this replica",
         )
     behind = {f"{told.get('primary_address', 'its primary')}": told.get("lag_seconds", 0)}
     for name, text in told.items():
@@ -256,8 +256,8 @@ def lagging_replica(figures: Figures) -> Finding | None:
     return Finding(
         Level.SOON,
         "replica lags",
-        f"{behind[who]:.0f} s lie between this server and {who}",
-        "see to the network, and to that server's disk and processor",
+        f"the replication lag between this server and {who} is {behind[who]:.0f} s",
+        "check the network, and that server's disk and processor",
     )
 
 
@@ -273,8 +273,8 @@ def short_memory(figures: Figures) -> Finding | None:
             Level.NOW,
             "memory limit",
             f"{size_text(used)} of {size_text(limit)} are in "
-            "use: then writes that add data are refused",
-            "raise --memory-limit, or convert to the engine lsm",
+            "use: at the limit, writes that add data are refused",
+            "raise --memory-limit, or convert to the lsm engine",
         )
     resident = machine.get("resident_bytes", 0)
     most = machine.get("memory_limit_bytes") or resident + machine.get("memory_free_bytes", _GIB)
@@ -283,9 +283,9 @@ def short_memory(figures: Figures) -> Finding | None:
     return Finding(
         Level.NOW,
         "machine's memory",
-        f"the server has {size_text(resident)} of the "
-        f"{size_text(most)} there are: the system may kill it",
-        "give it more, or set --memory-limit",
+        f"the server uses {size_text(resident)} of the "
+        f"{size_text(most)} available: the system may kill it",
+        "give it more memory, or set --memory-limit",
     )
 
 
@@ -304,7 +304,7 @@ def few_files(figures: Figures) -> Finding | None:
 
 
 def expiring_certificate(figures: Figures) -> Finding | None:
-    """TLS will end, or has."""
+    """The TLS certificate expires within 21 days, or has expired."""
     expires_s = figures["machine"].get("certificate_expires")
     if expires_s is None:
         return None
@@ -316,7 +316,7 @@ def expiring_certificate(figures: Figures) -> Finding | None:
         Level.SOON if days >= 3 else Level.NOW,
         "certificate",
         f"the TLS certificate {when}",
-        "put a new one in its place: the server reads it by itself",
+        "replace the file: the server reloads it automatically",
     )
 
 
@@ -328,13 +328,13 @@ def wrong_clock(figures: Figures) -> Finding | None:
     return Finding(
         Level.SOON,
         "clock",
-        f"the wall clock was wrong, by {abs(ahead_s):.0f} s so far as the store knows",
-        "run chrony or another time service; deadlines are right",
+        f"the wall clock was wrong, by {abs(ahead_s):.0f} s as far as the store knows",
+        "run chrony or another time service; expiry times are still correct",
     )
 
 
 def slow_disk(figures: Figures) -> Finding | None:
-    """Each group of writes waits long for the disk."""
+    """Syncs are slow, and every commit group waits for one."""
     mean_us = figures["marram"].get("sync_mean_us", 0)
     if mean_us < _SLOW_SYNC_US:
         return None
@@ -342,12 +342,12 @@ def slow_disk(figures: Figures) -> Finding | None:
         Level.SOON,
         "slow disk",
         f"the disk takes {mean_us / 1000:.0f} ms to make a write durable",
-        "use a disk of its own, or an SSD with power loss protection",
+        "use a dedicated disk, or an SSD with power loss protection",
     )
 
 
 def swapped(figures: Figures) -> Finding | None:
-    """Parts of the server are on the disk."""
+    """Part of the server's memory is swapped out."""
     size = figures["machine"].get("swapped_bytes", 0)
     if size < 16 << 20:
         return None
@@ -360,7 +360,7 @@ def swapped(figures: Figures) -> Finding | None:
 
 
 def small_pages(figures: Figures) -> Finding | None:
-    """The kernel gives no huge pages."""
+    """Transparent huge pages are turned off."""
     if figures["machine"].get("huge_pages") != "never":
         return None
     return Finding(
@@ -372,7 +372,7 @@ def small_pages(figures: Figures) -> Finding | None:
 
 
 def slow_code(figures: Figures) -> Finding | None:
-    """marram runs interpreted, or older than its sources."""
+    """marram runs interpreted, or its compiled modules are older than their sources."""
     machine = figures["machine"]
     if machine.get("outdated_modules"):
         return Finding(
@@ -399,7 +399,7 @@ CHECKS: Final[tuple[Check, ...]] = (
 
 
 def examine(figures: Figures) -> list[Finding]:
-    """All that is wrong, worst first."""
+    """Run all checks and return their findings, worst first."""
     names = ("marram", "machine", "server", "memory", "replication", "cluster")
     whole = {name: figures.get(name, {}) for name in names}
     found = [finding for check in CHECKS if (finding := check(whole)) is not None]
@@ -413,11 +413,11 @@ def examine(figures: Figures) -> list[Finding]:
 @whole_place_options
 @json_option
 def doctor(place: Place, as_json: bool) -> int:
-    """Say what is wrong with a server or a directory, and what to do.
+    """Check the health of a server or a directory, and suggest fixes.
 
-    Worst first; the exit code is 1 if something needs care. A server (--connect) knows most: its
-    disk, backups, replicas, memory. Of a directory every byte is checked, if it is not in use, and
-    nothing is changed.
+    Findings are listed worst first; the exit code is 1 if one needs attention. A server (--connect)
+    gets the most checks: disk, backups, replicas, memory. In a directory that is not in use, every
+    byte is verified. Nothing is changed.
     """
     if place.directory is None:
         figures = _of_server(place)
@@ -447,7 +447,7 @@ def _of_server(place: Place) -> Figures:
 
 
 def _of_directory(directory: str) -> Figures:
-    """What can be told without opening it: every byte is read, if nobody has it open."""
+    """Inspect a directory without opening the store. If it is not locked, verify every byte."""
     from marram.errors import Locked, NotAStore
     from marram.foundation.env import posix_env
     from marram.server.cluster.record import read_ballot, why_removed
@@ -460,7 +460,7 @@ def _of_directory(directory: str) -> Figures:
     if not env.exists(directory) or not is_store(env, directory):
         raise NotAStore(f"{directory} holds no store")
     machine = figures(env, directory)
-    for name in ("swapped_bytes", "resident_bytes", "files_limit"):  # of this process
+    for name in ("swapped_bytes", "resident_bytes", "files_limit"):  # these are about this process
         machine.pop(name, None)
     own: dict[str, Any] = {"clock_ahead_ms": read_ahead(env, directory)}
     own["data_bytes"] = os.path.getsize(layout.checkpoint_path(
@@ -470,13 +470,13 @@ def _of_directory(directory: str) -> Figures:
 
         lock = DirectoryLock.acquire(env, directory, write=False)
     except Locked as error:
-        click.echo(f"{error}; --connect has it tell more", err=True)
+        click.echo(f"{error}; use --connect for more checks", err=True)
     else:
         try:
             with progress.show("doctor", size=True) as told:
                 machine["problems"] = verify_locked(lock, directory, told).problems
             machine["leftovers"] = layout.unfinished(env.list_dir(directory))
-            with suppress(OSError):  # a full disk, or one that may only be read
+            with suppress(OSError):  # the disk may be full or read-only
                 own["sync_mean_us"] = _sync_us(env, directory)
         finally:
             lock.release()
@@ -487,8 +487,8 @@ def _of_directory(directory: str) -> Figures:
 
 
 def _sync_us(env: Env, directory: str) -> int:
-    """How long a small write takes to be durable there: the mean of a few."""
-    path = f"{directory}/{layout.NEW_CLOCK}"  # the next opening removes it, should we not get to it
+    """Measure the mean time of a 4 KiB write and its sync in the directory, in microseconds."""
+    path = f"{directory}/{layout.NEW_CLOCK}"  # if this process dies, the next open removes the file
     file = env.open(path, write=True, create=True)
     try:
         started_ns = env.monotonic_ns()

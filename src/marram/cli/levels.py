@@ -1,6 +1,6 @@
-"""The lsm engine's figures as a picture: levels as bars, caches, what compactions did and owe.
+"""The lsm engine's statistics as a text chart: levels, caches, memory and compactions.
 
-Owns the picture; the figures are stats()["lsm"], of a directory or of a server.
+Owns the layout. The figures are stats()["lsm"], from a directory or from a server.
 
 Threading: pure functions.
 """
@@ -18,7 +18,7 @@ _HEADER = ("level", "tables", "size", "rows", "tombstones")
 
 
 def stats_lines(figures: dict[str, Any]) -> Iterator[str]:
-    """A store's figures; the lsm engine's as a picture."""
+    """A store's statistics as lines, with those of the lsm engine as a chart."""
     lsm = figures.get("lsm")
     yield from figures_lines({name: each for name, each in figures.items() if name != "lsm"})
     if isinstance(lsm, dict):
@@ -26,7 +26,7 @@ def stats_lines(figures: dict[str, Any]) -> Iterator[str]:
 
 
 def _block_for(encoding: str | None) -> str:
-    """What bars are made of, where the terminal can show it."""
+    """The character for bars: a full block if the encoding has one, else "#"."""
     try:
         "\u2588".encode(encoding or "ascii")
     except (UnicodeEncodeError, LookupError):
@@ -37,7 +37,7 @@ def _block_for(encoding: str | None) -> str:
 def levels_lines(
     lsm: Mapping[str, Any], stalls: Mapping[str, Any] | None = None, *, block: str = "#"
 ) -> Iterator[str]:
-    """The picture as indented lines. block: what bars are made of."""
+    """The chart as indented lines. block: the character for bars."""
     yield "  levels:"
     yield from _levels(lsm.get("levels", []), block)
     for name in ("block_cache", "table_cache"):

@@ -1,7 +1,7 @@
 """The entry point `marram`.
 
-Owns what must work before anything else does: `serve` and `--version` need no extra, and where
-another command does, one line says which to install. So does one where the system is unsupported.
+`serve` and `--version` are handled here, so they work without any extra. If another command needs
+an extra that is not installed, or the system is unsupported, the user gets a one-line error.
 
 Threading: the main thread.
 """
@@ -15,7 +15,7 @@ import sys
 from marram.errors import UnsupportedSystem
 from marram.version import __version__
 
-# What the extras bring, by the name that an import fails with.
+# The extra that installs each package, by the name that its import fails with.
 _EXTRAS = {
     "click": "cli",
     "prompt_toolkit": "cli",
@@ -32,7 +32,7 @@ def main() -> None:
     _open_closed_streams()
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            # A key that the locale cannot write is no reason to fail.
+            # Don't fail on a key that the locale's encoding can't represent.
             stream.reconfigure(errors="backslashreplace")
     arguments = sys.argv[1:]
     try:
@@ -52,23 +52,24 @@ def main() -> None:
     except UnsupportedSystem as error:
         print(f"Error: {error}", file=sys.stderr)
         code = 1
-    except OSError as error:  # of what is printed here: commands tell theirs
+    except OSError as error:  # from printing here; the commands report their own errors
         code = _unwritten(error)
     sys.exit(_end_output(code))
 
 
 def _open_closed_streams() -> None:
-    """Have stdin, stdout and stderr lead nowhere where they are closed.
+    """Open /dev/null in place of stdin, stdout and stderr if they are closed.
 
-    Files of the store would get their descriptors, and uvloop ends a process that closes one.
+    Otherwise the store's files would get descriptors 0 to 2, and uvloop aborts a process that
+    closes one of those.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:  # the lowest descriptor that is free is this one's
+        if getattr(sys, name) is None:  # open() takes the lowest free descriptor: this stream's
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - for good
 
 
 def _end_output(code: int) -> int:
-    """Write what is left of the output; returns the exit code, which says whether that failed."""
+    """Flush stdout and return the exit code: `code`, or 1 if it was 0 and the flush failed."""
     try:
         sys.stdout.flush()
     except OSError as error:
@@ -79,14 +80,14 @@ def _end_output(code: int) -> int:
 
 
 def _unwritten(error: OSError) -> int:
-    """Say why the output could not be written, unless who reads it has read enough."""
+    """Report that the output could not be written, unless its reader closed the pipe; return 1."""
     if not isinstance(error, BrokenPipeError):
         print(f"Error: {error.strerror or error}", file=sys.stderr)
     return 1
 
 
 def _missing(error: ModuleNotFoundError) -> int:
-    """Say what to install. Raises the error again where it is not about an extra."""
+    """Print which extra to install. Re-raises the error if no extra has that package."""
     package = (error.name or "").partition(".")[0]
     if package not in _EXTRAS:
         raise error

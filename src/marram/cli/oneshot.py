@@ -1,7 +1,7 @@
-"""get, put, delete, scan: one operation and out.
+"""The commands get, put, delete and scan, which run one operation and exit.
 
-Owns their arguments and what they print. `get` writes the value's bytes and nothing else, so that
-`marram get k > file` is exact; on a terminal it shows them safely instead.
+Owns their arguments and output. `get` writes only the value's bytes, so `marram get k > file` makes
+an exact copy. On a terminal it escapes control characters instead.
 
 Threading: the main thread.
 """
@@ -34,7 +34,7 @@ EXIT_MISSING = 1
 def get(place: Place, coding: Coding, as_json: bool, key: str) -> int:
     """Print the value of KEY.
 
-    A missing key is exit code 1 and "key not found" on stderr.
+    If the key does not exist, prints "key not found" on stderr and exits with code 1.
     """
     wanted = coding.read_key(key)
     with place.open(read_only=True) as db:
@@ -59,7 +59,7 @@ def get(place: Place, coding: Coding, as_json: bool, key: str) -> int:
 @place_options
 @coding_options
 @json_option
-@click.option("--ttl", type=float, metavar="SECONDS", help="Let the key stop existing after this.")
+@click.option("--ttl", type=float, metavar="SECONDS", help="Time to live.")
 @click.option("--stdin", "from_stdin", is_flag=True, help="Read the value's bytes from stdin.")
 @click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
 @engine_option
@@ -100,7 +100,7 @@ def put(
 @json_option
 @click.argument("keys", nargs=-1, required=True, metavar="KEY...")
 def delete(place: Place, coding: Coding, as_json: bool, keys: tuple[str, ...]) -> None:
-    """Delete each KEY; a missing one is fine."""
+    """Delete each KEY; missing keys are ignored."""
     wanted = [coding.read_key(key) for key in keys]
     with place.open() as db:
         deleted = sum(db.delete(key) for key in wanted)
@@ -118,8 +118,8 @@ def delete(place: Place, coding: Coding, as_json: bool, keys: tuple[str, ...]) -
 @click.option("--start", help="From this key on.")
 @click.option("--stop", help="Up to, not including, this key.")
 @click.option("--reverse", is_flag=True, help="In descending order.")
-@click.option("--limit", type=click.IntRange(0), metavar="N", help="At most N.")
-@click.option("--keys", "keys_only", is_flag=True, help="Keys alone.")
+@click.option("--limit", type=click.IntRange(0), metavar="N", help="At most N keys.")
+@click.option("--keys", "keys_only", is_flag=True, help="Print only the keys.")
 def scan(
     place: Place,
     coding: Coding,
@@ -133,8 +133,8 @@ def scan(
 ) -> None:
     """Print keys and values in key order.
 
-    A line each: the key, a tab, the value. What is not plain text is quoted with escapes.
-    --json prints a JSON object a line.
+    Each line has the key, a tab and the value. Anything but plain text is quoted with escapes.
+    --json prints one JSON object per line.
     """
     from marram.cli.shell.parse import quote
 
@@ -162,7 +162,7 @@ def scan(
 
 
 def _record(key: bytes, value: bytes) -> dict[str, str]:
-    """Key and value as JSON says them: text, or base64 where the bytes are not UTF-8."""
+    """Key and value as a JSON record: text, or base64 if the bytes are not UTF-8."""
     import json
 
     from marram.storage.interchange.dump import dump_line

@@ -1,6 +1,7 @@
-"""Options that commands share: which store, how bytes are written, JSON.
+"""Options that commands share: which store to use, how bytes are encoded, and JSON output.
 
-Owns their spelling and what they open; not what a command does with it.
+Owns the options' names and help texts, and opens the store that they name.
+Not here: what a command does with the store.
 
 Threading: the main thread.
 """
@@ -36,9 +37,9 @@ ENGINE_IS_THE_SERVERS = "--engine is for a directory; a server has its engine al
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Which keyspace of which store: one in a directory, or a server's.
+    """A keyspace of a store that is either in a directory or on a server.
 
-    directory, address: one of them is None. address: HOST:PORT or a marram:// URL.
+    Exactly one of directory and address is set. address: HOST:PORT or a marram:// URL.
     """
 
     directory: str | None
@@ -49,9 +50,10 @@ class Place:
     def open(
         self, *, create: bool = False, engine: str | None = None, read_only: bool = False
     ) -> DB | RemoteDB:
-        """Open it, or connect. create: make the store where the directory holds none.
+        """Open the directory, or connect to the server.
 
-        engine: of a store that is made, and what one that is there must have; None for any.
+        create: create the store if the directory has none.
+        engine: the engine of a new store; an existing store must have it. None: any.
         read_only: change nothing in the directory, which may be on a read-only file system.
         """
         if self.directory is None:
@@ -77,7 +79,7 @@ class Place:
         return connect(self.target().url)
 
     def target(self) -> Target:
-        """The server. Raises click.BadParameter."""
+        """The server's parsed address. Raises click.BadParameter."""
         from marram.api.client.url import parse_address
 
         assert self.address is not None
@@ -88,7 +90,7 @@ class Place:
 
 
 def place_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Give a command --dir, --connect and --keyspace; it gets a Place as its first argument."""
+    """Give a command --dir, --connect and --keyspace; its first argument is a Place."""
     decorated = click.option(
         "-n", "--keyspace", type=click.IntRange(0, KEYSPACES - 1), default=0,
         help="Which of the 16 keyspaces [0].",
@@ -97,17 +99,17 @@ def place_options(function: Callable[Concatenate[Place, P], R]) -> Callable[...,
 
 
 def whole_place_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """place_options() for commands that are about all keyspaces."""
+    """Like place_options(), without --keyspace: for commands that work on the whole store."""
     return _connect_options(_directory_option(_placed(function)))
 
 
 def directory_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Give a command --dir alone; it gets a Place as its first argument."""
+    """Give a command only --dir; its first argument is a Place."""
     return _directory_option(_placed(function))
 
 
 def server_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Give a command --connect, which has to be there; it gets a Place as its first argument."""
+    """Give a command a required --connect; its first argument is a Place."""
 
     @wraps(function)
     def wrapper(address: str, ask_password: bool, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -140,7 +142,7 @@ def _directory_option(function: Callable[..., R]) -> Callable[..., R]:
 
 
 def _connect_options(function: Callable[..., R], *, required: bool = False) -> Callable[..., R]:
-    which = "The server" if required else "A server instead"
+    which = "The server" if required else "Use a server instead of a directory"
     decorated = click.option(
         "--connect", "address", metavar="HOST:PORT", required=required,
         help=f"{which} (or a marram:// URL).",
@@ -154,7 +156,7 @@ def _connect_options(function: Callable[..., R], *, required: bool = False) -> C
 def make_place(
     directory: str | None, address: str | None, keyspace: int = 0, ask_password: bool = False
 ) -> Place:
-    """The place that the options name. Raises click.UsageError."""
+    """The Place that the options name. Raises click.UsageError."""
     if address is None:
         if ask_password:
             raise click.UsageError("--ask-password goes with --connect")
@@ -193,14 +195,14 @@ class Coding:
         return os.fsencode(given)
 
     def read_key(self, given: str) -> bytes:
-        """read() of a key."""
+        """Like read(), but an empty key is refused."""
         key = self.read(given)
         if not key:
             raise click.UsageError("the key is empty")
         return key
 
     def write(self, data: bytes) -> bytes:
-        """What is printed for bytes."""
+        """Encode bytes for output."""
         if self.name == "hex":
             return data.hex().encode()
         return b64encode(data) if self.name == "base64" else data
@@ -226,8 +228,8 @@ def coding_options(function: Callable[..., R]) -> Callable[..., R]:
 
 engine_option: Decorator = click.option(
     "--engine", type=click.Choice(ENGINES), metavar="|".join(ENGINES),
-    help="Where a new store keeps its map: in memory, or in sorted tables on disk [memory]. "
-    "One that is there must be of this engine.",
+    help="The storage engine of a new store: in memory, or sorted tables on disk [memory]. "
+    "An existing store must already use this engine.",
 )  # fmt: skip
 
 json_option: Decorator = click.option("--json", "as_json", is_flag=True, help="Print JSON.")

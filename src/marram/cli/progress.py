@@ -1,8 +1,8 @@
-"""Progress bars: on a terminal, and only there.
+"""Progress bars, shown only on a terminal.
 
-Owns the bar's look. What reports progress calls progress(done, total) from any thread.
+Owns the bar's look. A long operation gets a callback, and calls it with (done, total).
 
-Threading: show() on the main thread; the callback it gives from any.
+Threading: call show() on the main thread, and its callback from any thread.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ Callback = Callable[[int, int], None]
 
 @contextmanager
 def show(title: str, *, size: bool = False) -> Iterator[Callback | None]:
-    """A bar on stderr while the context lasts; gives None where stderr is no terminal.
+    """Show a bar on stderr, and yield its callback. Yields None if stderr is not a terminal.
 
-    size: the figures are bytes.
+    size: done and total are bytes.
     """
     if not sys.stderr.isatty():
         yield None

@@ -1,11 +1,12 @@
 """Replies and values as text that is safe to show.
 
-Owns what a value looks like on a screen; not where it is printed (shell.py) nor raw output
-(`marram get` writes bytes as they are).
+The text never has control characters other than newline and tab. So a stored value can't move the
+cursor, change colours or make the terminal send input.
 
-R1  the text holds no control character but newline and tab, whatever the value holds: a value
-    cannot move the cursor, recolour the screen or answer for the terminal.
-R2  it costs no more than what is shown: a value of 500 MB that is cut is not decoded whole.
+The cost depends only on what is shown: a 500 MB value that is truncated is not decoded whole.
+
+Not here: printing (shell/command.py, shell/prompt.py), and raw output (`marram get` writes bytes
+unchanged).
 
 Threading: pure functions.
 """
@@ -28,13 +29,13 @@ from marram.foundation.protocol.replies import (
     Verbatim,
 )
 
-_JOINERS = {"\u200c", "\u200d"}  # of scripts and emoji: unprintable alone, harmless
+_JOINERS = {"\u200c", "\u200d"}  # zero-width joiners in scripts and emoji: unprintable but harmless
 _UNITS = ("bytes", "KiB", "MiB", "GiB", "TiB")
 MAX_DEPTH = 32
 
 
 def size_text(size_bytes: int) -> str:
-    """A size for people.
+    """A size in human-readable units.
 
     >>> size_text(1), size_text(1536), size_text(5 << 30)
     ('1 byte', '1.5 KiB', '5.0 GiB')
@@ -50,9 +51,9 @@ def size_text(size_bytes: int) -> str:
 
 
 def value_text(data: bytes, limit: int | None = None, *, inline: bool = False) -> str:
-    """A value: as it is where it is printable text, else quoted with escapes (R1).
+    """A value as text: unchanged if it is printable, else quoted with escapes.
 
-    limit: show this many characters at most and say the size; None for all (R2).
+    limit: truncate to this many characters and append the size. None: no limit.
     inline: newline and tab are escaped as well.
 
     >>> print(value_text(b"caf\\xc3\\xa9"), value_text(b"\\x1b[2J"), value_text(b"abcdef", 3))
@@ -60,7 +61,7 @@ def value_text(data: bytes, limit: int | None = None, *, inline: bool = False) -
     """
     shown, cut = data, ""
     if limit is not None and len(data) > limit:
-        shown = data[: limit * 4]  # the most bytes that many characters take
+        shown = data[: limit * 4]  # a UTF-8 character has at most 4 bytes
         cut = f"… ({size_text(len(data))})"
     text = _printable(shown, bool(cut), inline)
     if text is None:
@@ -70,17 +71,17 @@ def value_text(data: bytes, limit: int | None = None, *, inline: bool = False) -
         return quote(shown) + cut
     if cut and limit is not None:
         if len(text) <= limit and len(shown) == len(data):
-            return text  # many bytes a character: it fits after all
+            return text  # more bytes than the limit, but not more characters
         text = text[:limit]
     return text + cut
 
 
 def _printable(data: bytes, is_cut: bool, inline: bool) -> str | None:
-    """The text of `data`, or None where it is not text that can be shown as it is."""
+    """Decode `data`; return None if it is not text that is safe to show unquoted."""
     try:
         text = data.decode()
     except UnicodeDecodeError as error:
-        # The cut may have gone through a character; anything else is not text.
+        # Truncation may have split the last character. Any other error means binary data.
         if not is_cut or error.end < len(data) or len(data) - error.start > 3:
             return None
         text = data[: error.start].decode()
@@ -96,7 +97,7 @@ def line_text(text: str) -> str:
 
 
 def reply_lines(reply: Reply, limit: int | None = None) -> Iterator[str]:
-    """A reply as lines, the way a person reads it. limit: as value_text()'s."""
+    """A reply as lines for a user to read. limit: as in value_text()."""
     if isinstance(reply, bytes):
         yield from value_text(reply, limit).split("\n")
     elif isinstance(reply, Verbatim):
@@ -175,7 +176,7 @@ def _length(reply: Any) -> int:
 
 
 def plain(reply: Any) -> Any:
-    """A reply as what JSON can say: text where bytes are UTF-8, else {"base64": ...}."""
+    """Convert a reply for JSON. Bytes become text if they are UTF-8, else {"base64": ...}."""
     if isinstance(reply, bytes):
         try:
             return reply.decode()
@@ -205,7 +206,7 @@ def _json_key(key: Any) -> str:
 
 
 def figures_lines(figures: dict[str, Any], depth: int = 1) -> Iterator[str]:
-    """Nested figures as indented "name: value" lines, what is flat first."""
+    """Nested statistics as indented "name: value" lines; plain values come before sections."""
     pad = "  " * depth
     for name, value in figures.items():
         if not isinstance(value, dict):

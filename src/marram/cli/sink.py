@@ -1,11 +1,13 @@
-"""Where rows go in batches: the store in a directory, or a server.
+"""Bulk writes: batches of rows, with their deadlines, into a directory's store or a server.
 
-Owns the two ways to write many rows with their deadlines; not where they come from (transfer.py,
-redis_import.py).
+A batch given to apply() is committed when the call returns. In a directory it is atomic. On a
+server its strings are atomic per shard, and each collection is written by a command of its own.
 
-K1  a batch of apply() happens whole or not at all, and is committed when the call returns. Where
-    several groups share the keys, that is true of each group's part.
-K2  apply_new() overwrites nothing, whatever others write to a server meanwhile.
+apply_new() skips keys that exist. On a server it writes strings with SET NX, so it does not
+overwrite what other clients write meanwhile. A batch with a collection in it is checked first and
+written afterwards.
+
+Not here: where the rows come from (transfer.py, imports/).
 
 Threading: one thread.
 """
@@ -35,36 +37,36 @@ _BATCH_BYTES = 16 << 20  # keys and values; a batch ends early when it has this 
 
 
 class Sink(Protocol):
-    """Takes rows. max_key_bytes, max_value_bytes, max_collection_bytes: longer ones are refused."""
+    """A destination for rows. It refuses keys, strings and collections above its max_*_bytes."""
 
     max_key_bytes: int
     max_value_bytes: int
     max_collection_bytes: int
 
     def now_ms(self) -> int:
-        """The time that deadlines are measured by, ms since 1970."""
+        """The time that deadlines are compared with, in ms since 1970."""
         ...
 
     def apply(self, rows: list[Row]) -> None:
-        """Write one batch, at least one row, all of one keyspace, and wait for it (K1)."""
+        """Write a non-empty batch of rows of one keyspace, and wait until it is committed."""
         ...
 
     def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
-        """Those of the keys that are not there, in their order."""
+        """Return the keys that don't exist, in the given order."""
         ...
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
-        """Write the rows whose keys are not there (K2), and wait; those that were written."""
+        """Write the rows whose keys don't exist, wait for the commit, and return those rows."""
         ...
 
 
 def longest(sink: Sink, type_: int) -> int:
-    """How long a value may be, bytes."""
+    """The size limit for a value of this type, in bytes."""
     return sink.max_value_bytes if type_ == TYPE_STRING else sink.max_collection_bytes
 
 
 class Batches:
-    """Rows one by one, written in batches that memory can bear. written: how many there are."""
+    """Collects rows and writes them in batches of bounded size. written: rows written so far."""
 
     def __init__(self, sink: Sink) -> None:
         self._sink = sink
@@ -73,7 +75,7 @@ class Batches:
         self.written: int = 0
 
     def add(self, row: Row) -> bool:
-        """Take a row; returns whether those before it were written first."""
+        """Add a row; return whether the rows before it had to be written first."""
         rows = self._rows
         is_full = len(rows) >= BATCH_ROWS or self._size_bytes >= _BATCH_BYTES
         writes = bool(rows) and (is_full or rows[0][0] != row[0])
@@ -84,7 +86,7 @@ class Batches:
         return writes
 
     def write(self) -> None:
-        """Write what is left."""
+        """Write the rows collected so far."""
         if self._rows:
             self._sink.apply(self._rows)
             self.written += len(self._rows)
@@ -92,7 +94,7 @@ class Batches:
 
 
 class StoreSink:
-    """Batches into an open store, which nobody else can write to."""
+    """A Sink for a store that this process has open, and that has no other writer."""
 
     def __init__(self, db: DB) -> None:
         self._db = db
@@ -106,7 +108,7 @@ class StoreSink:
         return self._store.clock.wall_ms()
 
     def apply(self, rows: list[Row]) -> None:
-        """Sink's; the rows may be of several keyspaces."""
+        """Write the rows as one batch. Here they may belong to several keyspaces."""
         ahead_ms = self._store.clock.ahead_ms
         changes: list[Change] = [
             (PUT, keyspace, key, by_clock(type_, value, ahead_ms),
@@ -116,12 +118,12 @@ class StoreSink:
         self._store.wait(self._store.write(Batch(None, changes)))
 
     def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
-        """Sink's."""
+        """See Sink.missing()."""
         db = self._db.keyspace(keyspace)
         return [key for key in keys if key not in db]
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
-        """Sink's; one batch."""
+        """Write the rows whose keys don't exist as one batch, and return them."""
         new = set(self.missing(rows[0][0], [row[1] for row in rows]))
         rows = [row for row in rows if row[1] in new]
         if rows:
@@ -130,7 +132,7 @@ class StoreSink:
 
 
 class ServerSink:
-    """Batches to a server; each is of one keyspace."""
+    """A Sink for a server. All rows of a batch belong to one keyspace."""
 
     def __init__(self, server: RemoteDB) -> None:
         from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES
@@ -139,7 +141,7 @@ class ServerSink:
         found = server.call(_limits())
         self.max_key_bytes: int = found.get(b"max-key-bytes", MAX_KEY_BYTES)
         self.max_value_bytes: int = found.get(b"max-value-bytes", MAX_VALUE_BYTES)
-        self.max_collection_bytes: int = self.max_value_bytes  # it goes there in one piece
+        self.max_collection_bytes: int = self.max_value_bytes  # it is sent as one RESTORE argument
 
     def now_ms(self) -> int:
         """The server's time."""
@@ -148,7 +150,7 @@ class ServerSink:
         return self._server.call(calls.time_ms())
 
     def apply(self, rows: list[Row]) -> None:
-        """Sink's."""
+        """Write each collection by itself, then the strings in one batch per shard."""
         from marram.api.client.calls import Writes
 
         strings = []
@@ -167,7 +169,7 @@ class ServerSink:
         self._server.keyspace(rows[0][0]).by_group([row[1] for row in strings], put)
 
     def _store(self, key: bytes, type_: int, value: bytes, deadline_ms: int, keyspace: int) -> None:
-        """Put one collection in a key's place."""
+        """Write one collection with RESTORE, replacing the key's value."""
         from marram.api.client.calls import Call, read_ok
 
         until = (b"%d" % deadline_ms, payload_of(type_, value), b"REPLACE", b"ABSTTL")
@@ -175,12 +177,12 @@ class ServerSink:
         self._server.keyspace(keyspace).call(call)
 
     def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
-        """Sink's."""
+        """See Sink.missing()."""
         found = self._server.keyspace(keyspace).each(keys, lambda at: (b"EXISTS", keys[at]))
         return [key for key, reply in zip(keys, found, strict=True) if not reply]
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
-        """Sink's; not one batch, as each key has its own condition."""
+        """See Sink.apply_new(). Not one atomic batch, because each key has its own condition."""
         if any(row[4] != TYPE_STRING for row in rows):
             new = set(self.missing(rows[0][0], [row[1] for row in rows]))
             rows = [row for row in rows if row[1] in new]
@@ -198,7 +200,7 @@ class ServerSink:
 
 
 def _limits() -> Call[dict[bytes, int]]:
-    """CONFIG GET of the limits; what the server does not tell is left out."""
+    """CONFIG GET of the size limits. A limit that the server does not report is left out."""
     from marram.api.client.calls import Call
 
     def read(replies: list[Reply]) -> dict[bytes, int]:

@@ -1,8 +1,9 @@
-"""compact, convert: what the engines keep in files, put in order or carried over.
+"""The commands compact and convert, which rewrite a store's files.
 
-Owns their arguments and reports; the work is the library's (Store.compact(), tools/convert.py).
+Owns their arguments and output. Not here: the work (Store.compact(), storage/tools/convert.py).
 
-Threading: the main thread; a server's progress is asked for there while another thread waits.
+Threading: the main thread. While a server compacts, a second thread waits for its reply and the
+main thread polls its progress.
 """
 
 from __future__ import annotations
@@ -49,15 +50,15 @@ def compact(
     stop: str | None,
     as_json: bool,
 ) -> None:
-    """Take out of the tables what is of no use any more.
+    """Compact the store: drop deleted and overwritten data.
 
-    Everything is flushed and brought as deep as it goes. On the memory engine, which has no
-    tables, it makes a checkpoint. With --connect the server does it, beside its other work.
+    All data is flushed and merged down as far as possible. The memory engine has no tables, and
+    makes a checkpoint instead. With --connect the server compacts in the background.
     """
     low = None if start is None else coding.read(start)
     high = None if stop is None else coding.read(stop)
     if only is not None and low is None:
-        low = b""  # a range, or it would be every keyspace's
+        low = b""  # without any range, all keyspaces would be compacted
     with progress.show("compact", size=True) as told:
         if place.directory is None:
             with place.connect() as server:
@@ -78,7 +79,7 @@ def compact(
 def _compact_there(
     server: RemoteDB, start: bytes | None, stop: bytes | None, told: Callback | None
 ) -> None:
-    """Have a server compact, and show how far it is."""
+    """Run a compaction on a server, and report its progress."""
     if told is None:
         server.compact(start, stop)
         return
@@ -99,7 +100,7 @@ def _compact_there(
         try:
             status = server.call(calls.compaction_status())
         except Error:
-            continue  # who compacts says what is wrong
+            continue  # the compacting thread reports the error
         told(status.get("requested_done_bytes", 0), status.get("requested_total_bytes", 0))
     if failures:
         raise failures[0]
@@ -137,9 +138,9 @@ def _tables(lsm: dict[str, Any]) -> str:
 def convert(place: Place, target: str, engine: str, as_json: bool) -> None:
     """Copy the store in --dir to NEWDIR with another engine.
 
-    Keys, values, deadlines and keyspaces are the same, at the same position; the store in --dir
-    stays as it is. Nobody may have it open. The copy is a store of its own, with an identity of
-    its own: from here on the two may differ.
+    The copy has the same keys, values, expiry times, keyspaces and position. The store in --dir
+    must not be open, and is not changed. The copy gets a new identity, because the two stores may
+    diverge from here on.
     """
     from marram.foundation.env import posix_env
     from marram.storage.tools.convert import convert as convert_store

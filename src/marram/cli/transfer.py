@@ -1,15 +1,14 @@
-"""dump and load: a store as JSON Lines, and back.
+"""The commands dump and load: a store as JSON Lines, and back.
 
-Owns where rows come from, and in which batches they go; the lines are
-storage/interchange/dump.py's, the places that batches go to sink.py's.
+A dump of a directory is a consistent snapshot. A dump of a server is consistent per keyspace, and
+in a cluster per shard. The output is named FILE.part until it is complete, so a partial dump can't
+be mistaken for a whole one.
 
-T1  a dump of a directory is the state at one position. Of a server it is one position for each
-    keyspace; of groups that share the keys, for each group.
-T2  load applies a batch whole or not at all; a bad line stops it before its batch, and the message
-    says which line, and how far the batches before it went.
-T3  half a dump is no dump: until it is whole, FILE is called FILE.part.
+load writes in batches. A bad line stops it before any row of that line's batch is written. The
+error names the line, and says which lines were loaded.
 
-Threading: the main thread; progress is told from it too.
+Not here: the line format (storage/interchange/dump.py), and writing the batches (sink.py).
+Threading: the main thread, which also reports the progress.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ if TYPE_CHECKING:
 
 Rows = Generator[Row, None, None]
 
-_TOLD_ROWS = 1000  # between two signs of progress
+_TOLD_ROWS = 1000  # rows between two updates of the progress bar
 
 
 @click.command()
@@ -89,10 +88,10 @@ def dump(place: Place, only: int | None, file: str) -> None:
 @json_option
 @click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
 def load(place: Place, no_create: bool, engine: str | None, as_json: bool, file: str) -> None:
-    """Put a dump's records into a store [stdin].
+    """Load a dump from FILE [stdin] into a store.
 
-    Keys that are there already are overwritten, others stay. Records whose deadline is over are
-    left out.
+    Existing keys with the same name are overwritten; other keys are kept. Expired records are
+    skipped.
     """
     if place.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
@@ -122,7 +121,7 @@ def load(place: Place, no_create: bool, engine: str | None, as_json: bool, file:
 
 def _store_rows(db: DB, only: int | None, told: Callback | None) -> Rows:
     store = db.store
-    wanted = range(KEYSPACES) if only is None else (only,)  # not what the server keeps for itself
+    wanted = range(KEYSPACES) if only is None else (only,)  # not the server's internal keyspace
     snapshot = store.snapshot()
     try:
         store.wait(snapshot.position)
@@ -145,11 +144,11 @@ def _server_rows(server: RemoteDB, only: int | None, told: Callback | None) -> R
     total = sum(held.get(str(number), {}).get("keys", 0) for number in numbers)
     done = 0
     for number in numbers:
-        begun = set()  # by the slots that a group has
+        begun = set()  # the shards whose snapshot has begun, each named by its slots
         for event in server.keyspace(number).watch(snapshot=True, timeout_s=0):
             if event.kind == "delete_range":
                 if event.type in begun:
-                    raise ConnectionLost("the connection broke within the dump; begin anew")
+                    raise ConnectionLost("the connection broke within the dump; run it again")
                 begun.add(event.type)
             elif event.kind == "put":
                 type_ = TYPE_NUMBERS[event.type]
@@ -157,12 +156,12 @@ def _server_rows(server: RemoteDB, only: int | None, told: Callback | None) -> R
                 done += 1
                 if told is not None and not done % _TOLD_ROWS:
                     told(done, max(done, total))
-            if event.position:  # the copy is whole; what follows came later
+            if event.position:  # the snapshot is complete; further events are newer changes
                 break
 
 
 def _sum(figures: list[dict[str, int]]) -> dict[str, int]:
-    """Of several groups."""
+    """Add up the figures of several shards."""
     return {name: sum(each[name] for each in figures) for name in figures[0]}
 
 
@@ -174,7 +173,7 @@ def _write(target: BinaryIO, rows: Iterable[Row]) -> None:
 
 @contextmanager
 def _new_file(path: str) -> Iterator[BinaryIO]:
-    """A file that has its name once it is whole, and on disk (T3)."""
+    """Yield PATH.part for writing; on success, sync it and rename it to `path`."""
     import fcntl
 
     if os.path.lexists(path):
@@ -187,7 +186,7 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise click.UsageError(f"{path} is being written by another process") from None
-        if os.path.lexists(path):  # that one has just ended
+        if os.path.lexists(path):  # another process has just finished the same dump
             env.remove(part)
             raise click.UsageError(f"{path} exists; name a new file")
         file.truncate(0)  # a crash may have left it
@@ -207,7 +206,10 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
 
 
 def _load(source: BinaryIO, sink: Sink, size: int, told: Callback | None) -> tuple[int, int]:
-    """Returns how many records were written, and how many left out. Raises InvalidArgument."""
+    """Load the records; return how many were written and how many had expired.
+
+    Raises InvalidArgument for a bad line.
+    """
     now_ms = sink.now_ms()
     batches = Batches(sink)
     expired = done = last_line = 0

@@ -1,6 +1,6 @@
-"""checkpoint, verify, stats: looking after a store.
+"""The maintenance commands stats, checkpoint and verify.
 
-Owns their arguments and reports; the work is the library's (tools/verify.py, ...).
+Owns their arguments and output. Not here: the work itself (storage/tools/verify.py, the store).
 
 Threading: the main thread.
 """
@@ -33,7 +33,7 @@ EXIT_DAMAGED = 1
 @whole_place_options
 @json_option
 def stats(place: Place, as_json: bool) -> None:
-    """Print figures about a store."""
+    """Print a store's statistics."""
     with place.open(read_only=True) as db:
         figures = db.stats()
     if as_json:
@@ -47,9 +47,9 @@ def stats(place: Place, as_json: bool) -> None:
 @whole_place_options
 @json_option
 def checkpoint(place: Place, as_json: bool) -> None:
-    """Start a new generation from the present state.
+    """Write a checkpoint: start a new generation from the current state.
 
-    The log starts anew with it, so the next opening is quicker.
+    The new generation has an empty log, so the store opens faster next time.
     """
     if place.directory is None:
         with place.connect() as server:
@@ -71,9 +71,9 @@ def checkpoint(place: Place, as_json: bool) -> None:
 def verify(place: Place, as_json: bool) -> int:
     """Read every byte of a store and check it.
 
-    The exit code is 1 where anything is wrong. Nothing is changed. A store that a server has open
-    is checked by the server (--connect), beside its other work. Of a directory of backups, each is
-    checked.
+    The exit code is 1 if anything is wrong. Nothing is changed. If a server has the store open, use
+    --connect: the server then checks it in the background. Given a directory of backups, it checks
+    each of them.
     """
     if place.directory is None:
         with place.connect() as server:

@@ -1,24 +1,31 @@
-"""Measuring: a load generator.
+"""`marram bench`: a load generator that measures a server's throughput and latency.
 
-Owns what is asked, how it is timed, and how the result looks; not arguments (cli/bench/command.py).
-Comparisons with other servers and stores are in comparisons/.
+    command.py       the options, and the live progress display
+    generator.py     runs a load from start to end, in one process or several
+    worker.py        one of those processes
+    workload.py      the mix of requests, YCSB's workloads, and pre-encoded batches
+    keys.py          key distributions: uniform, zipfian, latest, sequential
+    driver.py        the connections, and closed-loop and open-loop pacing
+    pacing.py        a precise timer for open loops
+    target.py        parses the URL that names a server and a protocol
+    wire.py          the interface that each protocol implements
+    wire_resp.py     RESP
+    wire_http.py     HTTP and JSON
+    wire_frames.py   the framed protocol
+    wire_grpc.py     gRPC
+    protocols.py     picks one of those four
+    histogram.py     latency histograms with a bounded relative error
+    programs.py      starts and stops a server to measure
+    server_info.py   asks a running server for its version and durability
+    machine.py       describes the hardware and software of a run
+    results.py       results as JSON
+    report.py        results on a terminal
+    comparisons/     comparisons with other servers and stores; replication benchmarks
 
-    histogram.py          latencies by bucket, with a bounded error
-    keys.py               which key is next: uniform, zipfian, latest, in order
-    workload.py           what is asked, YCSB's mixes, requests encoded ahead
-    wire.py               what a protocol needs; wire_resp.py, wire_http.py, wire_frames.py;
-                          target.py reads the URL that says which
-    driver.py             connections that keep requests under way: as many as can be (closed loop),
-                          or at a rate (open loop); pacing.py wakes it on time
-    generator.py          a load from beginning to end, in one process or several (worker.py)
-    programs.py           a server of its own to measure;  asked.py: what a named one says it is
-    machine.py            what a figure was measured on
-    results.py            results as JSON;  report.py on a terminal
+This package bypasses marram.foundation.env, because the machine's real clocks, files and processes
+are what it measures. Random numbers are seeded, so a run can be repeated.
 
-The package goes past marram.foundation.env to the machine's own clocks, files and processes: they
-are what it measures. Random numbers are seeded, so that a run can be repeated.
-
-Threading: each module says.
+Threading: see each module.
 """
 
 from __future__ import annotations

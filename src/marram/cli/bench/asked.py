@@ -1,8 +1,7 @@
-"""What a server says of itself: version and durability, for the report of a load on it.
+"""Asks a running server for its version and durability, for the report of a load.
 
-Owns which questions are asked: INFO and CONFIG over RESP, /v1/stats and /openapi.json over HTTP,
-Stats over frames.
-A server that does not say is "unknown"; that is no reason not to measure it.
+It uses INFO and CONFIG over RESP, /v1/stats and /openapi.json over HTTP, and Stats over frames. A
+server that does not provide them is reported as "unknown", and is measured anyway.
 
 Threading: the caller's; one connection, closed at the end.
 """
@@ -29,8 +28,8 @@ UNKNOWN = "unknown"
 
 
 def describe(place: Place) -> dict[str, Any]:
-    """{"versions": {name: version}, "durability": text}. Raises ConnectionLost: nobody is there."""
-    if place.protocol == "grpc":  # whose service has no words about itself
+    """Return {"versions": {name: version}, "durability": text}. Raises ConnectionLost."""
+    if place.protocol == "grpc":  # the gRPC service has no call for this
         return {"versions": {str(place): UNKNOWN}, "durability": UNKNOWN}
     ask = {"resp": _ask_resp, "http": _ask_http, "frame": _ask_frames}[place.protocol]
     try:
@@ -110,7 +109,7 @@ def _ask_frames(place: Place) -> tuple[str, str]:
         sock.sendall(greeting + encode_request(Op.STATS))
         while len(replies) <= count:
             replies += parser.feed(_receive(sock))
-    return "marram, which says no version here", _durability(replies[-1].payload)
+    return "marram, version unknown", _durability(replies[-1].payload)
 
 
 def _durability(stats: bytes) -> str:

@@ -1,10 +1,10 @@
-"""bench: a load generator, for one server or several side by side.
+"""The command bench: a load on one server, or on several side by side.
 
-Owns the options and the live display; the measuring is marram.cli.bench's. `marram bench load` is
-the same, and the other commands are those of comparisons.py.
+Owns the options and the live display. `marram bench load` is an alias.
+Not here: the measuring (generator.py), and the other subcommands (comparisons/command.py).
 
-Exit codes: 0 measured; 1 something failed, or a server answered with errors, or did not keep up
-with --rate by far; 2 bad usage.
+Exit codes: 0 measured; 1 something failed, a server replied with errors, or it fell far behind
+--rate; 2 bad usage.
 
 Threading: the main thread; workers are processes.
 """
@@ -43,7 +43,7 @@ _SHOWN_EVERY_S = 1.0
 
 
 class _Bench(click.Group):
-    """A command whose words a result can repeat, and which has others."""
+    """A click group that remembers its command line, so that results can record it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         keep_words(ctx, args)
@@ -58,7 +58,7 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[int, int]:
-        """The smallest and the largest."""
+        """Return the smallest and the largest size."""
         if isinstance(value, tuple):
             return value
         low, dash, high = str(value).partition("-")
@@ -73,10 +73,10 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     "addresses",
     metavar="URL",
     multiple=True,
-    help="HOST:PORT, marram://, redis://, http://, frame:// or grpc:// [a server of its own]. "
-    "Given several times: the same load on each, in alternating turns.",
+    help="HOST:PORT, marram://, redis://, http://, frame:// or grpc:// [a temporary server]. "
+    "Repeat it to run the same load on several servers in turn.",
 )
-@click.option("--rounds", type=click.IntRange(1, 1000), default=5, help="Turns of each [5].")
+@click.option("--rounds", type=click.IntRange(1, 1000), default=5, help="Runs per server [5].")
 @click.option(
     "--ask-password",
     is_flag=True,
@@ -87,31 +87,31 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     "directory",
     metavar="DIR",
     type=click.Path(exists=True, file_okay=False),
-    help="Where its own server keeps its data: on the disk to be measured [the system's].",
+    help="Where the temporary server keeps its data: the disk to measure [the temp directory].",
 )
-@click.option("--durability", type=click.Choice(DURABILITIES), help="Of its own server [sync].")
-@click.option("--engine", type=click.Choice(ENGINES), help="Of its own server [memory].")
-@click.option("--protocol", type=click.Choice(PROTOCOLS), help="Of its own server [resp].")
+@click.option("--durability", type=click.Choice(DURABILITIES), help="Without --connect [sync].")
+@click.option("--engine", type=click.Choice(ENGINES), help="Without --connect [memory].")
+@click.option("--protocol", type=click.Choice(PROTOCOLS), help="Without --connect [resp].")
 @click.option(
     "--ycsb",
     metavar="A-F",
     type=click.Choice(list("abcdef"), case_sensitive=False),
-    help="A core workload: its mix, distribution and 1000 byte values.",
+    help="A YCSB core workload: its mix, its distribution and 1000-byte values.",
 )
 @click.option("--clients", type=click.IntRange(1, 10_000), default=50, help="Connections [50].")
 @click.option(
     "--pipeline",
     type=click.IntRange(1, 10_000),
     default=1,
-    help="Requests under way on each connection [1].",
+    help="Requests in flight on each connection [1].",
 )
 @click.option(
     "--processes",
     type=click.IntRange(1, 64),
     default=1,
-    help="That share the load; more than one where a server outruns one [1].",
+    help="Load generator processes; use more if one can't saturate the server [1].",
 )
-@click.option("--requests", type=click.IntRange(1, 10**10), help="How many in all [100000].")
+@click.option("--requests", type=click.IntRange(1, 10**10), help="Total requests [100000].")
 @click.option(
     "--seconds",
     type=click.FloatRange(0, 10**6, min_open=True),
@@ -121,25 +121,25 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     "--rate",
     type=click.FloatRange(0, 10**8, min_open=True),
     metavar="PER_SECOND",
-    help="Open loop: requests are due evenly at this rate, and their time counts from "
-    "when they were due [as fast as they are answered].",
+    help="Open loop: schedule requests evenly at this rate, and measure latency from the "
+    "scheduled time [closed loop: as fast as they are answered].",
 )
-@click.option("--size", "sizes", type=_Sizes(), help=f"Bytes of a value [{_SIZE}].")
+@click.option("--size", "sizes", type=_Sizes(), help=f"Value size in bytes [{_SIZE}].")
 @click.option(
     "--read-ratio",
     type=click.FloatRange(0, 1),
-    help="Reads among the requests; the others are writes [0.5].",
+    help="The fraction of requests that are reads; the others are writes [0.5].",
 )
 @click.option(
     "--keys",
     type=click.IntRange(1, 10**9),
     default=10_000,
-    help="Records that there are at first [10000].",
+    help="The initial number of records [10000].",
 )
 @click.option(
     "--distribution",
     type=click.Choice(DISTRIBUTIONS),
-    help="Which records are asked for [uniform].",
+    help="How the keys of requests are chosen [uniform].",
 )
 @click.option(
     "--theta",
@@ -148,18 +148,18 @@ class _Sizes(click.ParamType[tuple[int, int]]):
     help=f"How skewed zipfian and latest are [{THETA}].",
 )
 @click.option(
-    "--no-fill", is_flag=True, help="The records are there already: leave out putting them."
+    "--no-fill", is_flag=True, help="Skip the load phase, because the records exist already."
 )
-@click.option("--seed", type=int, default=1, help="Of everything drawn [1].")
+@click.option("--seed", type=int, default=1, help="The random seed [1].")
 @output_options  # fmt: skip
 def bench(
     addresses: tuple[str, ...], rounds: int, ask_password: bool, directory: str | None,
     durability: str | None, engine: str | None, protocol: str | None, as_json: bool,
     output: str | None, plot: str | None, **options: Any,
 ) -> int:  # fmt: skip
-    """Put a load on a server: throughput and latency.
+    """Measure a server's throughput and latency under load.
 
-    Without --connect it starts a server of its own on an empty store, and stops it afterwards.
+    Without --connect it starts a temporary server on an empty store, and stops it afterwards.
     With --connect it overwrites the keys key:000000000000 and following.
     """
     if click.get_current_context().invoked_subcommand:
@@ -177,8 +177,8 @@ def bench(
         else:
             if directory or durability or engine or protocol:
                 raise click.UsageError(
-                    "--dir, --durability, --engine and --protocol are for a server of its own; "
-                    "--connect names one that runs"
+                    "--dir, --durability, --engine and --protocol are for a temporary server; "
+                    "--connect names one that runs already"
                 )
             places, about = _named_servers(addresses, ask_password)
         loads = [_load(place, workload, options) for place in places]
@@ -201,7 +201,7 @@ for _comparison in COMMANDS:
 
 
 def _failures(load: Load, measured: Measured) -> int:
-    """Say what went wrong; the exit code."""
+    """Print the errors of a run, and return the exit code."""
     for count, what in (
         (measured.errors, f"error replies, the last one: {measured.last_error}"),
         (measured.unsent, "requests were given up: the server does not keep up with the rate"),
@@ -254,7 +254,7 @@ def _load(place: Place, workload: Workload, options: dict[str, Any]) -> Load:
 def _own_server(
     directory: str | None, engine: str, durability: str, protocol: str
 ) -> Iterator[tuple[list[Place], dict[str, Any]]]:
-    """A server on an empty store, which is removed with it; and what it is."""
+    """Run a server on a temporary store; yield its endpoint and its description for the result."""
     from marram.cli.bench.machine import hardware
     from marram.cli.bench.programs import Marram
 
@@ -272,7 +272,7 @@ def _own_server(
 def _named_servers(
     addresses: Sequence[str], ask_password: bool
 ) -> tuple[list[Place], dict[str, Any]]:
-    """The servers that --connect names; and what they say they are."""
+    """Return the endpoints that --connect names, and their description for the result."""
     from marram.cli.bench.asked import describe
     from marram.cli.bench.machine import hardware
 
@@ -295,7 +295,7 @@ def _named_servers(
 
 @contextmanager
 def _live(plan: Load) -> Iterator[Progress | None]:
-    """How far it is and how fast, on stderr, where that is a terminal."""
+    """Show progress and throughput on stderr, if it is a terminal."""
     if not sys.stderr.isatty():
         yield None
         return
@@ -306,7 +306,7 @@ def _live(plan: Load) -> Iterator[Progress | None]:
         TextColumn("{task.description}"), BarColumn(), TimeElapsedColumn(),
         TextColumn("{task.fields[rate]}"),
     )  # fmt: skip
-    # Drawn by told() and once a second: a thread that draws would be in the latencies more often.
+    # The callback redraws once a second. A refresh thread would disturb the latencies more often.
     with Progress(
         *columns, console=Console(stderr=True), transient=True, auto_refresh=False
     ) as progress:
@@ -319,7 +319,7 @@ def _live(plan: Load) -> Iterator[Progress | None]:
             if title not in tasks:
                 tasks[title] = progress.add_task(title, total=totals[title], rate="")
                 shown = 0.0
-            shown = min(shown, seconds)  # the next server's load begins anew
+            shown = min(shown, seconds)  # the next server's load starts at 0 s again
             if seconds - shown < _SHOWN_EVERY_S:
                 return
             shown = seconds

@@ -1,17 +1,19 @@
-"""Connections that keep requests under way, and when each request is sent.
+"""The load generator's connections, and the two ways to pace their requests.
 
-Owns sockets, the two ways to pace a load, and what is measured; not what is asked (workload.py),
-not where a connection comes from: it is handed a function that makes one, so that it runs on a
-simulated loop as well.
+A request's latency ends when its own reply arrives, even in the middle of a pipeline. When it
+starts depends on the pacing:
 
-D1  every reply is counted, to its own request: the latency of a request is from its time of sending
-    to the arrival of its own reply, also in the middle of a pipeline.
-D2  closed loop: a connection sends its next pipeline when the last one is answered. Such a load
-    waits for a slow server, so its latencies say nothing about what others would have waited.
-D3  open loop: request k is due at start + k / rate, whatever the server does. Its latency counts
-    from when it was *due*: a request that waits for a free connection waits in the figures too
-    (no coordinated omission). One that could not be sent before the run gave up counts with the
-    time it had waited by then, which is less than it would have been.
+ClosedLoop: a connection sends its next pipeline when the previous one is answered, and latency
+counts from the send. A slow server slows the load down, so these latencies don't show how long
+independent clients would have waited.
+
+OpenLoop: request k is due at start + k / rate, whatever the server does, and latency counts from
+when it was due. Waiting for a free connection is included, so there is no coordinated omission. A
+request that is still unsent when the run gives up counts with the time it has waited so far, which
+is a lower bound.
+
+Not here: the requests (workload.py), and connecting (generator.py). Connections are made by the
+caller, so the driver also runs on a simulated loop.
 
 Threading: one event loop.
 """
@@ -30,11 +32,11 @@ from marram.cli.bench.workload import HALF, KINDS, Batch, Stream
 from marram.errors import ConnectionLost, Error, ServerError
 
 SECOND_NS = 1_000_000_000
-_LEAST_WAIT_NS = 50_000  # an alarm more often than that costs more than it tells
+_LEAST_WAIT_NS = 50_000  # more frequent alarms cost more than the precision is worth
 _GRACE_NS = 5 * SECOND_NS
 
 Clock = Callable[[], int]
-"""Nanoseconds that never go back."""
+"""A monotonic clock, in nanoseconds."""
 
 
 class Tally:
@@ -42,7 +44,7 @@ class Tally:
 
     def __init__(self) -> None:
         self.latencies: list[Histogram] = [Histogram() for _ in KINDS]
-        self.waited: Histogram = Histogram()  # how long those had waited that were given up
+        self.waited: Histogram = Histogram()  # how long the unsent requests had waited
         self.done: int = 0
         self.errors = 0
         self.misses = 0
@@ -50,7 +52,7 @@ class Tally:
         self.last_error = ""
 
     def record(self, kinds: bytes, start: int, stop: int, latency_ns: int) -> None:
-        """The requests [start, stop) of a batch were answered after so long."""
+        """Record the latency of the requests [start, stop) of a batch."""
         kind = kinds[start]
         count = kinds.count(kind, start, stop)
         if count == stop - start:
@@ -76,16 +78,16 @@ class Pace(Protocol):
         ...
 
     def free(self, connection: Connection) -> None:
-        """A batch of a connection was answered."""
+        """Called when one of the connection's batches has been answered."""
         ...
 
     def close(self) -> None:
-        """Send nothing any more."""
+        """Stop sending."""
         ...
 
 
 class _Sent:
-    """A batch under way."""
+    """A batch in flight."""
 
     __slots__ = ("answered", "batch", "since_ns")
 
@@ -99,9 +101,9 @@ class Connection(asyncio.Protocol):
     """One connection. Not for reuse."""
 
     def __init__(self, wire: Wire, tally: Tally, stream: Stream, clock: Clock, name: str) -> None:
-        """name: of the server, for messages."""
+        """name: the server's address, for error messages."""
         self.pace: Pace | None = None
-        self.listed = False  # open loops: whether it is among the free ones
+        self.listed = False  # whether it is in OpenLoop's queue of free connections
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.gone: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._wire = wire
@@ -116,20 +118,20 @@ class Connection(asyncio.Protocol):
 
     @property
     def under_way(self) -> int:
-        """Batches that are not answered yet."""
+        """The number of batches that are not answered yet."""
         return len(self._waiting)
 
-    # -- asyncio's -------------------------------------------------------------------------------
+    # -- called by asyncio -------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet."""
+        """Send the protocol's greeting."""
         # A cast, as uvloop's transports are no subclass.
         self._transport = cast(asyncio.Transport, transport)
         greeting, self._greetings = self._wire.greeting()
         self._transport.write(greeting)
 
     def data_received(self, data: bytes) -> None:
-        """Count what came, and go on."""
+        """Record the replies that arrived, then let the pace send more."""
         try:
             count = self._replies.feed(data)
         except Error as error:
@@ -139,7 +141,7 @@ class Connection(asyncio.Protocol):
         if self._greetings:
             count = self._greeted(count)
         waiting = self._waiting
-        answered = []  # what follows is sent afterwards, or it would take the replies of others
+        answered = []  # completed after the loop, or a new batch could be matched to these replies
         while count and waiting:
             sent = waiting[0]
             kinds = sent.batch.kinds
@@ -156,12 +158,12 @@ class Connection(asyncio.Protocol):
             self._complete(sent)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is over."""
+        """Fail the run, unless it has ended."""
         self._fail(ConnectionLost(f"{self._name} closed the connection"))
         if not self.gone.done():
             self.gone.set_result(None)
 
-    # -- the pace's ------------------------------------------------------------------------------
+    # -- called by the pace ------------------------------------------------------------------------
 
     def send(self, batch: Batch, since_ns: int) -> None:
         """Send a batch whose time counts from `since_ns`."""
@@ -172,7 +174,7 @@ class Connection(asyncio.Protocol):
         self._transport.write(batch.payload)
 
     async def close(self) -> None:
-        """Note what was counted, close, and wait for that."""
+        """Add this connection's errors and misses to the tally, close it, and wait for that."""
         replies, tally = self._replies, self._tally
         tally.errors += replies.errors
         tally.misses += replies.misses
@@ -193,7 +195,7 @@ class Connection(asyncio.Protocol):
         if replies.errors:
             why = replies.last_error
             if why.startswith("MOVED "):
-                why += ": other servers have keys, too; only one that has all is measured"
+                why += ": this is one shard of a cluster; bench needs a server that has all keys"
             self._fail(ServerError(why))
         elif not self._greetings and not self.ready.done():
             replies.misses = 0
@@ -213,18 +215,18 @@ class Connection(asyncio.Protocol):
         for future in (self.ready, *((self.pace.ended,) if self.pace is not None else ())):
             if not future.done():
                 future.set_exception(error)
-                future.exception()  # those of all but one connection are asked for by nobody
+                future.exception()  # mark it as retrieved: only the first failure is awaited
         if self._transport is not None:
             self._transport.abort()
 
 
 class ClosedLoop:
-    """As much as the connections can carry (D2)."""
+    """Each connection sends its next batch as soon as the previous one is answered."""
 
     def __init__(
         self, stream: Stream, clock: Clock, depth: int, requests: int | None, seconds: float | None
     ) -> None:
-        """depth: requests a connection sends together. Ends after so many requests, or so long."""
+        """depth: requests per batch. The load ends after `requests` requests or `seconds`."""
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._stream = stream
         self._clock = clock
@@ -235,7 +237,7 @@ class ClosedLoop:
         self._active = 0
 
     def start(self, connections: list[Connection]) -> None:
-        """Set them all off."""
+        """Send the first batch on every connection."""
         if self._seconds is not None:
             self._until_ns = self._clock() + self._seconds * SECOND_NS
         self._active = len(connections)
@@ -244,13 +246,13 @@ class ClosedLoop:
             self.free(connection)
 
     def free(self, connection: Connection) -> None:
-        """Send it the next batch, or let it rest."""
+        """Send the connection's next batch; at the end of the load, leave it idle."""
         count = self._depth
         if self._left is not None:
             count = min(count, self._left)
             self._left -= count
         batch = self._stream.next(count) if count else None
-        now_ns = self._clock()  # not before: drawing a batch is no part of its latency
+        now_ns = self._clock()  # not earlier: generating the batch is not part of its latency
         if batch and batch.kinds and (self._until_ns is None or now_ns < self._until_ns):
             connection.send(batch, now_ns)
             return
@@ -259,18 +261,18 @@ class ClosedLoop:
             self.ended.set_result(None)
 
     def close(self) -> None:
-        """Send nothing any more."""
+        """Stop sending."""
         self._left = 0
 
 
 class OpenLoop:
-    """A request every 1 / rate seconds (D3)."""
+    """A request is due every 1 / rate seconds, however fast the server replies."""
 
     def __init__(
         self, stream: Stream, tally: Tally, clock: Clock, depth: int, rate: float, requests: int,
         alarms: Alarms,
     ) -> None:  # fmt: skip
-        """depth: requests under way on one connection; rate: a second; requests: in all."""
+        """depth: requests in flight per connection. rate: per second. requests: the total."""
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._stream = stream
         self._tally = tally
@@ -293,7 +295,7 @@ class OpenLoop:
         self._wake()
 
     def free(self, connection: Connection) -> None:
-        """Something was answered; what is overdue goes out at once."""
+        """Mark the connection as free, and send any overdue requests at once."""
         self._answered += 1
         self._list(connection)
         if self._sent < self._requests:
@@ -302,7 +304,7 @@ class OpenLoop:
             self.ended.set_result(None)
 
     def close(self) -> None:
-        """Send nothing any more."""
+        """Stop sending."""
         self._requests = self._sent
         self._alarm.close()
 
@@ -332,7 +334,7 @@ class OpenLoop:
             self._give_up(now_ns)
 
     def _give_up(self, now_ns: int) -> None:
-        """The server does not keep up by far: stop after twice the time (D3)."""
+        """Drop the unsent requests: the run has taken more than twice its planned time."""
         self._tally.unsent = self._requests - self._sent
         for number in range(self._sent, self._requests):
             self._tally.waited.record(now_ns - self._due_ns(number))

@@ -1,12 +1,13 @@
-"""A load from its beginning to its end: fill, connect, run, add up; in one process or in several.
+"""Runs a load from start to end: fill, connect, run, add up the results.
 
-Owns `Load`, `Measured` and the processes; not the connections (driver.py).
+The fill phase writes all records before the clock starts, over a few connections with deep
+pipelines. If the server sends no reply for `silence_s`, the run fails instead of hanging.
 
-G1  the records are put before the clock starts, by few connections with deep pipelines.
-G2  what several processes measured is added up: histograms by bucket, counts by sum; they start
-    together, once all of them are connected, and the slowest one's time is the time.
-G3  a server that says nothing for `silence_s` ends the run with an error, not with a hang.
-G4  a password reaches a worker by its standard input, never by its arguments.
+A load can be shared by several worker processes. They start together once all are connected. Their
+histograms and counts are added up, and the slowest worker's time is the run's time. A worker gets
+the password on its standard input, never in its arguments.
+
+Not here: the connections and their pacing (driver.py).
 
 Threading: run_load() makes its own event loop and ends it.
 """
@@ -66,12 +67,16 @@ Connect = Callable[[Callable[[], Connection]], Awaitable[Connection]]
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What to do to a server.
+    """The parameters of a run. Raises InvalidArgument if they are inconsistent.
 
-    place: where it is. clients: connections; depth: requests under way on each. requests, seconds:
-    when it ends, one of the two. rate: requests a second for an open loop, None for a closed one.
-    processes: that share all this. seed: of all draws. fill: whether the records are put first.
-    silence_s: how long the server may say nothing. Raises InvalidArgument.
+    clients: the number of connections.
+    depth: requests in flight on each connection.
+    requests, seconds: when the run ends; exactly one of them is set.
+    rate: requests per second for an open loop; None for a closed loop.
+    processes: how many processes share the clients, the requests and the rate.
+    seed: for all random choices.
+    fill: whether to write the records first.
+    silence_s: how long the server may go without replying.
     """
 
     place: Place
@@ -93,7 +98,7 @@ class Load:
             )
         if self.clients < self.processes or self.processes < 1 or self.depth < 1:
             raise InvalidArgument(
-                "every process has at least one client, and one request under way"
+                "every process has at least one client, and one request in flight"
             )
         if self.requests is not None and 0 < self.requests < self.processes:
             raise InvalidArgument("every process has at least one request")
@@ -106,13 +111,13 @@ class Load:
 
     @property
     def total(self) -> int | None:
-        """Requests in all, where that is known before."""
+        """The total number of requests; None if it is not known in advance."""
         if self.requests is None and self.rate is not None and self.seconds is not None:
             return max(1, round(self.rate * self.seconds))
         return self.requests
 
     def share(self, number: int) -> Load:
-        """What process `number`, from 0, does of it; it fills nothing."""
+        """The part of the load that process `number` (from 0) runs, without the fill phase."""
 
         def part(whole: int) -> int:
             return whole // self.processes + (number < whole % self.processes)
@@ -127,12 +132,12 @@ class Load:
         )
 
     def as_json(self) -> dict[str, Any]:
-        """For a worker: the password is in it."""
+        """The load as JSON for a worker. It contains the password."""
         return asdict(self)
 
     @classmethod
     def from_json(cls, given: Mapping[str, Any]) -> Load:
-        """What as_json() gave."""
+        """The inverse of as_json()."""
         target = dict(given["place"]["target"])
         del target["address"]  # which follows from the rest
         target["others"] = tuple(map(tuple, target["others"]))
@@ -143,11 +148,13 @@ class Load:
 
 @dataclass(slots=True)
 class Measured:
-    """What came of it.
+    """The results of a run.
 
-    latencies: by kind, in the order of workload.KINDS. unsent: requests of an open loop that were
-    given up; waited: for how long they had waited. timeline: (seconds, requests done) as time went.
-    fill_s: seconds of putting the records, 0 where that was left out.
+    latencies: one histogram per kind of request, in the order of workload.KINDS.
+    unsent: the requests that an open loop gave up on.
+    waited: how long those had waited.
+    timeline: samples of (seconds, requests done).
+    fill_s: the duration of the fill phase; 0 if it was skipped.
     """
 
     seconds: float = 0.0
@@ -162,24 +169,24 @@ class Measured:
 
     @property
     def requests(self) -> int:
-        """That were answered."""
+        """The number of requests that were answered."""
         return sum(one.count for one in self.latencies)
 
     @property
     def requests_per_s(self) -> float:
-        """Requests answered in a second."""
+        """Requests answered per second."""
         return self.requests / self.seconds if self.seconds else 0.0
 
     @property
     def overall(self) -> Histogram:
-        """Latencies of all kinds, and what was given up (driver.py D3)."""
+        """The latencies of all kinds together, including the waits of unsent requests."""
         found = Histogram()
         for one in (*self.latencies, self.waited):
             found.merge(one)
         return found
 
     def add(self, other: Measured) -> None:
-        """What another process measured at the same time (G2); not its timeline."""
+        """Add the results of a process that ran at the same time, except its timeline."""
         self.seconds = max(self.seconds, other.seconds)
         self.errors += other.errors
         self.misses += other.misses
@@ -190,7 +197,7 @@ class Measured:
         self.waited.merge(other.waited)
 
     def as_json(self) -> dict[str, Any]:
-        """For another process."""
+        """The results as JSON, for the parent process."""
         return {
             "seconds": self.seconds,
             "errors": self.errors,
@@ -203,7 +210,7 @@ class Measured:
 
     @classmethod
     def from_json(cls, given: Mapping[str, Any]) -> Measured:
-        """What as_json() gave."""
+        """The inverse of as_json()."""
         latencies = [Histogram.from_json(one) for one in given["latencies"]]
         waited = Histogram.from_json(given["waited"])
         return cls(**{**given, "latencies": latencies, "waited": waited})
@@ -212,8 +219,10 @@ class Measured:
 def run_load(load: Load, progress: Progress | None = None, *, apart: bool = False) -> Measured:
     """Put the records, run the load, return what was measured.
 
-    apart: in processes of its own, were it one: a thread of this one measures something meanwhile.
-    Raises ConnectionLost: no server, or it went away or silent; ServerError: it refuses everything.
+    in_workers: use a worker process even if load.processes is 1, because a thread of this process
+    measures something else meanwhile.
+    Raises ConnectionLost if the server is unreachable, disconnects or stops replying; ServerError
+    if it refuses every request.
     """
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         return runner.run(_run(load, progress, apart or load.processes > 1))
@@ -227,7 +236,7 @@ def run_fill(place: Place, workload: Workload) -> Measured:
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """uvloop's where it is installed."""
+    """uvloop's loop factory if it is installed, else None."""
     try:
         import uvloop
     except ImportError:
@@ -254,7 +263,7 @@ async def _alone(load: Load, progress: Progress | None) -> Measured:
 
 
 def connect_to(place: Place) -> Connect:
-    """Connections to a server. They raise ConnectionLost: nobody answers."""
+    """Return a function that connects to the server, and raises ConnectionLost if it can't."""
     target = place.target
     if place.protocol == "grpc":
         from marram.cli.bench import wire_grpc
@@ -275,9 +284,9 @@ def connect_to(place: Place) -> Connect:
 
 
 def stream_of(load: Load, share: int, shares: int) -> Stream:
-    """The requests of process `share` of `shares`; drawing them takes its time."""
+    """The requests of process `share` of `shares`. Generating them can take a while."""
     drawn = Drawn(make_wire(load.place), load.workload, load.seed, share, shares)
-    # An open loop sends one by one, whatever may be under way.
+    # An open loop sends requests one by one, however many may be in flight.
     depth = 1 if load.rate is not None else load.depth
     return make_stream(drawn, load.workload, depth, load.total)
 
@@ -286,7 +295,7 @@ async def fill(
     load: Load, connect: Connect, clock: Clock = time.perf_counter_ns,
     progress: Progress | None = None,
 ) -> Measured:  # fmt: skip
-    """Put all records (G1). Raises ServerError: one was refused."""
+    """Write all records. Raises ServerError if one is refused."""
     clients = min(FILL_CLIENTS, load.clients)
     filling = replace(
         load, clients=clients, depth=FILL_DEPTH, requests=load.workload.records, seconds=None,
@@ -362,7 +371,7 @@ async def _watch(
     load: Load, pace: Pace, tally: Tally, clock: Clock, timeline: list[tuple[float, int]],
     progress: Progress | None, title: str,
 ) -> None:  # fmt: skip
-    """Wait for the end, note how far it is, and see that it gets on (G3)."""
+    """Wait for the end of the run and sample its progress. Raises ConnectionLost if it stalls."""
     started_ns = moved_ns = clock()
     before = 0
     while not pace.ended.done():
@@ -384,7 +393,7 @@ async def _watch(
 
 
 async def _shared(load: Load, progress: Progress | None) -> Measured:
-    """G2."""
+    """Run the load in worker processes, and add up their results."""
     workers = [_Worker(load, number) for number in range(load.processes)]
     measured, running = Measured(), None
     try:
@@ -420,7 +429,7 @@ class _Worker:
         self._process: Process | None = None
 
     async def start(self) -> None:
-        """Returns when it is connected and has drawn its requests."""
+        """Start the process; return when it has connected and generated its requests."""
         self._process = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "marram.cli.bench.worker", stdin=PIPE, stdout=PIPE, limit=16 << 20
         )
@@ -429,15 +438,15 @@ class _Worker:
         await self._hear("ready")
 
     def go(self) -> None:
-        """Now."""
+        """Signal the worker to start its load."""
         self._say("go")
 
     async def result(self) -> Measured:
-        """What it measured. Raises ConnectionLost: what went wrong in it."""
+        """Wait for the worker's results. Raises ConnectionLost with its error, if it failed."""
         return Measured.from_json(await self._hear("measured"))
 
     async def stop(self) -> None:
-        """End it; it has ended by itself where all went well."""
+        """Terminate the process if it still runs, and wait for it."""
         process = self._process
         if process is None:
             return
@@ -452,7 +461,7 @@ class _Worker:
         self._process.stdin.write(json.dumps(what).encode() + b"\n")
 
     async def _hear(self, name: str) -> Any:
-        """The next message of that name; progress that comes before is noted."""
+        """Read up to the next message called `name`; progress messages before it update `done`."""
         assert self._process is not None
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
@@ -462,4 +471,4 @@ class _Worker:
             if name in message:
                 return message[name]
             self.done = message["done"]
-        raise ConnectionLost("a process of the load generator ended without a word")
+        raise ConnectionLost("a process of the load generator exited without a result")

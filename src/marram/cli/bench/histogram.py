@@ -1,14 +1,11 @@
 """A histogram of latencies: buckets that grow with the value, so that the error is relative.
 
-Owns recording, merging and percentiles; not what is recorded.
+Values below 256 have a bucket each. Above that, every power of two is divided into 128 buckets. So
+0 .. 2^43 ns (two hours) takes a fixed 4,736 counters. Larger values share the last bucket, and show
+only in the maximum.
 
-H1  a percentile is never below the value it stands for, and above it by less than 1 / 128.
-H2  count, minimum, maximum and sum are exact.
-H3  merging is the same as having recorded everything in one.
-
-Values below 256 have a bucket each; above, every power of two is cut into 128 buckets. So 0 .. 2^43
-ns, two hours, takes 4,736 counters whatever is recorded; later values share the last bucket, where
-only the maximum tells them apart.
+A percentile is never below the true value, and exceeds it by less than 1/128. Count, minimum,
+maximum and sum are exact. Merging histograms gives the same result as recording all values in one.
 
 Threading: one thread at a time.
 """
@@ -66,7 +63,7 @@ class Histogram:
             self._counts[(shift << _SUB_BITS) + (value >> shift)] += count
 
     def merge(self, other: Histogram) -> None:
-        """Count what the other counted as well (H3)."""
+        """Add the other histogram's values to this one."""
         if not other.count:
             return
         self.minimum = min(self.minimum, other.minimum) if self.count else other.minimum
@@ -81,7 +78,7 @@ class Histogram:
         return self.total / self.count if self.count else 0.0
 
     def percentile(self, percent: float) -> int:
-        """The least value that at least `percent` % of the values do not pass (H1).
+        """The smallest value that `percent` % of the values don't exceed, rounded up to its bucket.
 
         percent: 0 .. 100. 0 where nothing was recorded.
         """
@@ -96,7 +93,7 @@ class Histogram:
         return 0
 
     def buckets(self) -> Iterator[Bucket]:
-        """Those that are not empty, ascending."""
+        """Yield the non-empty buckets in ascending order."""
         for index, count in enumerate(self._counts):
             if count:
                 low, high = _bounds(index)
@@ -115,7 +112,7 @@ class Histogram:
 
     @classmethod
     def from_json(cls, given: Mapping[str, Any]) -> Histogram:
-        """What as_json() gave. Raises InvalidArgument: it is something else."""
+        """The inverse of as_json(). Raises InvalidArgument for anything else."""
         made = cls()
         try:
             if given["sub_bits"] != _SUB_BITS:

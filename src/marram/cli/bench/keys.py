@@ -1,11 +1,12 @@
-"""Which record a request is about: uniform, zipfian, latest, or one after the other.
+"""Key distributions, which choose each request's record: uniform, zipfian, latest, sequential.
 
-Owns the distributions; not the keys' bytes (workload.py). Records are numbered 0 .. count - 1.
+Records are numbered 0 .. count - 1. The choices depend only on the seed of the Random passed in.
 
-K1  draws follow from the seed of the generator that is handed in, and from nothing else.
-K2  `Zipfian` gives rank r, from 0, with probability proportional to 1 / (r + 1)**theta, exactly,
-    not by the usual approximation. Scrambling is one to one, so that it changes no probability:
-    it only scatters the popular records over the key space.
+Zipfian gives rank r (from 0) a probability exactly proportional to 1 / (r + 1)**theta; it does not
+use the usual approximation. Ranks are mapped to records one to one, which scatters the popular
+records over the key space without changing any probability.
+
+Not here: the keys' bytes (workload.py).
 
 Source: W. Hörmann and G. Derflinger, "Rejection-inversion to generate variates from monotone
 discrete distributions", 1996. It needs no table, so that a million records cost no start-up time.
@@ -51,7 +52,7 @@ def make_chooser(name: str, count: int, theta: float, random: Random) -> Chooser
 
 
 class Uniform:
-    """All alike."""
+    """Every record is equally likely."""
 
     def __init__(self, count: int, random: Random) -> None:
         _check_count(count)
@@ -79,7 +80,7 @@ class Sequential:
 
 
 class Ranks:
-    """Zipf-distributed ranks (K2), 0 the most frequent. `count` may grow at any time."""
+    """Zipf-distributed ranks; 0 is the most frequent. `count` may grow at any time."""
 
     def __init__(self, count: int, theta: float, random: Random) -> None:
         """theta: > 0, at most 10; 0.99 is YCSB's. Raises InvalidArgument."""
@@ -89,12 +90,12 @@ class Ranks:
         self._random = random.random
         self._theta = theta
         self._low = self._area(1.5) - 1.0
-        # How far below a number the inverse may land and still be taken without a second look.
+        # A sample at most this far below its integer is accepted without the exact test.
         self._sure = 2.0 - self._inverse(self._area(2.5) - self._height(2.0))
         self.grow(count)
 
     def grow(self, count: int) -> None:
-        """There are so many records now."""
+        """Set the number of records."""
         self._count = count
         self._high = self._area(count + 0.5)
 
@@ -117,13 +118,13 @@ class Ranks:
         return (expm1(scaled) / scaled if abs(scaled) > 1e-8 else 1.0 + scaled / 2) * log_x
 
     def _inverse(self, area: float) -> float:
-        """The x whose _area() it is."""
+        """The inverse of _area()."""
         scaled = max(area * (1.0 - self._theta), -1.0 + 1e-16)
         return exp((log1p(scaled) / scaled if abs(scaled) > 1e-8 else 1.0 - scaled / 2) * area)
 
 
 class Zipfian:
-    """A few are asked for again and again, and lie scattered over all of them."""
+    """A few records are very popular, and they are scattered over the key space."""
 
     def __init__(self, count: int, theta: float, random: Random) -> None:
         self._ranks = Ranks(count, theta, random)
@@ -148,7 +149,7 @@ class Latest:
         self._inserted: list[int] = []
 
     def inserted(self, numbers: list[int]) -> None:
-        """These are there now, the last of them the newest."""
+        """Add newly inserted records, oldest first."""
         self._inserted += numbers
         self._ranks.grow(self._before + len(self._inserted))
 

@@ -1,4 +1,4 @@
-"""What a figure was measured on: hardware and versions. Linux only: it reads /proc.
+"""Describes the hardware and software that a benchmark ran on. Linux only: it reads /proc.
 
 Threading: functions without state.
 """
@@ -29,7 +29,7 @@ def hardware(directory: str, command: str = "") -> dict[str, Any]:
         "cpu": models[0] if models else platform.machine(),
         "cpus": len(os.sched_getaffinity(0)),
         "memory_bytes": memory_bytes(),
-        "load_average": round(os.getloadavg()[0], 2),  # before: what others do on the machine
+        "load_average": round(os.getloadavg()[0], 2),  # before the run, so this is other work
         "file_system": file_system(directory),
         "kernel": platform.release(),
         "python": platform.python_version(),

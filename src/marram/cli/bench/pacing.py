@@ -1,8 +1,8 @@
-"""Waking an event loop on time: to microseconds where Linux gives a timer, else to the loop's own.
+"""Alarms for open loops: a timerfd where Linux has one, else the event loop's own timer.
 
-Owns the alarms of open loops. uvloop and asyncio count milliseconds: at 25,000 requests a second
-that would make bursts of 25 out of an even flow, and the bursts would be what is measured. A timer
-descriptor wakes the loop like a socket does, within 0.1 ms, and costs no processor in between.
+The timers of uvloop and asyncio count milliseconds. At 25,000 requests a second they would turn an
+even flow into bursts of 25, and the run would measure the bursts. A timerfd wakes the loop like a
+socket does, within 0.1 ms, and uses no CPU in between.
 
 Threading: the event loop's.
 """
@@ -36,7 +36,7 @@ Alarms = Callable[[Callable[[], None]], Alarm]
 
 
 def make_alarm(call: Callable[[], None]) -> Alarm:
-    """The best that there is; in a running event loop."""
+    """Return the most precise alarm available. Call it in a running event loop."""
     try:
         return TimerAlarm(call)
     except (OSError, AttributeError):
@@ -72,7 +72,7 @@ class _Itimerspec(ctypes.Structure):
 
 
 class TimerAlarm:
-    """A timerfd. Raises OSError, AttributeError: there are none here."""
+    """An alarm on a timerfd. Raises OSError or AttributeError if the system has none."""
 
     def __init__(self, call: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -102,6 +102,6 @@ class TimerAlarm:
     def _ring(self) -> None:
         try:
             os.read(self._fd, 8)
-        except BlockingIOError:  # it was set anew after it had rung
+        except BlockingIOError:  # set() was called again after the timer had expired
             return
         self._call()

@@ -1,6 +1,6 @@
-"""Server processes to measure: marram; others can join (benchmarks/peers.py).
+"""Starts and stops the server processes that are measured. They listen on loopback only.
 
-Owns how they are started, on loopback alone, and stopped.
+Not here: servers other than marram, which implement the same Program (comparisons/peers.py).
 
 Threading: the main thread.
 """
@@ -49,11 +49,11 @@ class Program(Protocol):
     name: str
 
     def version(self) -> str:
-        """For a report."""
+        """The version, for the report."""
         ...
 
     def running(self, directory: str, durability: str) -> AbstractContextManager[Running]:
-        """A context in which it runs on a store in `directory`, a new one where there is none.
+        """A context in which the server runs on the store in `directory`, creating it if needed.
 
         Raises Error.
         """
@@ -74,7 +74,7 @@ class Marram:
         options: Sequence[str] = (),
         python: str = sys.executable,
     ) -> None:
-        """frames: replicas, or statistics, need the frame port too; options: of `marram serve`."""
+        """frames: also open the frame port, for replicas or statistics. options: for `serve`."""
         self.engine = engine
         self.protocol = protocol
         self._listens = {protocol, "frame"} if frames else {protocol}
@@ -115,8 +115,8 @@ class Marram:
 @contextmanager
 def started(command: Sequence[str], directory: str, name: str) -> Iterator[subprocess.Popen[bytes]]:
     """A process that is stopped in the end; its error output is kept in `directory`."""
-    # Options of the tester's own, by the environment or marram.toml, would not be equal terms. What
-    # chooses the code that is measured is no option: the server runs what this process runs.
+    # Drop the user's MARRAM_* settings, which would make comparisons unfair. Keep the variables
+    # that select compiled or interpreted code, so the server runs the same code as this process.
     env = {
         key: text
         for key, text in os.environ.items()

@@ -1,7 +1,7 @@
-"""A load's result on a terminal: tables by rich.
+"""Prints a load's result as tables, with rich.
 
-Owns the look; the figures are the results' (results.py). Printed to a file, a table is as wide as
-it has to be, without colours.
+If stdout is not a terminal, tables have no colours and are as wide as they need to be.
+Not here: computing the figures (results.py).
 
 Threading: the main thread.
 """
@@ -22,7 +22,7 @@ _ABOUT = ("cpu", "cpus", "load_average", "file_system", "kernel", "python", "com
 
 
 def console_for(result: Mapping[str, Any]) -> Console:
-    """stdout, once it says what the result was measured on."""
+    """Print what the result was measured on, and return the console for the rest."""
     terminal = sys.stdout.isatty()
     console = Console(highlight=False, width=None if terminal else _WIDTH)
     for name in _ABOUT:
@@ -35,18 +35,18 @@ def console_for(result: Mapping[str, Any]) -> Console:
 
 
 def versions_of(result: Mapping[str, Any]) -> dict[str, str]:
-    """What was measured, by name."""
+    """The versions of the measured programs, by name."""
     found: dict[str, str] = result["about"]["versions"]
     return found
 
 
 def short(ratio: float) -> str:
-    """Two digits, or none where they say nothing."""
+    """Format a ratio with two decimals, or with none from 100 on."""
     return f"{ratio:.2f}" if ratio < 100 else f"{ratio:,.0f}"
 
 
 def spread_text(found: Mapping[str, float]) -> str:
-    """A median, and from where to where."""
+    """Format a median and its range: "median (min-max)"."""
     return f"{short(found['median'])} ({short(found['min'])}-{short(found['max'])})"
 
 
@@ -54,7 +54,7 @@ def spread_text(found: Mapping[str, float]) -> str:
 
 
 def load_line(result: Mapping[str, Any]) -> str:
-    """What was asked, in a line."""
+    """Describe the load's settings in one line."""
     settings = result["settings"]
     low, high = settings["size_bytes"]
     size = f"{low}" if low == high else f"{low} to {high}"

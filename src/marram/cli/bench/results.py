@@ -1,4 +1,4 @@
-"""Results as JSON: one envelope for every kind, so that they can be kept, compared and drawn again.
+"""Results as JSON. All kinds share one envelope, so they can be saved, compared and plotted later.
 
     {"marram_bench": 1, "kind": "load" | "beside" | ...,
      "about": {"cpu", "cpus", "memory_bytes", "file_system", "kernel", "python", "marram", "commit",
@@ -8,7 +8,7 @@
 Owns the envelope and the figures of a load; each comparison adds its own members
 (docs/benchmarks.md).
 
-R1  a result says what it was measured on and by which command; a password is never in it.
+A result records the machine and the command line that produced it, but never a password.
 
 Threading: pure functions.
 """
@@ -31,14 +31,14 @@ _SECRET = re.compile(r"(://)[^@/\s]*:[^@/\s]*@")
 
 
 def masked(text: str) -> str:
-    """A command line without the passwords of its URLs (R1)."""
+    """Mask the passwords in the URLs of a command line."""
     return _SECRET.sub(r"\1***@", text)
 
 
 def envelope(
     kind: str, about: Mapping[str, Any], settings: Mapping[str, Any], **members: Any
 ) -> dict[str, Any]:
-    """A result."""
+    """Build a result: the common envelope, plus the members of this kind."""
     return {
         "marram_bench": FORMAT,
         "kind": kind,
@@ -49,7 +49,7 @@ def envelope(
 
 
 def spread(values: Sequence[float]) -> dict[str, float]:
-    """Median and range of some figures, of at least one."""
+    """The median, minimum and maximum of at least one value."""
     return {"median": statistics.median(values), "min": min(values), "max": max(values)}
 
 
@@ -112,7 +112,7 @@ def latency_ms(found: Histogram) -> dict[str, float]:
 def beside_result(
     loads: Sequence[Load], rounds: Sequence[Sequence[Measured]], about: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """The same load on several servers, in turns; `ratios` are the first one's to each other's."""
+    """The result of one load on several servers. `ratios`: the first server over each other one."""
     settings = load_result(loads[0], rounds[0][0], about)["settings"]
     servers = {
         str(load.place): {

@@ -1,7 +1,9 @@
-"""Which server, and by which protocol: HOST:PORT, marram://, redis://, http://, frame:// or
-grpc://; with an s behind the name, over TLS.
+"""Parses the address of a server to measure, whose scheme selects the protocol.
 
-Owns the schemes; the rest of a URL is client/url.py's, which also masks its password.
+An address is HOST:PORT, or a marram://, redis://, http://, frame:// or grpc:// URL. A scheme with
+an "s" appended uses TLS.
+
+Not here: the rest of the URL, and masking its password (api/client/url.py).
 
 Threading: frozen values.
 """
@@ -40,9 +42,9 @@ class Place:
 
 
 def parse_place(text: str, password: str = "") -> Place:
-    """The place that a URL or HOST[:PORT] names, which is RESP's.
+    """Parse a URL, or HOST[:PORT], which means RESP.
 
-    password: where the URL has none. Raises InvalidArgument, without repeating a password.
+    password: used if the URL has none. Raises InvalidArgument, which never contains the password.
 
     >>> parse_place("http://127.0.0.1").target.address
     '127.0.0.1:7380'

@@ -1,14 +1,13 @@
-"""What the load generator needs of a protocol: requests as bytes, and replies that are counted.
+"""The interface between the load generator and a protocol: encode requests, count replies.
 
-Owns the interface and the table of protocols; wire_resp.py, wire_http.py, wire_frames.py and
-wire_grpc.py are those. One more protocol is one more module, and one more row of `make_wire`;
-everything else asks this interface. One that is not a stream of requests and replies in order
-would need its own driver.py beside it.
+To add a protocol, implement Wire and Replies in a module such as wire_resp.py, and add it to
+protocols.py and target.py. This works for any protocol whose replies come in the order of the
+requests; another kind would need its own driver.
 
-W1  feed() never raises for an error reply, and never loses count: replies are skipped, not read.
-W2  what feed() counts does not depend on how the bytes were cut.
+Replies.feed() counts replies and skips their contents. It counts an error reply too, and does not
+raise for it. The count does not depend on how the bytes were split into reads.
 
-Threading: wires are values; a `Replies` belongs to its connection.
+Threading: a Wire is immutable; a Replies belongs to one connection.
 """
 
 from __future__ import annotations
@@ -31,19 +30,19 @@ class Replies(ABC):
         """Replies that said there is no such key, so far."""
         self.last_error: str = ""
         """The latest error's text."""
-        self._tail = b""  # what the end of a read cut, and is wanted whole
-        self._skip = 0  # bytes that are still to come, and that nobody wants
+        self._tail = b""  # an incomplete reply from the previous read, which must be parsed whole
+        self._skip = 0  # bytes of the current reply that have yet to arrive, and can be skipped
 
     @abstractmethod
     def feed(self, data: bytes) -> int:
-        """How many replies `data` completes. Raises ProtocolError: these are no replies."""
+        """Return how many replies `data` completes. Raises ProtocolError for malformed bytes."""
 
     def count_misses(self, count: int = 1) -> None:
-        """There were so many that said there is no such key."""
+        """Count replies that said the key does not exist."""
         self.misses += count
 
     def count_error(self, text: str) -> None:
-        """There was one that was an error."""
+        """Count an error reply."""
         self.errors += 1
         self.last_error = text
 
@@ -56,7 +55,7 @@ class Wire(Protocol):
     """Whether it has ranges: scan() may be called."""
 
     def greeting(self) -> tuple[bytes, int]:
-        """What a connection says first, and how many replies that brings; an error ends it."""
+        """A connection's first requests, and the number of replies. An error reply ends the run."""
         ...
 
     def get(self, key: bytes) -> bytes:

@@ -1,6 +1,6 @@
 """The framed protocol for the load generator (docs/protocols/frames.md).
 
-Owns a response counter; the encoder is protocol/frames.py's.
+Owns the response counter. Not here: encoding frames (foundation/protocol/frames.py).
 
 Threading: a counter belongs to its connection.
 """
@@ -52,7 +52,7 @@ class FrameWire:
 
 
 class FrameReplies(Replies):
-    """Counts responses; of errors it keeps the whole frame."""
+    """Counts responses. Only those that are not OK are buffered whole."""
 
     __slots__ = ()
 

@@ -1,7 +1,8 @@
 """gRPC for the load generator: marram.proto's Get, Put and Scan.
 
-Owns how the generator's stream of bytes becomes calls: grpcio makes the connection, so what the
-driver takes for one is a channel of its own, and requests and replies cross it in frames of ours.
+The driver expects a byte stream, but grpcio owns the real connection. So each of the driver's
+connections gets a _Channel, a transport that turns the bytes written to it into gRPC calls, and
+their results back into bytes. That private format is:
 
     request  size u32 | method u8 | message        reply  one byte: OK, MISS, or ERROR and its line
 
@@ -27,7 +28,7 @@ from marram.grpc import GetRequest, PutRequest, ScanRequest
 _HEAD: Final = struct.Struct("<IB")
 _METHODS: Final = ("Get", "Put", "Scan")
 _GET, _PUT, _SCAN = range(3)
-_FOUND: Final = b"\x08\x01"  # how a GetReply begins that says so
+_FOUND: Final = b"\x08\x01"  # the first bytes of a GetReply for a key that exists
 _OK, _MISS, _ERROR = b".", b"?", b"!"
 
 
@@ -81,7 +82,7 @@ class GrpcReplies(Replies):
 
 
 class _Channel(asyncio.Transport):
-    """A channel, as the driver's connection sees it."""
+    """A gRPC channel that looks like an asyncio transport to the driver's connection."""
 
     def __init__(self, target: Target, protocol: asyncio.Protocol) -> None:
         super().__init__()
@@ -109,7 +110,7 @@ class _Channel(asyncio.Transport):
         self._protocol.connection_made(self)
 
     def write(self, data: Any) -> None:
-        """Make the calls that are in it."""
+        """Start a call for each request in `data`."""
         at = 0
         while at < len(data):
             size, method = _HEAD.unpack_from(data, at)
@@ -118,7 +119,7 @@ class _Channel(asyncio.Transport):
             self._under_way.put_nowait((method, call))
 
     def abort(self) -> None:
-        """End it."""
+        """Stop delivering replies, and close the channel."""
         if not self._pump.done():
             self._pump.cancel()
             asyncio.ensure_future(self._end())  # noqa: RUF006 - the protocol waits for it
@@ -128,7 +129,7 @@ class _Channel(asyncio.Transport):
         self._protocol.connection_lost(None)
 
     async def _answer(self) -> None:
-        """Tell the protocol of replies, in the order of the calls."""
+        """Pass the replies to the protocol, in the order of the calls."""
         while True:
             method, call = await self._under_way.get()
             try:
@@ -145,12 +146,12 @@ class _Channel(asyncio.Transport):
 
 
 def _credentials(target: Target) -> Any:
-    """Of a URL's files, as grpcio takes them. Raises InvalidArgument."""
+    """grpcio's credentials from the TLS files that the URL names. Raises InvalidArgument."""
     tls = target.tls
     assert tls is not None
     if tls.insecure:
-        raise InvalidArgument("gRPC trusts nobody without a certificate: name one by ca=")
-    context_of(tls)  # says what is wrong with a file
+        raise InvalidArgument("gRPC cannot skip certificate verification: name a CA with ca=")
+    context_of(tls)  # raises a clear error if a file is unusable
     files = [None if path is None else _read(path) for path in (tls.ca, tls.key, tls.cert)]
     return grpc.ssl_channel_credentials(*files)
 
@@ -161,7 +162,7 @@ def _read(path: str) -> bytes:
 
 
 async def connect(target: Target, make: Callable[[], Any]) -> Any:
-    """A connection of the driver's. Raises ConnectionLost: nobody answers."""
+    """Create a driver connection on a new channel. Raises ConnectionLost on a timeout."""
     made = make()
     channel = _Channel(target, made)
     try:

@@ -38,7 +38,7 @@ class HttpWire:
         self._head = head.encode()
 
     def greeting(self) -> tuple[bytes, int]:
-        """A GET: whether there is such a key does not matter, who asks does."""
+        """A GET that checks the login; it does not matter whether the key exists."""
         return self.get(_ABSENT), 1
 
     def get(self, key: bytes) -> bytes:
@@ -65,7 +65,7 @@ class HttpWire:
 
 
 class HttpReplies(Replies):
-    """Counts responses; of errors it keeps the whole body."""
+    """Counts responses. Only those that are not 200 are buffered whole."""
 
     __slots__ = ()
 
@@ -91,7 +91,7 @@ class HttpReplies(Replies):
                 self._skip = at - end
                 return done
             if at > end:
-                at = start  # an error: it is wanted whole
+                at = start  # an error: keep it until its whole body has arrived
                 break
             if status == _NOT_FOUND:
                 self.count_misses()

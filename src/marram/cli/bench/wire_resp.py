@@ -1,7 +1,7 @@
 """RESP for the load generator: marram, Redis, Valkey and whatever else speaks it.
 
-Owns a reply counter that skips what it need not read; protocol/resp_client.py is the parser that
-does read. RESP2 alone, as no HELLO is sent.
+Owns a reply counter that skips the values; the full parser is foundation/protocol/resp_client.py.
+Only RESP2 is handled, because no HELLO is sent.
 
 Threading: a counter belongs to its connection.
 """
@@ -23,7 +23,7 @@ _LINE_MAX = 64 << 10
 _DIGITS_MAX = 12
 _RUN_LEAST_BYTES = 512  # below, a pattern gains nothing
 _VALUE, _ARRAY, _ERROR, _MINUS = b"$*--"
-_NULLS = b"$*"  # those that are no value and no array: $-1 and *-1
+_NULLS = b"$*"  # the first bytes of the null replies $-1 and *-1
 _SCALARS = b"+:"
 
 
@@ -65,8 +65,8 @@ class RespWire:
 class RespReplies(Replies):
     """Counts replies.
 
-    Hot: at depth 16 this and the socket are all that a run costs. Statuses of a whole read are
-    compared at once, and runs of equally long values are matched by a pattern.
+    Hot: at pipeline depth 16, this and the socket are the whole cost of a run. So a read of only
+    +OK replies takes one comparison, and runs of equally long values take one regex match.
     """
 
     __slots__ = ("_open",)

@@ -1,7 +1,7 @@
 """One of several processes that share a load: `python -m marram.cli.bench.worker`.
 
-Owns the conversation with generator.py, a line of JSON each: what to do comes in, "ready" goes out,
-"go" comes in, then how far it is, and at last what was measured, or an error.
+It talks to generator.py in JSON lines on stdin and stdout. It reads the load, writes "ready", and
+waits for "go". Then it writes its progress, and finally its results or an error.
 
 Threading: one event loop.
 """
@@ -26,9 +26,9 @@ def _say(**what: Any) -> None:
 async def _wait_for_go() -> None:
     _say(ready=True)
     loop = asyncio.get_running_loop()
-    # It blocks a thread of the loop's, not the loop: connections stay greeted meanwhile.
+    # Read in an executor thread, so that the loop keeps serving the open connections.
     if not await loop.run_in_executor(None, sys.stdin.readline):
-        raise asyncio.CancelledError  # whoever started this is gone
+        raise asyncio.CancelledError  # the parent process has exited
 
 
 async def _work(plan: dict[str, Any]) -> None:
@@ -42,8 +42,8 @@ async def _work(plan: dict[str, Any]) -> None:
 
 
 def main() -> int:
-    """Do what standard input says; the exit status."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # a Ctrl-C is for whoever started this
+    """Run the load that is given on standard input; return the exit status."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent process handles Ctrl-C
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             runner.run(_work(json.loads(sys.stdin.readline())))

@@ -1,17 +1,17 @@
-"""What a load asks: the mix, the records, YCSB's workloads, and the requests' bytes.
+"""Workloads: the mix of requests, YCSB's core workloads, and streams of encoded requests.
 
-Owns `Workload` and the streams that requests come from; not when they are sent (driver.py).
+A stream's requests are determined by its seed. When several processes share a load, each has its
+own seed and inserts its own records.
 
-S1  what a stream gives follows from its seed. Several processes share a load without overlap: each
-    has a seed and inserts records of its own.
-S2  a request's bytes are made before the clock runs where that is possible: without inserts the
-    stream draws a pool of batches and goes round in it. A pool of a million requests, or of
-    POOL_BYTES, is as good a sample as a run can tell from fresh draws. Inserts cannot go round, so
-    such a stream draws as it goes.
-S3  reads of the latest records ask for such as are there: the newest ones *acknowledged*.
+Requests are encoded before the clock starts if possible: the stream generates a pool of batches and
+cycles through it. A run can't tell a pool of a million requests, or of POOL_BYTES, from fresh
+random ones. Inserts can't be repeated, so a workload with inserts is generated during the run. Its
+"latest" reads ask only for records whose insert has been acknowledged.
 
-A read-modify-write is a read, and after its reply an update of the same record; it counts as one
-request, and takes until the second reply.
+A read-modify-write is a read, followed after its reply by an update of the same record. It counts
+as one request, whose latency ends with the second reply.
+
+Not here: when requests are sent (driver.py).
 
 Threading: one thread at a time.
 """
@@ -36,7 +36,7 @@ HALF: Final = 5
 """A read whose update is still to come: it is no request of its own."""
 
 POOL_REQUESTS: Final = 1 << 20
-POOL_REQUESTS_UNKNOWN: Final = 1 << 18  # where a run has a time and no number
+POOL_REQUESTS_UNKNOWN: Final = 1 << 18  # for a run that is limited by time, not by a count
 POOL_BYTES: Final = 128 << 20
 FILL_DEPTH: Final = 100
 _VALUES_BYTES = 1 << 20
@@ -44,12 +44,13 @@ _VALUES_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What is asked, and of how many records.
+    """The mix of requests, and the records that they use. Raises InvalidArgument.
 
-    read, update, insert, scan, modify: shares of the requests, 1 in sum; modify is
-    read-modify-write. records: how many there are at first. distribution: of keys.DISTRIBUTIONS;
-    theta: how skewed. size_min, size_max: bytes of a value, drawn between the two. scan_max:
-    records a scan asks for, 1 to that. Raises InvalidArgument.
+    read, update, insert, scan, modify: fractions that sum to 1; modify is read-modify-write.
+    records: the initial number of records.
+    distribution: one of keys.DISTRIBUTIONS. theta: its skew.
+    size_min, size_max: the range of value sizes, in bytes.
+    scan_max: a scan asks for 1 to this many records.
     """
 
     read: float = 0.5
@@ -83,7 +84,7 @@ class Workload:
 
     @classmethod
     def from_json(cls, given: Mapping[str, Any]) -> Workload:
-        """What dataclasses.asdict() gave."""
+        """The inverse of dataclasses.asdict()."""
         return cls(**{one.name: given[one.name] for one in fields(cls)})
 
 
@@ -124,8 +125,9 @@ class Values:
 class Batch:
     """Requests that are sent together.
 
-    kinds: one of KINDS' numbers, or HALF, for each. then: what follows once all are answered.
-    inserted: the records that are there once all are answered.
+    kinds: for each request, its index in KINDS, or HALF.
+    then: the batch to send when this one is answered.
+    inserted: the numbers of the records that it inserts.
     """
 
     payload: bytes
@@ -143,7 +145,7 @@ class Stream(Protocol):
     """Where requests come from."""
 
     def next(self, count: int) -> Batch:
-        """The next `count` requests, >= 1; fewer where there are no more, none in the end."""
+        """The next `count` (>= 1) requests. At the end of the stream there are fewer, or none."""
         ...
 
     def answered(self, batch: Batch) -> None:
@@ -162,7 +164,7 @@ class Fill:
     def next(self, count: int) -> Batch:
         """The next records."""
         put, value = self._wire.put, self._values.next
-        # The range first: zip() takes from its first one before it finds the other at its end.
+        # The range comes first, or zip() would consume a record before it finds the range empty.
         requests = [
             put(key_of(number), value())
             for _, number in zip(range(count), self._left, strict=False)
@@ -170,11 +172,11 @@ class Fill:
         return Batch(b"".join(requests), bytes((INSERT,)) * len(requests))
 
     def answered(self, batch: Batch) -> None:
-        """Nothing follows from it."""
+        """Do nothing."""
 
 
 class Drawn:
-    """Draws requests of a workload as they are asked for."""
+    """Generates a workload's requests on demand."""
 
     def __init__(
         self, wire: Wire, workload: Workload, seed: int, share: int = 0, shares: int = 1
@@ -192,7 +194,7 @@ class Drawn:
         self._scan_max = workload.scan_max
         bounds = [*zip(accumulate(workload.shares), range(len(KINDS)), strict=True)]
         self._bounds = [one for one, share in zip(bounds, workload.shares, strict=True) if share]
-        self._bounds[-1] = (inf, self._bounds[-1][1])  # whatever the sum's last digit is
+        self._bounds[-1] = (inf, self._bounds[-1][1])  # rounding may leave the sum just below 1
         self._numbers = itertools.count(workload.records + share, shares)
 
     def next(self, count: int) -> Batch:
@@ -211,7 +213,7 @@ class Drawn:
         return Batch(b"".join(requests), bytes(kinds), then, inserted)
 
     def answered(self, batch: Batch) -> None:
-        """Records that were inserted may be asked for (S3)."""
+        """Make the batch's inserted records available to the "latest" distribution."""
         if batch.inserted and isinstance(self._chooser, Latest):
             self._chooser.inserted(batch.inserted)
 
@@ -237,10 +239,10 @@ class Drawn:
 
 
 class Pool:
-    """Batches drawn beforehand (S2), all of `depth` requests but such as are asked for shorter."""
+    """Cycles through pre-generated batches of `depth` requests. Shorter ones are made on demand."""
 
     def __init__(self, drawn: Drawn, depth: int, requests: int) -> None:
-        """requests: how many to draw, at most; fewer where they would pass POOL_BYTES."""
+        """requests: how many to generate; it stops earlier at POOL_BYTES."""
         self._drawn = drawn
         self._depth = depth
         self._at = 0
@@ -264,11 +266,11 @@ class Pool:
         return batch
 
     def answered(self, batch: Batch) -> None:
-        """Nothing follows from it."""
+        """Do nothing."""
 
 
 def make_stream(drawn: Drawn, workload: Workload, depth: int, requests: int | None) -> Stream:
-    """A stream of a workload; requests: how many will be asked for, None where nobody knows."""
+    """The stream for a workload. requests: how many will be needed, or None if unknown."""
     if workload.insert:
         return drawn
     wanted = POOL_REQUESTS_UNKNOWN if requests is None else min(requests, POOL_REQUESTS)

@@ -1,6 +1,6 @@
-"""cluster: an elected group to try, its state, and repairs.
+"""The `marram cluster` commands: run a local cluster, inspect a cluster, and repair it.
 
-Owns the arguments, and what is printed; the group runs itself.
+Owns their arguments and output. Not here: elections and membership, which the servers handle.
 
 Threading: the main thread.
 """
@@ -25,26 +25,27 @@ from marram.foundation.coding.slots import Slots
 
 @click.group()
 def cluster() -> None:
-    """An elected group of servers: try one, look at it, repair it.
+    """Try out, inspect and repair a cluster.
 
-    A group elects its leader. Start one with `marram serve --cluster new`, and more members with
-    `marram serve --cluster HOST:FRAMEPORT`; docs/cluster.md says more.
+    A cluster has one or more shards. A shard is a Raft group of nodes, which elects its leader.
+    Start one with `marram serve --cluster new`, and add nodes with
+    `marram serve --cluster HOST:FRAMEPORT`. See docs/cluster.md.
     """
 
 
 @cluster.command(name="try")
 @click.option("--dir", "directory", default="./cluster", metavar="DIR",
-              help="Where the members' directories are [./cluster].")  # fmt: skip
-@click.option("--nodes", type=click.IntRange(1, 7), default=3, help="How many members [3].")
+              help="Where to put the nodes' directories [./cluster].")  # fmt: skip
+@click.option("--nodes", type=click.IntRange(1, 7), default=3, help="Nodes per shard [3].")
 @click.option("--port", type=click.IntRange(1, 65000), default=7379,
-              help="The first one's RESP port; the others' are 10 apart [7379].")  # fmt: skip
+              help="The first node's RESP port; each further node adds 10 [7379].")  # fmt: skip
 @click.option("--groups", type=click.IntRange(1, 16), default=1,
-              help="How many groups, of --nodes members each, share the keys [1].")  # fmt: skip
+              help="The number of shards, each with --nodes nodes [1].")  # fmt: skip
 def try_(directory: str, nodes: int, port: int, groups: int) -> int:
-    """Run a group on this machine, or several, until Ctrl-C.
+    """Run a cluster on this machine until Ctrl-C.
 
-    Kill one of its processes, and see the others go on; start the command again, and it goes on
-    where it was.
+    Kill one of its processes to see the others carry on. Run the command again to restart the
+    cluster with its data.
     """
     crew = LocalCluster(Path(directory), port, groups, nodes)
     with crew.run():
@@ -60,16 +61,16 @@ def try_(directory: str, nodes: int, port: int, groups: int) -> int:
     return 0
 
 
-# -- a group that runs -----------------------------------------------------------------------------
+# -- a running cluster -----------------------------------------------------------------------------
 
 
 @cluster.command()
 @server_options
 @json_option
 def status(place: Place, as_json: bool) -> int:
-    """Say who leads and who lags, what is wrong, and what to do about it.
+    """Show the leaders, each node's lag, and any problems with their fixes.
 
-    Any member will do. The exit code is 1 where anything is wrong.
+    Connect to any node. The exit code is 1 if there is a problem.
     """
     found = ask_status(place.target())
     if as_json:
@@ -100,12 +101,12 @@ def status(place: Place, as_json: bool) -> int:
 @server_options
 @click.argument("node")
 def remove(place: Place, node: str) -> None:
-    """Have the member NODE leave its group for good; the start of its id will do.
+    """Remove NODE from its shard permanently. A prefix of its id is enough.
 
-    Started again, it serves nothing, and says how it can join as a new member.
+    If the node is restarted, it serves nothing, and explains how to join as a new node.
 
-    NODE may also be a group that has no slots any more (`rebalance --weight GROUP=0`): the others
-    forget it. Directories stay as they are. What still runs, stop.
+    NODE may also be a shard that has no slots left (`rebalance --weight GROUP=0`); the other shards
+    then forget it. No directory is deleted. Stop any of the removed servers that still run.
     """
     groups = ask_status(place.target())["groups"]
     own = [
@@ -114,7 +115,7 @@ def remove(place: Place, node: str) -> None:
     others = [group for group in groups if not group["id"].startswith(node)]
     count = len(own) + len(groups) - len(others)
     if count > 1:
-        raise InvalidArgument(f"{count} members and groups have an id that begins with '{node}'")
+        raise InvalidArgument(f"{count} nodes and shards have an id that begins with '{node}'")
     _ask_leader(place, [*own, *others, *groups][0], b"REMOVE", node.encode())
     click.echo(f"OK ({node} leaves)")
 
@@ -122,19 +123,22 @@ def remove(place: Place, node: str) -> None:
 @cluster.command()
 @server_options
 def handover(place: Place) -> None:
-    """Have the leader hand over to another member, as when it is stopped.
+    """Transfer leadership to another node, as a leader does when it is stopped.
 
-    Of the group of the server that is named.
+    This applies to the shard of the server that --connect names.
     """
     _ask_leader(place, ask_status(place.target())["groups"][0], b"HANDOVER")
     click.echo("OK")
 
 
 def _ask_leader(place: Place, group: dict[str, Any], *words: bytes) -> None:
-    """Have the leader of a group do something. Raises InvalidArgument, ConnectionLost."""
+    """Send a CLUSTER subcommand to a shard's leader.
+
+    Raises NotLeader if it has none; InvalidArgument, ConnectionLost.
+    """
     leader = leaders(group)
     if not leader:
-        raise NotLeader(f"nobody leads the group {group['id'][:8]}")
+        raise NotLeader(f"shard {group['id'][:8]} has no leader; see `marram cluster status`")
     ask(beside(place.target(), leader[0]), b"CLUSTER", *words)
 
 
@@ -142,15 +146,15 @@ def _ask_leader(place: Place, group: dict[str, Any], *words: bytes) -> None:
 @server_options
 @json_option
 @click.option("--weight", "weights", multiple=True, metavar="GROUP=N",
-              help="How large the share of a group is beside 1; 0: it gives all away.")  # fmt: skip
-@click.option("--cancel", is_flag=True, help="Have the groups take no more slots.")
+              help="A shard's relative share of the slots [1]; 0 drains it.")  # fmt: skip
+@click.option("--cancel", is_flag=True, help="Cancel the slot moves that have not begun.")
 @click.option("--yes", "is_sure", is_flag=True, help="Carry the plan out.")
 def rebalance(
     place: Place, as_json: bool, weights: tuple[str, ...], cancel: bool, is_sure: bool
 ) -> None:
-    """Show how slots would move so that each group has its share, or move them.
+    """Show a plan that spreads the slots over the shards; with --yes, move them.
 
-    Clients go on meanwhile. If it is interrupted, the moves go on all the same.
+    Clients are served meanwhile. If this command is interrupted, the moves continue.
     """
     found = ask_status(place.target())
     if cancel:
@@ -172,7 +176,7 @@ def rebalance(
     elif not moves:
         click.echo(f"{_number(len(found['groups']))} serves its share: there is nothing to move")
     for (source, target), count in sorted(ways.items()) if not as_json else ():
-        click.echo(f"{count} slots from {source[:8] or 'nobody'} to {target[:8]}")
+        click.echo(f"{count} slots from {source[:8] or '(unassigned)'} to {target[:8]}")
     if moves and is_sure:
         with progress.show("moving slots") as tell:
             spread(place.target(), found, shares, tell)
@@ -193,20 +197,20 @@ def _number(groups: int) -> str:
     return "the group" if groups == 1 else f"each of {groups} groups"
 
 
-# -- a group that does not -------------------------------------------------------------------------
+# -- a shard that has lost its majority ------------------------------------------------------------
 
 
 @cluster.command()
 @click.option("--dir", "directory", required=True, metavar="DIR", help="A survivor's directory.")
-@click.option("--yes", "is_sure", is_flag=True, help="Do it.")
+@click.option("--yes", "is_sure", is_flag=True, help="Recover; without it, only show the position.")
 @json_option
 def recover(directory: str, is_sure: bool, as_json: bool) -> None:
-    """Go on with one member, where the majority of a group is lost for ever.
+    """Recover a shard that lost its majority, from one surviving node.
 
-    Run it without --yes on each survivor, stopped, and take the one with the newest position: what
-    only the lost ones had is gone. With --yes that member goes on alone, in a new epoch; start it,
-    and new members with --cluster. Others that come back later serve nothing, and keep what they
-    have.
+    Stop the survivors, run this without --yes on each, and pick the one with the newest position.
+    Writes that only the lost nodes had are lost. With --yes that node becomes the shard's only
+    member, in a new epoch. Start it, then add new nodes with --cluster. Old nodes that return later
+    serve nothing, and keep their data.
     """
     from marram.foundation.env import posix_env
     from marram.server.cluster.recover import recover as go_on

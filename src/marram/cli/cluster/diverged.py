@@ -1,6 +1,6 @@
-"""diverged: what a server had that its group, or its primary, did not go on with.
+"""The command diverged: list, show or replay the writes that a former leader rolled back.
 
-Owns the arguments and what is printed; the files are storage/store/diverged.py's.
+Owns its arguments and output. Not here: writing the files (storage/store/diverged.py).
 
 Threading: the main thread.
 """
@@ -26,17 +26,17 @@ _SHOWN_BYTES = 60
 @click.argument("directory", metavar="DIR")
 @click.argument("name", required=False, metavar="[FILE]")
 @click.option("--replay", "address", metavar="HOST:PORT",
-              help="Write what FILE has to that server, over what is there now.")  # fmt: skip
-@click.option("--missing", is_flag=True, help="With --replay: only keys that are not there.")
+              help="Write FILE's changes to this server, overwriting its values.")  # fmt: skip
+@click.option("--missing", is_flag=True, help="With --replay: only keys that don't exist there.")
 @json_option
 def diverged(
     directory: str, name: str | None, address: str | None, missing: bool, as_json: bool
 ) -> None:
-    """List, show or replay writes that were set aside.
+    """List, show or replay writes that were rolled back.
 
-    A server that led and was cut off may have writes that nobody acknowledged and the new leader
-    does not have. When it follows again it takes them back, and keeps them in a file
-    diverged-EPOCH-FROM-TO.log in its directory DIR. Remove the file when it is of no use any more.
+    A leader that was cut off may have writes that no other node acknowledged, and that the new
+    leader lacks. When it rejoins, it rolls them back and saves them as diverged-EPOCH-FROM-TO.log
+    in its directory DIR. Delete the file when you no longer need it.
     """
     if name is None:
         _list(directory, as_json)
@@ -77,7 +77,7 @@ def _list(directory: str, as_json: bool) -> None:
 
 
 def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
-    """(sequence, changes) of a file's batches. Raises Corruption, OSError."""
+    """Yield (sequence, changes) for each batch in a file. Raises Corruption, OSError."""
     from marram.storage.log.reader import LogReader, read_header
     from marram.storage.store.upgrade import EarlierFiles
 
@@ -90,9 +90,9 @@ def _batches(env: Env, path: str) -> Iterator[tuple[int, list[Change]]]:
 
 
 def _replay(batches: Iterator[tuple[int, list[Change]]], address: str, *, missing: bool) -> int:
-    """Write the last value of each key that the batches leave; returns how many keys there were.
+    """Apply the last change of each key to a server; return the number of keys.
 
-    What the server keeps for itself, as its users, is left out.
+    The server's internal keyspace, which holds its users for example, is skipped.
     """
     left: dict[tuple[int, bytes], Change] = {}
     for _, changes in batches:

@@ -1,6 +1,6 @@
-"""Several servers on this machine as one command: `cluster try`, and `serve --processes`.
+"""A cluster of child processes on this machine, for `cluster try` and `serve --processes`.
 
-Owns their processes, directories and ports; what they are to each other, they settle themselves.
+Owns the processes, their directories and their ports. The servers elect their leaders themselves.
 
 Threading: the main thread.
 """
@@ -27,7 +27,7 @@ from marram.foundation.env.layout import VERSION
 
 PORTS_APART: Final = 10  # servers' ports: 7379, 7389, ...
 _DOORS: Final = ("resp", "http", "frame", "grpc")
-# Packages of the extras that a door needs. `serve` does without it, unless its port was named.
+# Optional packages that listeners need. `serve` fails if such a port is given without its package.
 _NEEDS: Final = {"http": "httptools", "grpc": "grpc"}
 _READY_S: Final = 60.0
 _LOOK_S: Final = 0.05
@@ -35,9 +35,11 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class LocalCluster:
-    """Groups of so many members each. port: the first one's for RESP.
+    """Runs `groups` shards of `nodes` servers each.
 
-    options: flags of `serve` for all of them; host, password, tls: as these say.
+    port: the first server's RESP port.
+    options: flags of `serve` for all servers.
+    host, password, tls: how to connect to the servers; they must match `options`.
     """
 
     def __init__(
@@ -53,14 +55,14 @@ class LocalCluster:
         backups: str = "",
         closed: Collection[str] = (),
     ) -> None:
-        """backups: where each server has a folder for its own, named as its directory; closed: the
-        doors that none of them has.
+        """backups: the directory in which each server gets a backup folder, named like its own.
+        closed: the listeners that are turned off on all servers.
         """
         ports = range(port, port + groups * nodes * PORTS_APART, PORTS_APART)
         self.addresses: list[str] = [f"{host}:{each}" for each in ports]
         self._host = host
         self.first: Target = Target(host, port, password=password, tls=tls)
-        """The first server, as it is connected to."""
+        """How to connect to the first server."""
         self._directory = directory
         self._port = port
         self._groups = groups
@@ -72,7 +74,7 @@ class LocalCluster:
 
     @contextmanager
     def run(self) -> Iterator[None]:
-        """Have them run, and end them behind it. Each writes to a log file beside its directory."""
+        """Start the servers, and stop them on exit. Each logs to a file next to its directory."""
         self._directory.mkdir(parents=True, exist_ok=True)
         signal.signal(signal.SIGTERM, _interrupt)
         try:
@@ -80,7 +82,7 @@ class LocalCluster:
                 self._start(number)
             yield
         finally:
-            signal.signal(signal.SIGINT, signal.SIG_IGN)  # they are told, too; wait for them
+            signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches them too; wait for them
             for process in self._processes:
                 process.send_signal(signal.SIGTERM)
             for process in self._processes:
@@ -88,11 +90,11 @@ class LocalCluster:
 
     @property
     def pids(self) -> list[int]:
-        """Of the servers."""
+        """The servers' process ids."""
         return [process.pid for process in self._processes]
 
     def add_group(self) -> None:
-        """Have one more group, which has no slots yet."""
+        """Start one more shard, which has no slots yet."""
         port = self._port + len(self.addresses) * PORTS_APART
         for number in range(len(self.addresses), len(self.addresses) + self._nodes):
             self._start(number)
@@ -101,29 +103,29 @@ class LocalCluster:
         self._groups += 1
 
     def wait(self) -> None:
-        """Until all of them have ended, or somebody interrupts."""
+        """Block until all servers have exited, or until Ctrl-C or SIGTERM."""
         with suppress(KeyboardInterrupt):
             for process in self._processes:
                 process.wait()
 
     def wait_for_one(self) -> str:
-        """Until one of them ends, and which; "" if somebody interrupts."""
+        """Block until a server exits, and return a message naming it; "" on Ctrl-C or SIGTERM."""
         with suppress(KeyboardInterrupt):
             while not self._ended():
                 found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
                 if found is not None and found.si_pid not in self.pids:
-                    os.waitpid(found.si_pid, 0)  # somebody else's, who was left to this process
+                    os.waitpid(found.si_pid, 0)  # reap an orphan that this process inherited
         return self._ended()
 
     def _ended(self) -> str:
-        """Which one has ended; "": none."""
+        """A message that names a server that has exited; "" if all are running."""
         for number, process in enumerate(self._processes, 1):
             if process.poll() is not None:
                 return f"server {number} ended: see {self._directory}/node{number}.log"
         return ""
 
     def why_not(self) -> str:
-        """Why the directory cannot be theirs; "" if it can."""
+        """Why this cluster can't use the directory; "" if it can."""
         if (self._directory / VERSION).exists():
             return f"{self._directory} holds the store of one server"
         if (self._directory / f"node{len(self.addresses) + 1}").exists():
@@ -131,7 +133,7 @@ class LocalCluster:
         return ""
 
     def await_ready(self) -> str:
-        """Wait until all belong together and each group has its share; "", or why not."""
+        """Wait until all nodes have joined, and spread the slots. Return "", or what failed."""
         env = posix_env()
         until_ns = env.monotonic_ns() + int(_READY_S * 1e9)
         is_spread = False
@@ -143,14 +145,14 @@ class LocalCluster:
                 found = ask_status(self.first)
                 if self._is_whole(found):
                     if is_spread:
-                        return self._ended()  # else others answer there, from an earlier start
+                        return self._ended()  # the replies may be from an earlier run's servers
                     spread(self.first, found, {})
                     is_spread = True
             env.wait(_LOOK_S)
         return f"the servers did not find each other in time: see their logs in {self._directory}"
 
     def _start(self, number: int) -> None:
-        """Start a server: the first of a group founds it, and the others join."""
+        """Start a server. The first node of a shard creates it, and the others join."""
         group, member = divmod(number, self._nodes)
         port = self._port + number * PORTS_APART
         founder = group * self._nodes * PORTS_APART if member else 0
@@ -177,7 +179,7 @@ class LocalCluster:
             self._processes.append(started)
 
     def _is_whole(self, found: dict[str, Any]) -> bool:
-        """Whether each group is there with all its members, and as many of them vote as can."""
+        """Whether every shard has a leader, all its nodes connected, and all its voters."""
         voting = self._nodes - (self._nodes + 1) % 2
         is_changing = any("being changed" in each for each in found["problems"])
         return len(found["groups"]) == self._groups and not is_changing and all(
@@ -190,7 +192,7 @@ class LocalCluster:
 
 
 def _end_with_parent() -> None:
-    """In a server's process: have the system end it if this one is gone, however that ended."""
+    """Run in the child: ask the kernel for SIGTERM when the parent exits, however it exits."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 

@@ -1,6 +1,6 @@
-"""promote, follow: which server takes the writes.
+"""The commands promote and follow: manual failover between a primary and its replicas.
 
-Owns their arguments and reports; the change of role is the server's (REPLICAOF).
+Owns their arguments and output. Not here: the change of role, which the server does (REPLICAOF).
 
 Threading: the main thread.
 """
@@ -19,13 +19,13 @@ from marram.errors import Error
 def promote(place: Place, as_json: bool) -> None:
     """Make a replica the primary.
 
-    It takes writes from then on, in a new epoch: the primary it followed is refused by every
-    server that knows of that, and has to be told to follow the new one (marram follow). On a
-    primary this changes nothing.
+    The replica starts a new epoch and accepts writes. Every server that knows the new epoch refuses
+    the old primary; point that at the new one with `marram follow`. On a primary this command
+    changes nothing.
 
-    What the old primary acknowledged and this replica does not have is lost to readers; the old
-    one sets it aside in a file when it follows. So promote the replica with the newest
-    history_mark (INFO replication), by epoch and then sequence; docs/replication.md says more.
+    Writes that the old primary acknowledged and this replica lacks are lost to readers; the old
+    primary saves them to a diverged-*.log file when it follows. So promote the replica with the
+    newest history_mark (INFO replication), by epoch and then sequence. See docs/replication.md.
     """
     with place.connect() as server:
         position = server.promote()
@@ -42,8 +42,9 @@ def promote(place: Place, as_json: bool) -> None:
 def follow(place: Place, as_json: bool, upstream: str) -> None:
     """Make a server a replica of the one whose frame port is HOST:FRAMEPORT.
 
-    It takes no writes from then on, also after a restart. A store with data of its own follows
-    only a store that it shares its beginning with; what the two do not share is set aside.
+    The server refuses writes from then on, also after a restart. If it has data, it can only follow
+    a server whose history starts like its own. Writes that only it has are rolled back and saved to
+    a diverged-*.log file.
     """
     from marram.server.cluster.address import split_address
 

@@ -1,7 +1,9 @@
-"""Which groups have which share of the keys, and having them take it.
+"""Queries a cluster's status, and rebalances its slots over the shards.
 
-Owns how groups are asked and told; the plan is sharding/placement.py's, the moves are the servers'.
-The user, the password and the TLS for one server are those for all of them.
+The user, password and TLS settings that were given for one server are used for all of them.
+
+Not here: planning the moves (cluster/sharding/placement.py), and migrating the slots, which the
+servers do.
 
 Threading: the main thread.
 """
@@ -26,12 +28,12 @@ from marram.foundation.protocol.replies import ErrorReply, Verbatim
 from marram.foundation.protocol.resp_client import encode_command
 from marram.server.cluster.address import read_addresses
 
-_PATIENCE_S: Final = 10.0  # with a server that is silent, and with what keeps slots from arriving
+_PATIENCE_S: Final = 10.0  # how long to wait for a reply, and for a stalled migration to resume
 _LOOK_S: Final = 0.1
 
 
 def ask(target: Target, *words: bytes) -> bytes:
-    """One command to one server. Raises InvalidArgument: what it says; ConnectionLost."""
+    """Send one command to one server. Raises InvalidArgument for an error reply; ConnectionLost."""
     connection = Connection(target, _PATIENCE_S, leads=False)
     try:
         (reply,) = connection.exchange(encode_command(words), 1)
@@ -45,16 +47,17 @@ def ask(target: Target, *words: bytes) -> bytes:
 
 
 def beside(server: Target, *addresses: str) -> Target:
-    """Others, each at its HOST:PORT, for the same user and with the same TLS as `server`."""
+    """A Target for other nodes, given as HOST:PORT, with the login and TLS of `server`."""
     first, *others = [(at.host, at.port) for at in map(parse_address, addresses)]
     return replace(server, host=first[0], port=first[1], others=tuple(others))
 
 
 def ask_status(server: Target) -> dict[str, Any]:
-    """All groups, each as its leader tells it, who knows most; without one, as others know it.
+    """Return CLUSTER STATUS, with each shard's entry taken from its leader, which knows most.
 
-    Where `server` names several, the first one that is there is asked. Raises InvalidArgument: it
-    is in no group; ConnectionLost.
+    A shard without a reachable leader keeps the entry that `server` gave. If `server` names several
+    hosts, the first reachable one is asked. Raises InvalidArgument if it is not in a cluster;
+    ConnectionLost.
     """
     found: dict[str, Any] = json.loads(_ask_any(server, b"CLUSTER", b"STATUS"))
     groups = []
@@ -80,7 +83,7 @@ def ask_status(server: Target) -> dict[str, Any]:
 
 
 def _ask_any(server: Target, *words: bytes) -> bytes:
-    """ask() the first one that is there. Raises ConnectionLost: nobody is."""
+    """ask() the first reachable host of `server`. Raises ConnectionLost if there is none."""
     *others, last = [replace(server, host=host, port=port) for host, port in server.hosts]
     for each in others:
         with suppress(ConnectionLost):
@@ -89,22 +92,23 @@ def _ask_any(server: Target, *words: bytes) -> bytes:
 
 
 def leaders(group: dict[str, Any]) -> list[str]:
-    """Where the leader of a group answers clients; [] where nobody leads."""
+    """The RESP address of a shard's leader, as a list; [] if it has no leader."""
     members = [member for member in group["members"] if member["role"] == "leader"]
     return [read_addresses(member["address"])["resp"] for member in members]
 
 
 def moves_of(found: dict[str, Any], weights: Mapping[str, float]) -> list[Move]:
-    """What has to move for each group to have its share. weights: by the start of a group's id.
+    """Plan the moves that give each shard its share. weights: by a prefix of the shard's id.
 
-    Raises InvalidArgument: no group's id begins so, or nobody is left to take the keys.
+    Raises InvalidArgument if a prefix does not match exactly one shard, or if a weight is
+    negative or all are 0.
     """
     ids = [group["id"] for group in found["groups"]]
     weighted = dict.fromkeys(map(bytes.fromhex, ids), 1.0)
     for start, weight in weights.items():
         named = [group for group in ids if group.startswith(start)]
         if len(named) != 1:
-            raise InvalidArgument(f"{len(named)} groups have an id that begins with {start!r}")
+            raise InvalidArgument(f"{len(named)} shards have an id that begins with {start!r}")
         weighted[bytes.fromhex(named[0])] = weight
     present = [b""] * SLOTS
     for group in found["groups"]:
@@ -119,16 +123,16 @@ def spread(
     weights: Mapping[str, float],
     tell: Callback | None = None,
 ) -> None:
-    """Have each group take what it lacks of its share, and wait until all has arrived.
+    """Ask each shard to take the slots that it lacks, and wait until they have all migrated.
 
-    found: as ask_status(server) gives it. Raises InvalidArgument, ConnectionLost; Error: something
-    keeps slots from arriving.
+    found: the result of ask_status(server).
+    Raises InvalidArgument, ConnectionLost; Error if a migration stalls.
     """
     moves = moves_of(found, weights)
     addresses = {group["id"]: leaders(group) for group in found["groups"]}
     for target, count in Counter(move.target for move in moves).items():
         if not addresses[target.hex()]:
-            raise InvalidArgument(f"group {target.hex()[:8]} has no leader to take {count} slots")
+            raise InvalidArgument(f"shard {target.hex()[:8]} has no leader to take {count} slots")
     for target in {move.target for move in moves}:
         wanted = Slots.read(",".join(str(move.slot) for move in moves if move.target == target))
         at = beside(server, addresses[target.hex()][0])

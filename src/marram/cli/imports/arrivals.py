@@ -1,9 +1,8 @@
-"""Keys that come from a Redis: written, kept, gone or left behind, and what is said of them.
+"""Writes the keys of an import, counts what happened to each, and prints the report.
 
-Owns the counts and the report; not where the keys come from (redis_import.py, rdb_import.py).
+Every key is counted once, in one field of Tally. Skipped keys are always reported.
 
-A1  every key is counted once: copied, kept, gone, of another type, or not fit. None of the latter
-    two is left behind without a word.
+Not here: reading the keys (redis.py, rdb.py).
 
 Threading: the main thread.
 """
@@ -24,7 +23,13 @@ from marram.storage.interchange.dump import Row
 
 @dataclass(slots=True)
 class Tally:
-    """What became of the keys (A1)."""
+    """What happened to the keys of an import.
+
+    kept: the key existed already, and --keep-existing was given.
+    gone: it had expired or was deleted before it was read.
+    others: skipped because its type is unsupported, or changed during the import.
+    unfit: skipped because the store can't hold it, for example because it is too long.
+    """
 
     copied: int = 0
     copied_bytes: int = 0
@@ -35,16 +40,16 @@ class Tally:
 
 
 class Arrivals:
-    """Where they go."""
+    """Checks keys against the sink's limits, writes them, and keeps the tally."""
 
     def __init__(self, sink: Sink, tally: Tally, *, replaces: bool) -> None:
-        """replaces: also keys that are there."""
+        """replaces: overwrite existing keys."""
         self.sink = sink
         self.tally = tally
         self._replaces = replaces
 
     def write(self, rows: list[Row]) -> None:
-        """Write some, of one keyspace."""
+        """Write a batch of rows of one keyspace."""
         tally, written = self.tally, rows
         if self._replaces:
             self.sink.apply(rows)
@@ -55,7 +60,7 @@ class Arrivals:
         tally.copied_bytes += sum(len(row[1]) + len(row[2]) for row in written)
 
     def takes_key(self, database: int, key: bytes) -> bool:
-        """Whether a key fits; else it is counted."""
+        """Return whether the sink accepts this key; if not, count it as skipped."""
         if key and len(key) <= self.sink.max_key_bytes:
             return True
         longest = size_text(self.sink.max_key_bytes)
@@ -63,13 +68,13 @@ class Arrivals:
         return False
 
     def takes_value(self, database: int, key: bytes, size_bytes: int, most: int) -> bool:
-        """Whether a value has at most so many bytes; else it is counted."""
+        """Return whether a value has at most `most` bytes; if not, count its key as skipped."""
         if size_bytes > most:
             self.leave(database, key, f"value longer than {size_text(most)}")
         return size_bytes <= most
 
     def leave(self, database: int, key: bytes, reason: str) -> None:
-        """Count a key that does not fit."""
+        """Count a key that the store can't hold."""
         self.tally.unfit.setdefault(reason, Left()).add(database, key)
 
 
@@ -77,34 +82,37 @@ class Arrivals:
 
 
 def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) -> None:
-    """Print what happened. Raises click.ClickException: keys were left behind."""
+    """Print the report. Raises click.ClickException if keys were skipped.
+
+    skips: keys of unsupported types are no error (--skip-other-types).
+    """
     left = [] if skips else [*tally.others.items()]
     ok = not left and not tally.unfit
     if as_json:
         print_json({"ok": ok, **_figures(tally), **outcome})
     else:
-        others = f"; left: {lefts_text([*tally.others.items()])}" if ok and tally.others else ""
+        others = f"; skipped: {lefts_text([*tally.others.items()])}" if ok and tally.others else ""
         click.echo(f"OK ({_counts(tally)}{others})" if ok else _counts(tally))
         if outcome.get("libraries"):
             click.echo(
-                f"Libraries of functions ({outcome['libraries']}) were left: FUNCTION DUMP there "
-                "and FUNCTION RESTORE here copy them."
+                f"Function libraries ({outcome['libraries']}) were skipped: copy them with "
+                "FUNCTION DUMP on the Redis and FUNCTION RESTORE here."
             )
         if outcome["cluster"]:
             click.echo("This was one node of a cluster; import from each of its primaries.")
     if ok:
         return
     reasons = lefts_text([*left, *tally.unfit.items()])
-    hint = "; --skip-other-types leaves them and succeeds" if left and not tally.unfit else ""
+    hint = "; --skip-other-types skips them without an error" if left and not tally.unfit else ""
     count = sum(each.count for _, each in [*left, *tally.unfit.items()])
     raise click.ClickException(
-        f"{number_of(count, 'key')} cannot be kept here and {'was' if count == 1 else 'were'} "
-        f"left: {reasons}{hint}"
+        f"{number_of(count, 'key')} cannot be stored and {'was' if count == 1 else 'were'} "
+        f"skipped: {reasons}{hint}"
     )
 
 
 def fail(error: Exception, tally: Tally, outcome: dict[str, Any], as_json: bool) -> NoReturn:
-    """Raises click.ClickException: what went wrong, and how far it came."""
+    """Raise click.ClickException with the error and how many keys were copied before it."""
     from marram.cli.app import describe
 
     message = f"{describe(error)}; {so_far(tally)}"
@@ -114,10 +122,10 @@ def fail(error: Exception, tally: Tally, outcome: dict[str, Any], as_json: bool)
 
 
 def so_far(tally: Tally) -> str:
-    """What an error adds."""
+    """How far the import got, as the end of an error message."""
     if not tally.copied:
         return "nothing was copied"
-    return f"{number_of(tally.copied, 'key')} copied before stay; run it again for the others"
+    return f"{number_of(tally.copied, 'key')} copied so far; run it again for the others"
 
 
 def _counts(tally: Tally) -> str:
@@ -125,7 +133,7 @@ def _counts(tally: Tally) -> str:
     if tally.kept:
         parts.append(f"{tally.kept} kept as they were")
     if tally.gone:
-        parts.append(f"{tally.gone} gone meanwhile")
+        parts.append(f"{tally.gone} expired or deleted meanwhile")
     return ", ".join(parts)
 
 

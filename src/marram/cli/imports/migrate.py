@@ -1,12 +1,12 @@
-"""migrate: what diskcache, sqlitedict, shelve or dbm have kept, as a store.
+"""The command migrate: copy a diskcache, sqlitedict, shelve or dbm store into marram.
 
-Owns what becomes of keys and values, and the report; how those packages keep them is
-old_stores.py's, how rows are written sink.py's.
+Converts keys and values to bytes, and reports every key as copied, expired, or skipped with a
+reason. Nothing is unpickled without --allow-pickle. With it, only plain data is accepted, and is
+re-encoded with the codec that --value names.
 
-G1  every key is counted: copied, expired, or left, with the reason.
-G2  nothing is unpickled unless the user says so, and then it is plain data that is written anew, by
-    the codec that the user names.
-G3  what was written stays, whatever happens later; running it again is harmless.
+Keys that were written stay written if the command fails later, and it is safe to run it again.
+
+Not here: reading those packages' files (old_stores.py), and writing rows (cli/sink.py).
 
 Threading: the main thread.
 """
@@ -39,16 +39,16 @@ from marram.cli.sink import Batches, ServerSink, Sink, StoreSink
 from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 
-_TOLD_KEYS = 1000  # between two looks at the progress bar
+_TOLD_KEYS = 1000  # keys between two updates of the progress bar
 
 
 class _LeftBehind(Exception):
-    """Why a key cannot be copied."""
+    """A key can't be copied; the message is the reason."""
 
 
 @dataclass(slots=True)
 class _Tally:
-    """What became of the keys (G1). left: by reason."""
+    """What happened to the keys. left: the skipped keys, by reason."""
 
     copied: int = 0
     copied_bytes: int = 0
@@ -58,7 +58,7 @@ class _Tally:
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """What keys and values become. values: None for bytes as they are, text and numbers."""
+    """How keys and values are converted. values: the codec; None to use _plain()."""
 
     keyspace: int
     prefix: bytes
@@ -69,15 +69,15 @@ class _Plan:
 @click.command()
 @click.argument("source", type=click.Path(exists=False))
 @place_options
-@click.option("--table", metavar="NAME", help="Which one, of an sqlitedict with several.")
-@click.option("--prefix", default="", help="What the keys are to begin with, as in 'users/'.")
+@click.option("--table", metavar="NAME", help="The table to copy, if an sqlitedict has several.")
+@click.option("--prefix", default="", help="A prefix to add to every key, such as 'users/'.")
 @click.option(
     "--value", "codec", type=click.Choice(sorted(CODECS)), metavar="|".join(sorted(CODECS)),
-    help="How values are written, for db.typed(str, ...) [bytes as they are, text, numbers].",
+    help="The codec for values, as in db.typed(str, ...) [bytes unchanged, text, numbers].",
 )  # fmt: skip
 @click.option(
     "--allow-pickle", is_flag=True,
-    help="Read pickles, if they are plain data; needs --value. No code of theirs is run.",
+    help="Read pickles that contain only plain data; needs --value. No pickled code is run.",
 )  # fmt: skip
 @click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
 @engine_option
@@ -93,11 +93,11 @@ def migrate(
     engine: str | None,
     as_json: bool,
 ) -> None:
-    """Copy what diskcache, sqlitedict, shelve or dbm have kept at SOURCE.
+    """Copy the diskcache, sqlitedict, shelve or dbm store at SOURCE.
 
-    Keys, values and times to live. The packages need not be installed, and SOURCE is not changed.
-    Keys that are there already are replaced. Pickled values are counted, named and left, and the
-    command then fails, unless --allow-pickle reads them.
+    Copies keys, values and times to live. The packages need not be installed, and SOURCE is not
+    changed. Existing keys are overwritten. Without --allow-pickle, pickled values are skipped and
+    reported, and the command fails.
     """
     if allow_pickle and codec is None:
         raise click.UsageError("--allow-pickle needs --value: how are the values to be written?")
@@ -120,7 +120,7 @@ def migrate(
             _copy(read(source, table), sink, plan, tally, told)
         except (Error, OSError) as error:
             done = number_of(tally.copied, "key")
-            raise click.ClickException(f"{error}; {done} copied before stay") from error  # G3
+            raise click.ClickException(f"{error}; {done} copied so far") from error
     _report(kind, tally, as_json)
 
 
@@ -149,7 +149,7 @@ def _copy(
 
 
 def _report(kind: str, tally: _Tally, as_json: bool) -> None:
-    """Print what happened. Raises click.ClickException: keys were left behind."""
+    """Print the report. Raises click.ClickException if keys were skipped."""
     left = tally.left
     if as_json:
         figures = {reason: each.figures() for reason, each in left.items()}
@@ -170,11 +170,11 @@ def _report(kind: str, tally: _Tally, as_json: bool) -> None:
         click.echo(text if left else f"OK ({text})")
     if left:
         count = sum(each.count for each in left.values())
-        raise click.ClickException(f"{number_of(count, 'key')} left: {lefts_text(left.items())}")
+        raise click.ClickException(f"{number_of(count, 'key')} skipped: {lefts_text(left.items())}")
 
 
 def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
-    """Key and value as they are to be kept. Raises _LeftBehind."""
+    """Convert an item's key and value to bytes. Raises _LeftBehind."""
     if isinstance(item.key, Pickled):
         raise _LeftBehind("with a pickled key")
     try:
@@ -183,7 +183,7 @@ def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
         raise _LeftBehind("with a key that is no text") from error
     if isinstance(value, Pickled):
         if not plan.allow_pickle:
-            raise _LeftBehind("pickled, see --allow-pickle")  # G2
+            raise _LeftBehind("pickled, see --allow-pickle")
         try:
             value = value.value()
         except ValueError as error:

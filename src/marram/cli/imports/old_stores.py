@@ -1,15 +1,15 @@
-"""What other Python stores have on disk: diskcache's, sqlitedict's, shelve's and dbm's.
+"""Readers for the files of other Python stores: diskcache, sqlitedict, shelve and dbm.
 
-Owns finding out whose a path is, and reading it without that package. Nothing is written, and no
-code runs that came with the data.
+Detects which kind of store a path is, and reads it without the package that wrote it. Nothing is
+written, and no code from the data is ever run.
 
     diskcache     a directory with cache.db, or one with such directories (FanoutCache); JSONDisk's
                   keys and values are JSON, compressed by zlib
     sqlitedict    an SQLite file whose tables have the columns key and value
-    dbm, shelve   what dbm.whichdb() knows; shelve's values are pickles
+    dbm, shelve   any file that dbm.whichdb() recognizes; shelve's values are pickles
 
-O1  a pickle is a Pickled until somebody asks for its value; then it may be plain data alone: what
-    would need a class or a function is refused.
+A pickle is returned as a Pickled, and is loaded only when the caller asks for its value. Even then
+only plain data is accepted: a pickle that refers to a class or a function is refused.
 
 Threading: the main thread.
 """
@@ -25,12 +25,12 @@ import zlib
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from pickle import Unpickler, UnpicklingError  # the one place; see Pickled
+from pickle import Unpickler, UnpicklingError  # marram's only use of pickle; see Pickled
 from typing import Any, Final, NamedTuple, NoReturn
 
 from marram.errors import InvalidArgument
 
-_BINARY, _TEXT, _PICKLE = 2, 3, 4  # how diskcache has a value: else it is in the row as it is
+_BINARY, _TEXT, _PICKLE = 2, 3, 4  # diskcache's storage modes; in any other, the row has the value
 _SQLITE: Final = b"SQLite format 3\0"
 
 
@@ -40,15 +40,15 @@ class Pickled(NamedTuple):
     data: bytes
 
     def value(self) -> Any:
-        """The plain data in it (O1). Raises ValueError."""
+        """Unpickle the data. Raises ValueError if it is malformed or not plain data."""
         try:
             return _Plain(io.BytesIO(self.data)).load()
-        except Exception as error:  # bytes that are no pickle make it raise anything
+        except Exception as error:  # a malformed pickle can raise any exception
             raise ValueError(str(error)) from error
 
 
 class Item(NamedTuple):
-    """A key and its value, as that store's users know them. until_s: since 1970, or None."""
+    """A key and its value as Python objects. until_s: expiry in seconds since 1970, or None."""
 
     key: Any
     value: Any
@@ -56,7 +56,7 @@ class Item(NamedTuple):
 
 
 class _Plain(Unpickler):
-    """Numbers, text, bytes, lists, tuples, dicts and sets: none of them needs a name looked up."""
+    """Loads only numbers, text, bytes, lists, tuples, dicts and sets, which need no import."""
 
     def find_class(self, module: str, name: str) -> NoReturn:
         """Raises UnpicklingError."""
@@ -64,7 +64,7 @@ class _Plain(Unpickler):
 
 
 def kind_of(path: str) -> str:
-    """Whose store it is: "diskcache", "sqlitedict" or "dbm". Raises InvalidArgument."""
+    """Detect the kind of store: "diskcache", "sqlitedict" or "dbm". Raises InvalidArgument."""
     if _caches(path):
         return "diskcache"
     if os.path.isfile(path):
@@ -77,7 +77,7 @@ def kind_of(path: str) -> str:
 
 
 def read(path: str, table: str | None = None) -> Iterator[Item]:
-    """All that a store holds, or one table of sqlitedict's. Raises InvalidArgument, OSError."""
+    """Yield all items of a store, or of one sqlitedict table. Raises InvalidArgument, OSError."""
     kind = kind_of(path)
     try:
         if kind == "diskcache":
@@ -92,7 +92,7 @@ def read(path: str, table: str | None = None) -> Iterator[Item]:
 
 
 def _caches(path: str) -> list[Path]:
-    """The directories of a diskcache: one, or a shard each."""
+    """The directories of a diskcache: just one, or one per shard of a FanoutCache."""
     whole = Path(path)
     return [whole] if (whole / "cache.db").is_file() else [
         each.parent for each in sorted(whole.glob("[0-9][0-9][0-9]/cache.db"))
@@ -105,7 +105,7 @@ def _database(path: str | Path) -> sqlite3.Connection:
 
 def _diskcache(cache: Path) -> Iterator[Item]:
     with closing(_database(cache / "cache.db")) as database:
-        # Only JSONDisk packs keys; caches do not say which Disk they have.
+        # A cache does not record its Disk class, but only JSONDisk compresses keys.
         packed = database.execute("SELECT key FROM Cache WHERE typeof(key) = 'blob' LIMIT 1")
         is_json = any(_unpacked(key) is not key for (key,) in packed)
         rows = database.execute(
@@ -118,7 +118,7 @@ def _diskcache(cache: Path) -> Iterator[Item]:
                 if not file.is_relative_to(cache.resolve()):
                     raise InvalidArgument(f"{cache} names a file outside of it: {filename}")
                 if not file.is_file():
-                    continue  # it was removed meanwhile, and its row is old
+                    continue  # the entry was deleted after its row was read
                 value = file.read_bytes()
             if is_json:
                 yield Item(_unpacked(key), _unpacked(value), until_s)
@@ -131,9 +131,7 @@ def _diskcache(cache: Path) -> Iterator[Item]:
 
 
 def _unpacked(data: Any) -> Any:
-    """What JSONDisk has packed. The keys of its queues and the files that it was given are as they
-    were.
-    """
+    """Decode JSONDisk's compressed JSON. Other data, such as queue keys and files, is unchanged."""
     try:
         return json.loads(zlib.decompress(data))
     except (TypeError, ValueError, zlib.error):
@@ -167,8 +165,10 @@ def _dbm(path: str) -> Iterator[Item]:
 
 
 def _guessed(value: Any) -> Any:
-    """A value of a store that does not say whether it is a pickle: all pickles since 2003 begin
-    and end so."""
+    """Wrap a value in Pickled if it looks like a pickle; these stores don't record that.
+
+    All pickles of protocol 2 (2003) and later have these first and last bytes.
+    """
     if isinstance(value, bytes) and value[:1] == b"\x80" and value[1:2] <= b"\x05":
         return Pickled(value) if value[-1:] == b"." else value
     return value

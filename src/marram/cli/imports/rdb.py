@@ -1,10 +1,9 @@
-"""import: an RDB file, copied.
+"""Import from an RDB file: selects its keys, and writes them in batches.
 
-Owns which of its keys are copied, and when they are written; the file's bytes are
-storage/interchange/rdb_file.py's, the report is arrivals.py's.
+A key keeps its deadline to the millisecond; an expired key is not copied. At most one batch, or one
+value larger than a batch, is in memory at a time.
 
-F1  a key keeps its deadline to the millisecond; one whose deadline has passed is gone.
-F2  memory holds a batch of keys and values, or one larger value.
+Not here: the file format (storage/interchange/rdb_file.py), and the report (importer.py).
 
 Threading: the main thread.
 """
@@ -26,7 +25,12 @@ _BATCH_BYTES: Final = 16 << 20
 
 
 class Chosen(NamedTuple):
-    """database: the only one, or None; keyspace: where it goes, or None; pattern: of keys."""
+    """Which keys to copy, and to where.
+
+    database: copy only this one; None for all.
+    keyspace: the destination; None for the keyspace with the database's number.
+    pattern: a glob that keys must match, or None.
+    """
 
     database: int | None
     keyspace: int | None
@@ -34,9 +38,9 @@ class Chosen(NamedTuple):
 
 
 def copy_file(stream: BinaryIO, arrivals: Arrivals, chosen: Chosen, told: Callback | None) -> int:
-    """Copy a file's keys; gives how many libraries of functions it has, which are left.
+    """Copy a file's keys; return the number of its function libraries, which are skipped.
 
-    Raises InvalidArgument: it is damaged, or none; what was written before stays.
+    Raises InvalidArgument if the file is damaged or not an RDB file. Keys written until then stay.
     """
     tally, sink = arrivals.tally, arrivals.sink
     glob = None if chosen.pattern is None else Glob(chosen.pattern)

@@ -1,15 +1,17 @@
-"""import: a live Redis, copied; or an RDB file.
+"""The command import, and the copy from a running Redis.
 
-Owns the command, and which keys of a live Redis are copied, in which pieces; not what is said to
-the Redis (redis_source.py), not files (rdb_import.py), not the report (arrivals.py).
+The copy walks each database with SCAN, reads the keys of each page, and writes them.
 
-I1  a copied key has the value and the deadline it had at one moment. Different keys may be of
-    different moments: a Redis gives no snapshot. What SCAN promises holds: a key that is there
-    all the while is copied, one that comes or goes meanwhile may be or not.
-I2  a deadline may come out earlier by one round trip, never later.
-I3  every key that SCAN names is counted (arrivals.py A1); one that it gives twice, twice.
-I4  memory holds one piece of at most _PIECE_BYTES of values, or one larger value.
-I5  what was written stays, whatever happens later; running it again is harmless.
+* A key's value and deadline are read atomically. Redis offers no snapshot, so different keys may be
+  from different points in time. SCAN's guarantee applies: a key that exists throughout is copied,
+  and one that is created or deleted meanwhile may or may not be.
+* A deadline may become earlier by one round trip, but never later.
+* Every key that SCAN returns is counted; one that it returns twice is counted twice.
+* Memory holds at most _PIECE_BYTES of values, or one larger value.
+* Keys that were written stay written if the import fails later, and it is safe to run it again.
+
+Not here: the commands sent to Redis (redis_source.py), RDB files (rdb.py), the report
+(importer.py).
 
 Threading: the main thread.
 """
@@ -46,8 +48,8 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.storage.interchange.dump import Row
 
 _PIECE_BYTES = 16 << 20
-_SMALL_BYTES = 1 << 10  # a value this small comes with the first reading, however large the batch
-_COLLECTIONS = 50  # keys with elements that are read at once
+_SMALL_BYTES = 1 << 10  # a value this small is always read in the first pass, even in a large batch
+_COLLECTIONS = 50  # collections that are read in one round trip
 _ALL = "all"
 
 
@@ -59,7 +61,7 @@ class _Plan:
     pattern: bytes | None
     batch: int
     replaces: bool
-    total: int  # keys, as far as known
+    total: int  # the expected number of keys; 0 if unknown
 
 
 def _tls_options(function: Any) -> Any:
@@ -67,11 +69,11 @@ def _tls_options(function: Any) -> Any:
     for name, variable, text in (
         ("--key", "key", "rediss://: the client certificate's private key (PEM)."),
         ("--cert", "cert", "rediss://: a client certificate (PEM)."),
-        ("--cacert", "ca", "rediss://: whom to trust (PEM) [the system's authorities]."),
+        ("--cacert", "ca", "rediss://: CA certificates to trust (PEM) [the system's]."),
     ):
         function = click.option(name, variable, type=file, metavar="FILE", help=text)(function)
     return click.option(
-        "--insecure", is_flag=True, help="rediss://: trust whoever answers, whatever its name."
+        "--insecure", is_flag=True, help="rediss://: don't verify the server's certificate."
     )(function)
 
 
@@ -81,17 +83,17 @@ def _tls_options(function: Any) -> Any:
 @click.option("--db", "database", metavar="N|all", help="Which database [the URL's, or all].")
 @click.option(
     "-n", "--keyspace", "chosen", type=click.IntRange(0, KEYSPACES - 1),
-    help="Where one database goes [the keyspace of its number].",
+    help="The keyspace to copy a single database into [the one with its number].",
 )  # fmt: skip
-@click.option("--match", "pattern", metavar="PATTERN", help="Only keys like this, as in 'user:*'.")
+@click.option("--match", "pattern", metavar="PATTERN", help="Only matching keys, as in 'user:*'.")
 @click.option(
     "--replace/--keep-existing", "replaces", default=True,
-    help="What to do with keys that are there already [replace].",
+    help="What to do with keys that exist already [replace].",
 )  # fmt: skip
-@click.option("--skip-other-types", is_flag=True, help="Succeed though types of modules stay.")
+@click.option("--skip-other-types", is_flag=True, help="Skip module types without failing.")
 @click.option(
     "--batch", type=click.IntRange(1, 10_000), default=1000, metavar="N",
-    help="Keys a round trip; more where the Redis is far away [1000].",
+    help="Keys per round trip; raise it if the Redis is far away [1000].",
 )  # fmt: skip
 @click.option(
     "--ask-redis-password", is_flag=True,
@@ -119,12 +121,12 @@ def import_(
     """Copy a running Redis, or an RDB file: all keys, with their times to live.
 
     URL is redis://[[user]:password@]host[:port][/database], rediss://... (TLS), or
-    unix:///path/of/the/socket?db=N; or the path of a file that a Redis saved, - for standard input.
-    Values of modules' types are counted, named and left, and the command then fails, unless
-    --skip-other-types.
+    unix:///path/of/the/socket?db=N; or the path of an RDB file, or - for standard input. Keys of
+    module types are skipped and reported, and the command then fails unless --skip-other-types is
+    given.
 
-    Keys keep changing while they are copied; run it again when nobody writes to the Redis any
-    more. It may be run as often as one likes; with --keep-existing it goes on where it broke off.
+    Keys can change during the copy, so run it again after all writes to the Redis have stopped.
+    It is safe to repeat; with --keep-existing it resumes an interrupted import.
     """
     is_file = "://" not in url and (url == "-" or os.path.isfile(url))
     where = RedisUrl() if is_file else _source_url(url, ask_redis_password)
@@ -208,7 +210,7 @@ def _homeless(number: int) -> str:
 def _databases(
     source: RedisSource, info: dict[str, str] | None, number: int | None, keyspace: int | None
 ) -> list[tuple[int, int, int]]:
-    """(database, keyspace, keys) of each that is to be copied."""
+    """Return (database, keyspace, number of keys) for each database to copy."""
     if number is not None:
         size = source.select(number)
         return [(number, number if keyspace is None else keyspace, size or 0)]
@@ -257,7 +259,7 @@ class _Copy:
         self._seen = 0
 
     def run(self) -> None:
-        """Copy them. Raises Error: what was written before stays (I5)."""
+        """Copy all databases of the plan. Raises Error; keys written until then stay."""
         plan = self._plan
         for database, keyspace in plan.databases:
             self._source.select(database)
@@ -267,7 +269,7 @@ class _Copy:
                 self._page(database, keyspace, list(dict.fromkeys(keys)))
                 self._seen += len(keys)
                 if self._told is not None:
-                    # Without a total where a pattern hides how many there are.
+                    # With a pattern, the total is unknown.
                     total = max(self._seen, plan.total) if plan.total else 0
                     self._told(self._seen, total)
                 if cursor == b"0":
@@ -281,7 +283,7 @@ class _Copy:
         for at in range(0, len(others), _COLLECTIONS):
             self._collections(database, keyspace, others[at : at + _COLLECTIONS])
         if names and not self._plan.replaces:
-            missing = self._sink.missing(keyspace, names)  # what is there need not even be read
+            missing = self._sink.missing(keyspace, names)  # existing keys need not be read
             self._tally.kept += len(names) - len(missing)
             names = missing
         if not names:
@@ -292,7 +294,7 @@ class _Copy:
             self._piece(database, keyspace, group, None)
 
     def _collections(self, database: int, keyspace: int, keys: list[tuple[bytes, str]]) -> None:
-        """Copy some keys that hold elements."""
+        """Copy some collections, each given with its Redis type."""
         if not self._plan.replaces:
             missing = set(self._sink.missing(keyspace, [key for key, _ in keys]))
             self._tally.kept += len(keys) - len(missing)
@@ -325,12 +327,12 @@ class _Copy:
     def _piece(
         self, database: int, keyspace: int, keys: Sequence[bytes], limit: int | None
     ) -> list[tuple[bytes, int]]:
-        """Copy the values that have at most `limit` bytes; the larger ones and their sizes."""
+        """Copy the strings of at most `limit` bytes; return the larger ones' keys and sizes."""
         arrivals, tally = self._arrivals, self._tally
         longest = min(self._sink.max_value_bytes, MAX_VALUE_BYTES)
         rows: list[Row] = []
         larger: list[tuple[bytes, int]] = []
-        now_ms = self._sink.now_ms()  # before the reading, so that no deadline gets later (I2)
+        now_ms = self._sink.now_ms()  # taken before the read, so that no deadline becomes later
         for key, found in zip(keys, self._source.read(keys, limit), strict=True):
             if found is None:
                 tally.others.setdefault("changed meanwhile", Left()).add(database, key)
@@ -349,7 +351,7 @@ class _Copy:
 
 
 def _groups(large: list[tuple[bytes, int]]) -> Iterator[list[bytes]]:
-    """Keys whose values together have at most _PIECE_BYTES, or one that has more (I4)."""
+    """Split keys into lists of at most _PIECE_BYTES of values; a larger value is alone in one."""
     group: list[bytes] = []
     size_bytes = 0
     for key, value_bytes in large:

@@ -1,12 +1,14 @@
-"""A Redis to copy from: its URL, one connection, and the few commands that copying takes.
+"""The Redis that is imported from: its URL, one connection, and the commands that read it.
 
-Owns addresses, TLS, passwords, the exchange of bytes and the shape of answers; not what is copied
-to where (redis_import.py). Redis 2.8 and newer, what speaks like it, and marram: the protocol is
-RESP2, without HELLO.
+Owns TLS, the login, the socket, and checking the replies. It speaks RESP2 without HELLO, so it
+works with Redis 2.8 and newer, with compatible servers, and with marram.
 
-S1  requests go out while replies come in: two full buffers cannot lock both sides up.
-S2  a key's length, value and time to live are of one moment: each key is read in a transaction.
-S3  an answer of the wrong shape is an error, never a wrong value; no message repeats a password.
+* Replies are read while requests are still being sent, so two full socket buffers can't deadlock.
+* Each key is read in a transaction, so its length, value and time to live are consistent.
+* A reply of the wrong shape raises an error, and never becomes a wrong value.
+* No error message contains a password.
+
+Not here: which keys are copied, and to where (redis.py).
 
 Threading: one thread.
 """
@@ -31,10 +33,10 @@ from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 
 DEFAULT_PORT = 6379
 MAX_VALUE_BYTES = 512 << 20
-"""A longer value is refused by the parser: Redis itself has none, unless it was told to."""
+"""The parser refuses longer values. This is also Redis's default limit."""
 
 _CONNECT_TIMEOUT_S = 10.0
-_SILENCE_S = 60.0  # a Redis that runs a slow script or loads its data may well be mute for long
+_SILENCE_S = 60.0  # a Redis that runs a slow script or loads its data may not reply for long
 _PIECE_BYTES = 256 << 10
 _PLAIN, _TLS, _UNIX = ("redis", "valkey"), ("rediss", "valkeys"), ("unix",)
 _NUMBER = re.compile("[0-9]{1,9}")
@@ -65,7 +67,7 @@ class RedisUrl:
 
 
 def parse_redis_url(text: str) -> RedisUrl:
-    """What a URL says. Raises InvalidArgument, without repeating a password (S3).
+    """Parse a Redis URL. Raises InvalidArgument, whose message never contains the password.
 
     >>> parse_redis_url("rediss://:secret@db.example/3")
     RedisUrl(host='db.example', port=6379, path='', tls=True, database=3, user='')
@@ -107,9 +109,11 @@ def _malformed(text: str) -> str:
 
 
 class Read(NamedTuple):
-    """A string at one moment. value: its first bytes, all where they are size_bytes.
+    """A string key, read atomically.
 
-    left_ms: to live; -1 for ever, -2 there is no such key.
+    size_bytes: the length of the whole value.
+    left_ms: the time to live; -1 if the key never expires, -2 if it does not exist.
+    value: the value, or only its first bytes if it is longer than the read's limit.
     """
 
     size_bytes: int
@@ -134,7 +138,7 @@ class RedisSource:
             if url.password:
                 user = [url.user.encode()] if url.user else []
                 self._ask(b"AUTH", *user, url.password.encode())
-            # A courtesy to whoever reads CLIENT LIST there; old or guarded servers may decline.
+            # Name the connection for CLIENT LIST. Old or restricted servers may refuse that.
             self._exchange([(b"CLIENT", b"SETNAME", b"marram-import")])
         except BaseException:
             self.close()
@@ -186,7 +190,7 @@ class RedisSource:
         return types
 
     def read(self, keys: Sequence[bytes], limit_bytes: int | None) -> list[Read | None]:
-        """Each key's value, at most its first limit_bytes; None for one that is no string (S2)."""
+        """Read each key's value, up to limit_bytes. The result is None for a non-string key."""
         last = b"-1" if limit_bytes is None else b"%d" % (limit_bytes - 1)
         commands: list[Sequence[bytes]] = []
         for key in keys:
@@ -202,7 +206,7 @@ class RedisSource:
 
     def _read(self, replies: list[Reply]) -> Read | None:
         for reply in replies[:4]:
-            if isinstance(reply, ErrorReply):  # says more than EXEC, which only tells of it
+            if isinstance(reply, ErrorReply):  # more specific than EXEC's error
                 raise self._odd(b"a read", reply)
         found = replies[4]
         if not isinstance(found, list) or len(found) != 3:
@@ -217,11 +221,11 @@ class RedisSource:
     def read_collections(
         self, keys: Sequence[tuple[bytes, str]]
     ) -> list[tuple[int, int, bytes] | None]:
-        """(left_ms, type, value) of each key, given with its type; None: it is of another now."""
+        """Read (left_ms, type, value) for each (key, type); None if the key's type has changed."""
         if not self._reads:
             self._reads = {name: words for name, (_, words) in READS.items()}
             if self._exchange([(b"COMMAND", b"INFO", b"HPEXPIRETIME")]) == [[None]]:
-                self._reads["hash"] = OLD_READS["hash"]  # none has deadlines: half the work
+                self._reads["hash"] = OLD_READS["hash"]  # no field TTLs here; HGETALL costs half
         commands: list[Sequence[bytes]] = []
         for key, name in keys:
             read = command_of(self._reads[name], key)
@@ -230,7 +234,7 @@ class RedisSource:
         found: list[tuple[int, int, bytes] | None] = []
         for at, (_, name) in enumerate(keys):
             queued, answer = replies[4 * at + 2 : 4 * at + 4]
-            if isinstance(queued, ErrorReply):  # says more than EXEC, which only tells of it
+            if isinstance(queued, ErrorReply):  # more specific than EXEC's error
                 raise self._odd(self._reads[name].split()[0].encode(), queued)
             if not isinstance(answer, list) or len(answer) != 2 or not isinstance(answer[0], int):
                 raise self._odd(b"EXEC", answer)
@@ -242,7 +246,7 @@ class RedisSource:
             elif reply.code == "WRONGTYPE":
                 found.append(None)
             elif (name, reply.code) == ("stream", "ERR") and self._reads[name] != OLD_READS[name]:
-                self._reads[name] = OLD_READS[name]  # it knows no FULL
+                self._reads[name] = OLD_READS[name]  # this Redis has no XINFO STREAM FULL
                 return self.read_collections(keys)
             else:
                 raise self._odd(self._reads[name].split()[0].encode(), reply)
@@ -287,17 +291,17 @@ class RedisSource:
                 return sock
             trust = tls if url.tls else None
             return connected(url.host, url.port, trust, _CONNECT_TIMEOUT_S)
-        except (OSError, UnicodeError) as error:  # UnicodeError: a host's name that cannot be one
+        except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name
             hint = ""
             if isinstance(error, ssl.SSLCertVerificationError):
-                hint = " (--cacert names whom to trust)"
+                hint = " (--cacert names the CA certificates to trust)"
             elif url.tls and isinstance(error, ssl.SSLError | TimeoutError):
                 hint = "; if it speaks without TLS, write redis://"
             why = f"{reason(error)}{hint}"
             raise ConnectionLost(f"cannot connect to {url.address}: {why}") from error
 
     def _exchange(self, commands: Sequence[Sequence[bytes]]) -> list[Reply]:
-        """The replies to some commands, error replies among them (S1)."""
+        """Send commands as a pipeline and return their replies, including error replies."""
         unsent = memoryview(b"".join(map(encode_command, commands)))
         replies: list[Reply] = []
         try:
@@ -328,7 +332,7 @@ class RedisSource:
             return 0
 
     def _receive(self, replies: list[Reply]) -> bool:
-        """Read what is there; whether there was anything."""
+        """Append the replies that have arrived, without blocking; return whether any bytes had."""
         try:
             data = self._socket.recv(_PIECE_BYTES)
         except _WAIT:

@@ -1,7 +1,7 @@
-"""Collections as Redis's commands give them.
+"""Converts Redis's replies for hashes, lists, sets, sorted sets and streams to stored values.
 
-Owns what is asked for each type, and the way from the reply to a row's value; what a collection's
-steps are, is coding/collections.py's.
+Owns the command that reads each type, and the conversion of its reply.
+Not here: how a collection is encoded as steps (foundation/coding/collections.py).
 
 Threading: pure functions.
 """
@@ -28,29 +28,29 @@ from marram.foundation.native.elements import score_bytes, step
 from marram.storage.interchange.rdb import value_of as payload_value
 
 READS: Final[dict[str, tuple[int, str]]] = {
-    "hash": (HASH, "DUMP %"),  # nothing else has fields and their deadlines of one moment
+    "hash": (HASH, "DUMP %"),  # the only command that returns the fields with their deadlines
     "list": (LIST, "LRANGE % 0 -1"),
     "set": (SET, "SMEMBERS %"),
     "zset": (SORTED_SET, "ZRANGE % 0 -1 WITHSCORES"),
     "stream": (STREAM, "XINFO STREAM % FULL COUNT 0"),
 }
-"""By what TYPE says: our type, and the command that gives all there is; % is the key."""
+"""By TYPE's reply: marram's type, and the command that reads the whole value; % is the key."""
 
 OLD_READS: Final = {"hash": "HGETALL %", "stream": "XRANGE % - +"}
-"""For a Redis that cannot give more: fields without deadlines, streams without groups."""
+"""Fallbacks for an older Redis: hashes without field deadlines, streams without consumer groups."""
 
 _ID: Final = re.compile(rb"([0-9]{1,20})-([0-9]{1,20})")
 
 
 def command_of(words: str, key: bytes) -> list[bytes]:
-    """One of those commands for a key."""
+    """Fill a key into a command from READS or OLD_READS."""
     return [key if word == "%" else word.encode() for word in words.split()]
 
 
 def value_of(type_: int, reply: Any) -> bytes | None:
-    """A row's value, from the reply; b"" if the key is gone, None if it has another type now.
+    """Convert a reply to a row's value; b"" if the key is missing, None if its type has changed.
 
-    Raises ProtocolError: it is no reply to such a command.
+    Raises ProtocolError if the reply has the wrong shape.
     """
     try:
         if reply is None:
@@ -88,7 +88,7 @@ def _stream(reply: Any) -> Iterator[bytes]:
         seen_ms = {each[b"name"]: each[b"seen-time"] for each in map(_by_name, group[b"consumers"])}
         pending = group[b"pending"]
         if any(consumer == b"" for _, consumer, _, _ in pending):
-            seen_ms.setdefault(b"", 0)  # XNACK released them, and they are no consumer's
+            seen_ms.setdefault(b"", 0)  # entries that XNACK released belong to no consumer
         for consumer, time_ms in seen_ms.items():
             yield step(CONSUMER, [name, consumer, number(time_ms)])
         for id_, consumer, time_ms, count in pending:

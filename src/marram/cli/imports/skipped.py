@@ -1,6 +1,6 @@
-"""Keys that a copy left behind: how many, why, and the first few of them.
+"""Keys that an import or a migration skipped: how many, why, and the first few as examples.
 
-Owns how they are told, as text and as JSON; not what can be copied.
+Owns their format, as text and as JSON. Not here: deciding which keys are skipped.
 
 Threading: the main thread.
 """
@@ -23,19 +23,19 @@ _SHOWN_BYTES = 60  # of a key in a message
 
 @dataclass(slots=True)
 class Left:
-    """Keys that were left behind for one reason; examples: (database, key) of the first few."""
+    """The keys that were skipped for one reason. examples: (database, key) of the first few."""
 
     count: int = 0
     examples: list[tuple[int, bytes]] = field(default_factory=list)
 
     def add(self, database: int, key: bytes) -> None:
-        """Count one."""
+        """Count a skipped key."""
         self.count += 1
         if len(self.examples) < _EXAMPLES:
             self.examples.append((database, key))
 
     def figures(self) -> dict[str, Any]:
-        """As JSON."""
+        """The count and the examples, for JSON output."""
         examples = []
         for database, key in self.examples:
             # An empty key has no dumped form, and one that is too long would be too much to print.
@@ -47,7 +47,7 @@ class Left:
 
 
 def lefts_text(left: Iterable[tuple[str, Left]]) -> str:
-    """ "2 hash (a, b), 5 list (c, d, e, ...)"."""
+    """Format skipped keys by reason, as in "2 hash (a, b), 5 list (c, d, e, ...)"."""
     texts = []
     for name, each in left:
         keys = [_shown(key) for _, key in each.examples]

@@ -1,10 +1,10 @@
-"""The shell's commands about all keys, where several groups share them.
+"""Shell commands that cover all keys of a cluster: sent to every shard, with the replies merged.
 
-Owns which commands these are, and how each group's reply becomes one; not the connections
-(api/client/router.py), nor which group has which keys.
+A merged reply has each key exactly once, even while slots migrate (api/client/shards.py ensures
+that). The exception is Redis's SCAN, which visits one shard after another, as Redis Cluster clients
+do.
 
-E1  no key is missing from an answer, nor there twice, while slots move (api/client/shards.py G2).
-    Redis's SCAN alone goes from group to group, as clients of Redis Cluster do it.
+Not here: the connections (api/client/router.py), and which shard owns which keys.
 
 Threading: the shell's thread.
 """
@@ -26,15 +26,15 @@ from marram.foundation.protocol.replies import ErrorReply, Reply
 
 
 class Everywhere:
-    """Connections to all groups."""
+    """Connections to all shards."""
 
     def __init__(self, target: Target, timeout_s: float) -> None:
-        """target: a member of any of them."""
+        """target: any node of the cluster."""
         self._links = Links(target, timeout_s, partial(Pool, size=1))
         self._home = self._links.link(self._links.groups.home, target.keyspace)
 
     def run(self, args: Sequence[bytes]) -> Reply:
-        """One of COMMANDS. Raises ConnectionLost; Unsupported: groups share keyspace 0 alone."""
+        """Run one of COMMANDS. Raises ConnectionLost; Unsupported for a keyspace other than 0."""
         name = args[0].upper()
         if name == b"SCAN" and len(args) > 1 and args[1].isdigit():
             return self._scan(args)
@@ -47,10 +47,11 @@ class Everywhere:
         now(self._links.close())
 
     def _scan(self, args: Sequence[bytes]) -> Reply:
-        """SCAN at one group. A cursor is that group's, times how many there are, plus its place
-        among them.
+        """Run SCAN on one shard.
+
+        The user's cursor is: the shard's own cursor * the number of shards + the shard's index.
         """
-        now(self._links.everywhere(_call([b"PING"]), self._home))  # who is there now
+        now(self._links.everywhere(_call([b"PING"]), self._home))  # refreshes the list of shards
         routes = self._links.groups.routes
         cursor, place = divmod(int(args[1]), len(routes))
         link = self._links.link(routes[place], self._home.keyspace)
@@ -64,7 +65,7 @@ class Everywhere:
 
 
 def _call(args: Sequence[bytes]) -> Call[Reply]:
-    """A command as it is. Its reply is an ErrorReply where nobody else would answer better."""
+    """A Call that returns the raw reply. It raises only errors that another node may not give."""
 
     def read(replies: list[Any]) -> Reply:
         (reply,) = replies
@@ -81,7 +82,10 @@ def _sorted(args: Sequence[bytes], replies: list[Any]) -> Reply:
 
 
 def _merged(args: Sequence[bytes], replies: list[Any]) -> Reply:
-    """SCANRANGE: as far as each group has told all it has; the next page goes on from there."""
+    """Merge SCANRANGE pages, up to the first key at which a shard's page ends.
+
+    Beyond that key the shard may have more rows, so the next page continues from there.
+    """
     options = [word.upper() for word in args[3:]]
     reverse, step = b"REV" in options, 1 if b"KEYS" in options else 2
     limit = int(options[options.index(b"LIMIT") + 1]) if b"LIMIT" in options else None
@@ -103,4 +107,4 @@ COMMANDS: Final[dict[bytes, Callable[[Sequence[bytes], list[Any]], Reply]]] = {
     b"SCAN": lambda args, replies: replies[0],
     b"SCANRANGE": _merged,
 }
-"""What is about all keys, and what the replies of all groups come to."""
+"""The commands that cover all keys, each with the function that merges the shards' replies."""

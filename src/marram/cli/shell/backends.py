@@ -1,14 +1,16 @@
-"""Where the shell's commands run: a store in a directory, or a server.
+"""The shell's two backends: a store in a directory, and a server.
 
-Owns both ways to the same table of commands, so that both answer the same; not what is typed or
-shown (session.py).
+Both run the server's command table, so they give the same replies.
 
-B1  an answer is returned only once every position it depends on is committed, as a server does it.
-B2  a command is sent to a server once; a connection that broke is made anew for the next command.
-B3  where several groups share the keys, a command goes to the one that has its key, as a server
-    says. In a transaction it stays where MULTI was. What is about all keys goes to all groups.
+Embedded runs a node inside the shell's process. Like a server, it returns a reply only after every
+position that the reply depends on is committed.
 
-Threading: the shell's thread. Background work of the embedded node comes back to it.
+Remote never resends a command after a connection broke; it reconnects for the next command. In a
+cluster it follows redirects to the shard that owns the key, except inside a transaction, which
+stays on the node that got MULTI. Commands that cover all keys go to every shard (all_shards.py).
+
+Not here: reading lines and showing replies (session.py).
+Threading: the shell's thread. The embedded node's background work posts its results to it.
 """
 
 from __future__ import annotations
@@ -55,15 +57,15 @@ class Backend(Protocol):
         ...
 
     def listen(self, args: Sequence[bytes]) -> Iterator[Reply]:
-        """Run a command whose answers keep coming; until it is interrupted."""
+        """Run a command that streams replies, and yield them until interrupted."""
         ...
 
     def selected(self, keyspace: int) -> None:
-        """SELECT was answered OK."""
+        """Note that SELECT succeeded."""
         ...
 
     def close(self) -> None:
-        """Let go of everything; idempotent."""
+        """Release all resources; idempotent."""
         ...
 
 
@@ -84,12 +86,12 @@ class _Timer:
         return (self.due_ns, self.number) < (other.due_ns, other.number)
 
     def cancel(self) -> None:
-        """Let it not happen."""
+        """Cancel the callback."""
         self.callback = None
 
 
 class _Turns:
-    """The node's event loop, which turns only while an answer is waited for."""
+    """A minimal event loop for the embedded node. It runs only during a command."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -98,11 +100,11 @@ class _Turns:
         self._count = 0
 
     def call_soon_threadsafe(self, callback: Callable[[], None]) -> None:
-        """node.Loop's."""
+        """Queue a callback, from any thread."""
         self._soon.put(callback)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> _Timer:
-        """node.Loop's."""
+        """Schedule a callback in `delay_s` seconds."""
         self._count += 1
         due_ns = self._env.monotonic_ns() + int(delay_s * 1e9)
         timer = _Timer(due_ns, self._count, callback)
@@ -110,7 +112,7 @@ class _Turns:
         return timer
 
     def turn(self, wait_s: float) -> None:
-        """Run what is due; wait a while for something where nothing is."""
+        """Run one queued callback, waiting up to `wait_s` for it, and then the due timers."""
         now_ns = self._env.monotonic_ns()
         if self._timers:
             wait_s = min(wait_s, max(0.0, (self._timers[0].due_ns - now_ns) / 1e9))
@@ -128,22 +130,22 @@ class _Turns:
 
 
 class _Signals:
-    """Has a busy script notice Ctrl-C: Python looks for signals where its own code runs."""
+    """Lets Ctrl-C reach a busy Lua script: Python handles signals only while Python code runs."""
 
     def serve(self) -> None:
-        """Nobody else is here; that this is called is enough."""
+        """Do nothing: there are no other clients, and the call itself lets the handler run."""
 
     def end(self) -> None:
         """The script is over."""
 
 
 class Embedded:
-    """A node of the shell's own over a store in a directory."""
+    """A node inside the shell's process, on a store in a directory."""
 
     def __init__(
         self, directory: str, keyspace: int, *, create: bool, engine: str | None = None
     ) -> None:
-        """engine: of a store that is made, and what one that is there must have.
+        """engine: the engine of a new store; an existing store must have it.
 
         Raises Locked, NotAStore, Corruption, ..., as marram.open() does.
         """
@@ -163,7 +165,7 @@ class Embedded:
         self._session.update()
 
     def run(self, args: Sequence[bytes]) -> Reply:
-        """Run one command, and see to it that it is committed (B1)."""
+        """Run one command, and wait until what its reply depends on is committed."""
         self._finish_earlier()
         self._turns.turn(0)
         self._node.tick()
@@ -183,11 +185,11 @@ class Embedded:
         return _as_read(reply)
 
     def listen(self, args: Sequence[bytes]) -> Iterator[Reply]:
-        """Nobody else is here to send anything: what the command itself brings is all."""
+        """Yield only the command's own reply: no other client exists that could send more."""
         yield self.run(args)
 
     def selected(self, keyspace: int) -> None:
-        """The session knows."""
+        """Do nothing: the node's session tracks the keyspace."""
 
     def close(self) -> None:
         """Close session, node and store."""
@@ -220,13 +222,13 @@ class Embedded:
         return reply
 
     def _finish_earlier(self) -> None:
-        """A command that was interrupted, such as CHECKPOINT, still has to end."""
+        """Wait for an earlier command that was interrupted but still runs, such as CHECKPOINT."""
         blocked = self._session.blocked
         if blocked is not None:
             self._wait_for(blocked)
 
     def _wait_for(self, deferred: Deferred) -> None:
-        self._store.wait(self._store.last)  # what WAIT waits for is nobody else's to commit
+        self._store.wait(self._store.last)  # no other thread commits the writes that WAIT needs
         try:
             while not deferred.done:
                 self._turns.turn(_TICK_S)
@@ -238,7 +240,7 @@ class Embedded:
 
 
 def _as_read(reply: Reply) -> Reply:
-    """A reply as a client reads it: commands answer in forms of their own, which encode() knows."""
+    """Encode and parse a reply, so that handlers' internal types become what a client would get."""
     found = ReplyParser().feed(encode(reply, 3))
     return found[0] if found else reply
 
@@ -262,7 +264,7 @@ class Remote:
         self._connect()
 
     def run(self, args: Sequence[bytes]) -> Reply:
-        """Send one command and return its answer (B2, B3)."""
+        """Send one command to the node or the shards that it concerns, and return the reply."""
         if args[0].upper() in COMMANDS and not self._is_queueing and self._has_part():
             if self._everywhere is None:
                 self._everywhere = Everywhere(
@@ -272,7 +274,7 @@ class Remote:
         return self._run(args)
 
     def _has_part(self) -> bool:
-        """Whether other groups have some of the keys."""
+        """Whether the server's shard owns only some of the slots."""
         if self._connect().told is None:
             return False
         return self._run([b"CLUSTER", b"SHARE"]) != str(ALL_SLOTS).encode()
@@ -308,10 +310,10 @@ class Remote:
         try:
             yield from connection.listen(encode_command(args))
         finally:
-            self._drop()  # it is a subscriber's now
+            self._drop()  # the connection is still subscribed, so it can't be reused
 
     def selected(self, keyspace: int) -> None:
-        """A new connection goes on in the same keyspace."""
+        """Remember the keyspace, so that new connections select it too."""
         self._keyspace = keyspace
         self._close_others()
 

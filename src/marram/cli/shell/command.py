@@ -1,9 +1,9 @@
-"""shell: commands typed by a person, piped in, or given with -c.
+"""The command shell: run commands that are typed, piped in, or given with -c.
 
-Owns the three ways and their exit codes; what a line does is session.py's.
+Owns these three modes and their exit codes. Not here: running a line (session.py).
 
-    on a terminal   prompt.py's editing; errors in red; leaves with exit code 0
-    piped           one line, one answer, errors among the answers; exit code 0
+    on a terminal   line editing (prompt.py); errors in red; exit code 0
+    piped           one reply per line, with errors among the replies on stdout; exit code 0
     -c "COMMAND"    one command; an error goes to stderr and makes the exit code 1
 
 Threading: the main thread.
@@ -35,7 +35,7 @@ EXIT_FAILED = 1
 
 
 class PlainPrinter:
-    """Answers for programs and files: text, nothing cut."""
+    """Prints replies for programs and files: plain text, never truncated."""
 
     max_value_chars: int | None = None
 
@@ -49,14 +49,14 @@ class PlainPrinter:
             click.echo(line)
 
     def rows(self, pairs: Sequence[tuple[bytes, bytes]], note: str) -> None:
-        """A line each: the key, a tab, the value."""
+        """Print one line per pair: the key, a tab, the value."""
         for key, value in pairs:
             click.echo(f"{quote(key)}\t{quote(value)}")
         if note:
             click.echo(note, err=True)
 
     def error(self, message: str) -> None:
-        """One line."""
+        """Print an error as one line."""
         text = " ".join(message.split())
         if self._as_json and not self._errors_to_stderr:
             print_json({"error": text})
@@ -64,11 +64,11 @@ class PlainPrinter:
             click.echo(f"Error: {text}", err=self._errors_to_stderr)
 
     def bad_line(self, line: str, error: BadLine) -> None:
-        """One line, with the column."""
+        """Print a syntax error and its column as one line."""
         self.error(f"{error} (column {error.column + 1})")
 
     def json(self, value: object) -> bool:
-        """Print JSON where --json was given."""
+        """Print the value as JSON if --json was given; return whether it was."""
         if self._as_json:
             print_json(value)
         return self._as_json
@@ -85,7 +85,7 @@ def shell(
 ) -> int:
     """Type commands, or pipe them in.
 
-    PUT GET DELETE SCAN STATS CHECKPOINT HELP QUIT, and every command of Redis's that marram has.
+    PUT GET DELETE SCAN STATS CHECKPOINT HELP QUIT, and every Redis command that marram supports.
 
     Words are separated by blanks and taken literally; quotes matter at the start of a word only:
     "a b\\n\\xff" or 'a b'.

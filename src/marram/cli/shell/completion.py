@@ -1,12 +1,11 @@
 """What to suggest while a line is typed, and the hint below it.
 
-Owns the choice of suggestions; how they are drawn is prompt.py's.
+Every suggestion is a word that is valid at the cursor. Keys are suggested only after they appeared
+in a command or a reply: the store is never queried while the user types.
 
-C1  every suggestion, put in place of the word at the cursor, is a word that may stand there.
-C2  keys are suggested once they were seen in a command or its answer; nothing is asked of the
-    store while a person types.
+Not here: drawing the suggestions (prompt.py).
 
-Threading: the shell's thread; prompt.py asks from the same.
+Threading: the shell's thread, on which prompt.py also calls it.
 """
 
 from __future__ import annotations
@@ -20,12 +19,12 @@ from marram.cli.shell.vocabulary import QUIT_WORDS, Found, find, topics
 from marram.foundation.protocol.replies import wire_to_text
 
 MAX_KEYS = 2000
-_MAX_KEY_BYTES = 200  # longer ones help nobody who types
+_MAX_KEY_BYTES = 200  # longer keys are not useful as suggestions
 _MAX_SHOWN = 50
 
 
 class SeenKeys:
-    """The keys of the latest commands and answers, the oldest forgotten first."""
+    """The keys of recent commands and replies. Beyond MAX_KEYS, the oldest are dropped."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, None] = {}
@@ -34,7 +33,7 @@ class SeenKeys:
         return reversed(self._keys)
 
     def add(self, keys: Iterable[object]) -> None:
-        """Remember what is a key among these."""
+        """Remember the items that are non-empty byte strings and not too long."""
         for key in keys:
             if isinstance(key, bytes) and 0 < len(key) <= _MAX_KEY_BYTES:
                 self._keys.pop(key, None)
@@ -44,7 +43,7 @@ class SeenKeys:
 
 
 class Suggestion(NamedTuple):
-    """text: instead of what is typed from column `start` to the cursor; about: a short note."""
+    """text replaces the line from column `start` to the cursor. about: a short description."""
 
     text: str
     start: int
@@ -52,8 +51,8 @@ class Suggestion(NamedTuple):
 
 
 class _Typed(NamedTuple):
-    words: list[str]  # whole ones, before the cursor
-    current: str  # the one at the cursor, "" between two
+    words: list[str]  # the complete words before the cursor
+    current: str  # the word at the cursor; "" between words
     start: int
 
 
@@ -75,7 +74,7 @@ def _typed(line: str) -> _Typed:
 
 
 def suggest(line: str, keys: Iterable[bytes]) -> list[Suggestion]:
-    """Suggestions for a line up to the cursor (C1)."""
+    """Return the suggestions for `line`, which is the text before the cursor."""
     typed = _typed(line)
     if not typed.words:
         return _commands(typed)

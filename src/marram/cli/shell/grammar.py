@@ -1,14 +1,13 @@
 """What may come next in a command, worked out from its argument tree.
 
-Owns the matching of typed words against a tree of commands.spec.Arg, and how the
-tree reads as syntax; not the trees (the command table, words.py), nor what is
-suggested (completion.py).
+The tree of commands.spec.Arg is compiled to a small nondeterministic automaton. A transition takes
+a literal word (EX), any word (a value), or no word. Adjacent optional arguments may come in any
+order. The automaton accepts every sequence of words that follows the tree's syntax. A word that
+matches an expected literal is read as that literal, not as a value.
 
-The tree becomes a small automaton: states joined by words, some literal (EX), some any (a value),
-and by empty steps. Options that stand side by side may come in any order.
+syntax() formats the same tree as a usage line.
 
-G1  whatever sequence of words follows the tree's syntax is accepted.
-G2  a word that is one of the literals expected is read as that, not as a value.
+Not here: the trees (the command table, vocabulary.py), and the suggestions (completion.py).
 
 Threading: pure; built automata are immutable.
 """
@@ -107,7 +106,9 @@ class Grammar:
         self._empty = builder.empty
 
     def after(self, words: Iterable[str]) -> tuple[list[Leaf], bool]:
-        """(what may come after the words, whether they may also be all). Nothing fits: [], False.
+        """Return what may follow `words`, and whether they are a complete command.
+
+        Returns ([], False) if the words don't match the syntax.
 
         >>> grammar = Grammar([Arg("key", "key"), Arg("seconds", "integer", "EX", optional=True)])
         >>> leaves, complete = grammar.after(["k"])
@@ -152,7 +153,7 @@ class Piece(NamedTuple):
 
 
 def syntax(args: Sequence[Arg], expected: Sequence[Leaf] = ()) -> list[Piece]:
-    """A tree as people write it, in pieces, those that may come next marked.
+    """Format a tree as a usage line, in pieces; the pieces that may come next are marked.
 
     >>> "".join(piece.text for piece in syntax([Arg("key", "key"), Arg("n", token="LIMIT")]))
     'key LIMIT n'
@@ -168,7 +169,7 @@ def syntax(args: Sequence[Arg], expected: Sequence[Leaf] = ()) -> list[Piece]:
 def _argument(arg: Arg, expected: Sequence[Leaf]) -> list[Piece]:
     pieces = _once(arg, expected)
     if arg.multiple:
-        # The whole once more would be long where it is a block; "..." says it.
+        # Just "...": repeating the argument would be too long for a block.
         pieces = [*pieces, Piece(" ...")]
     if arg.optional:
         pieces = [Piece("["), *pieces, Piece("]")]

@@ -1,14 +1,14 @@
 """A shell line as arguments: words and quotes.
 
-Owns the line's grammar; not what the words mean (words.py, the command table).
+Owns the line's grammar. Not here: what the words mean (vocabulary.py, the command table).
 
     line    words separated by blanks
     word    anything without blanks, taken literally: {"a":1} is one word of eight characters
     "..."   at the start of a word only; \\n \\r \\t \\b \\a \\xHH \\" and \\\\ inside
     '...'   at the start of a word only; \\' and \\\\ inside, all else literally
 
-L1  whatever quote() makes of bytes, split() reads back as those bytes, as one argument.
-L2  a line is split whole or refused with the column that is wrong; nothing is guessed.
+quote() and split() round-trip: any bytes that were quoted are read back unchanged, as one argument.
+A malformed line is refused with the column of the error; nothing is guessed.
 
 Threading: pure functions.
 """
@@ -46,7 +46,7 @@ class Word(NamedTuple):
 
 
 class BadLine(InvalidArgument):
-    """A line that is no command; column: where, in characters from 0."""
+    """A line with a syntax error. column: its position, in characters from 0."""
 
     def __init__(self, message: str, column: int) -> None:
         super().__init__(message)
@@ -61,7 +61,7 @@ class BadLine(InvalidArgument):
 def split(line: str) -> list[Word]:
     """The words of a line. Raises BadLine.
 
-    line: text; bytes that are no UTF-8 as "surrogateescape" smuggles them.
+    line: text, in which bytes that are not UTF-8 were decoded with "surrogateescape".
 
     >>> [word.value for word in split('PUT user:1 {"name":"Alice"}')]
     [b'PUT', b'user:1', b'{"name":"Alice"}']

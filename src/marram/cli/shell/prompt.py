@@ -1,6 +1,7 @@
 """The interactive prompt: editing, history, completion, the hint below the line, colours.
 
-Owns prompt_toolkit and rich; what is suggested is completion.py's, what is shown render.py's.
+This is the shell's only use of prompt_toolkit and rich.
+Not here: choosing the suggestions (completion.py), and formatting values (cli/render.py).
 
 Threading: the shell's thread.
 """
@@ -83,7 +84,7 @@ class _FirstWord(Lexer):
 
 
 class _History(FileHistory):
-    """The file of lines, without those that may hold a password."""
+    """A history file that leaves out lines that may contain a password."""
 
     def store_string(self, string: str) -> None:
         if not is_secret(string):
@@ -99,7 +100,7 @@ def history_path(environ: dict[str, str] | os._Environ[str]) -> str:
 
 
 def open_history() -> History:
-    """The history's file; in memory alone where it cannot be written."""
+    """Open the history file. If it can't be written, the history is kept in memory only."""
     path = history_path(os.environ)
     env = posix_env()
     try:
@@ -135,7 +136,7 @@ class Prompt:
         )
 
     def ask(self) -> str:
-        """The next line. Raises EOFError at the end, KeyboardInterrupt where it is given up."""
+        """Read the next line. Raises EOFError at the end of input, KeyboardInterrupt on Ctrl-C."""
         return self._prompt.prompt(self._message)
 
     def _message(self) -> StyleAndTextTuples:
@@ -159,7 +160,7 @@ class Prompt:
 
 
 class TerminalPrinter:
-    """Answers for a person: colours, tables, long values cut."""
+    """Prints replies on a terminal, with colours and tables; long values are truncated."""
 
     max_value_chars: int | None = MAX_VALUE_CHARS
 
@@ -195,7 +196,7 @@ class TerminalPrinter:
         self._print(error.pointing(line), "red")
 
     def json(self, value: object) -> bool:
-        """Not here."""
+        """Return False: this printer never prints JSON."""
         return False
 
     def _print(self, text: str, style: str = "") -> None:
@@ -203,7 +204,7 @@ class TerminalPrinter:
 
 
 def lines_of(prompt: Prompt) -> Iterator[str]:
-    """Lines until the end of input; a line that is given up is skipped."""
+    """Yield lines until the end of input, skipping those cancelled with Ctrl-C."""
     while True:
         try:
             yield prompt.ask()

@@ -1,11 +1,10 @@
-"""The shell's session: a line in, its answer out.
+"""A shell session: runs one line at a time, and shows its reply.
 
-Owns what a line does and how its answer is shown; not where lines come from (shell.py, prompt.py)
-nor where commands run (backends.py).
+A line that fails prints the reason, and the session continues. On a terminal, destructive commands
+such as FLUSHALL ask for confirmation. Replies are printed through cli/render.py, which escapes
+control characters.
 
-P1  a line that fails says why and changes nothing else: the session goes on.
-P2  on a terminal, a command that destroys a lot asks first.
-P3  every answer is shown safely (render.py R1).
+Not here: reading lines (command.py, prompt.py), and where commands run (backends.py).
 
 Threading: the shell's thread.
 """
@@ -55,7 +54,7 @@ _HELP_COLUMNS = 98
 
 
 class Printer(Protocol):
-    """Where answers go."""
+    """Prints the session's replies and errors."""
 
     max_value_chars: int | None
 
@@ -64,7 +63,7 @@ class Printer(Protocol):
         ...
 
     def rows(self, pairs: Sequence[tuple[bytes, bytes]], note: str) -> None:
-        """Keys and values; note: what a reader should know about them, or ""."""
+        """Print keys and values. note: a remark for the user, or ""."""
         ...
 
     def error(self, message: str) -> None:
@@ -76,17 +75,17 @@ class Printer(Protocol):
         ...
 
     def json(self, value: object) -> bool:
-        """Print as JSON, where this printer does; whether it did."""
+        """Print the value as JSON if this printer is in JSON mode; return whether it is."""
         ...
 
 
 class Session:
-    """One person's, or one script's, commands."""
+    """The state of one shell: its keyspace, its open transaction, and the keys seen so far."""
 
     def __init__(
         self, backend: Backend, printer: Printer, confirm: Callable[[str], bool] | None = None
     ) -> None:
-        """confirm: asks a question, says whether the answer was yes (P2); None: nobody to ask."""
+        """confirm: asks the user a yes/no question. None: run destructive commands unasked."""
         self.backend = backend
         self.finished: bool = False
         self.in_transaction: bool = False
@@ -97,7 +96,7 @@ class Session:
         backend.on_push = self._show_push
 
     def execute(self, line: str) -> bool:
-        """Run a line; returns whether it went well (P1)."""
+        """Run a line; return whether it succeeded. Errors are printed, not raised."""
         try:
             words = split(line)
             if not words or words[0].value.startswith(b"#"):
@@ -106,12 +105,12 @@ class Session:
         except BadLine as error:
             self._printer.bad_line(line, error)
         except BrokenPipeError:
-            raise  # nobody reads what is printed
+            raise  # stdout is closed, so the error can't be printed
         except (Error, OSError) as error:
             self._printer.error(str(error) or type(error).__name__)
         return False
 
-    # -- which word it is --------------------------------------------------------------------------
+    # -- dispatch ----------------------------------------------------------------------------------
 
     def _run_words(self, words: list[Word]) -> bool:
         args = [word.value for word in words]
@@ -142,7 +141,7 @@ class Session:
         return self._command(name, args)
 
     def _command(self, name: str, args: list[bytes]) -> bool:
-        """A command of the table."""
+        """Run a command of the server's command table."""
         try:
             reply = self.backend.run(args)
         except Error:
@@ -155,7 +154,7 @@ class Session:
         return self._show(name, args, reply)
 
     def _follow(self, name: str, args: list[bytes], reply: Reply) -> None:
-        """Keep track of what the prompt shows and completion knows."""
+        """Update the state that the prompt shows, and the keys that completion suggests."""
         failed = isinstance(reply, ErrorReply)
         if name == "MULTI" and not failed:
             self.in_transaction = True
@@ -201,7 +200,7 @@ class Session:
         pairs: list[tuple[bytes, bytes]] = []
         start, stop = wanted.start, wanted.stop
         while len(pairs) <= wanted.limit and stop != b"" and (stop is None or start < stop):
-            # One more than is shown tells whether there are more.
+            # Fetch one row more than is shown, to find out whether there are more.
             count = min(_PAGE_ROWS, wanted.limit + 1 - len(pairs))
             command = [b"SCANRANGE", start, stop or b"", b"LIMIT", b"%d" % count]
             reply = self.backend.run([*command, b"REV"] if wanted.reverse else command)
@@ -279,7 +278,7 @@ class Session:
             self._printer.lines(reply_lines(shown, self._printer.max_value_chars))
 
     def _explain(self, text: str, args: Sequence[bytes]) -> str:
-        """An error's text with what helps: the nearest word, the right arguments."""
+        """An error's text, with the closest command name or the usage line added if that helps."""
         message = text.removeprefix("ERR ")
         words = [wire_to_text(arg) for arg in args[:2]]
         if message.startswith("unknown command"):

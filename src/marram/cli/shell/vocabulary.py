@@ -1,10 +1,10 @@
-"""The words the shell knows: its own, and every command of the table.
+"""The commands that the shell knows: its own, and all of the server's command table.
 
-Owns the shell's own words (PUT, DELETE, SCAN, STATS, HELP, QUIT), how they become commands of the
-table, and looking words up; running them is session.py's.
+The shell's own commands are PUT, DELETE, SCAN, STATS, HELP and QUIT. Those that use the store are
+translated to server commands, so they mean the same on a directory and on a server. SCAN is Redis's
+SCAN if its first argument is a number, and the shell's range scan otherwise.
 
-D1  own words are translated into commands, so they mean the same on a directory and on a server.
-D2  SCAN with a number first is Redis's, with anything else it is the shell's.
+Not here: running the commands (session.py).
 
 Threading: immutable values.
 """
@@ -26,7 +26,7 @@ from marram.server.commands.table import TABLE
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """A word and what can be said about it. name: in capitals, "CONFIG GET" for a subcommand."""
+    """A command and its help. name: in capitals, such as "CONFIG GET" for a subcommand."""
 
     name: str
     args: tuple[Arg, ...]
@@ -48,7 +48,7 @@ OWN: tuple[Topic, ...] = (
         "Sets a key to a value; SET has more options.",
         "shell",
     ),
-    Topic("DELETE", (KEYS,), "Removes keys; missing ones are fine.", "shell"),
+    Topic("DELETE", (KEYS,), "Deletes keys; missing keys are ignored.", "shell"),
     Topic(
         "SCAN",
         (
@@ -61,7 +61,7 @@ OWN: tuple[Topic, ...] = (
         "Shows keys and values in key order. A number first makes it Redis's SCAN.",
         "shell",
     ),
-    Topic("STATS", (), "Shows figures about the store.", "shell"),
+    Topic("STATS", (), "Shows the store's statistics.", "shell"),
     Topic("HELP", (Arg("command", optional=True, multiple=True),), "Shows this help.", "shell"),
     Topic("QUIT", (), "Leaves the shell; EXIT and Ctrl-D do, too.", "shell"),
 )
@@ -75,7 +75,7 @@ DANGEROUS = {
 """Commands that ask first on a terminal, and what they do."""
 
 SECRET = frozenset(("AUTH", "HELLO", "ACL"))
-"""Commands whose lines are not kept in the history, CONFIG SET requirepass besides."""
+"""Commands that are kept out of the history. is_secret() adds CONFIG SET of a password."""
 
 DEFAULT_ROWS = 100
 MAX_ROWS = 1_000_000
@@ -83,7 +83,7 @@ MAX_ROWS = 1_000_000
 
 @cache
 def topics() -> dict[str, Topic]:
-    """Every word by name: the shell's own first, then the table's in their order."""
+    """All topics by name: the shell's own first, then the command table's in its order."""
     found = {topic.name: topic for topic in OWN}
     for command in TABLE.values():
         topic = _topic(command)
@@ -113,14 +113,14 @@ class Found(NamedTuple):
 
 
 def find(words: Sequence[str]) -> Found | None:
-    """The topic that a line is about, its words in any case."""
+    """Find the topic for a line's first words, ignoring case."""
     if not words:
         return None
     topic = topics().get(words[0].upper())
     if topic is None:
         return None
     if topic.name == "SCAN" and len(words) > 1 and words[1].isdigit():
-        return Found(_topic(TABLE[b"scan"]), 1)  # D2
+        return Found(_topic(TABLE[b"scan"]), 1)  # a cursor, so this is Redis's SCAN
     if len(words) > 1:
         wanted = f"{topic.name} {words[1].upper()}"
         for subtopic in topic.subtopics:

@@ -1,13 +1,20 @@
-"""marram beside what its users would pick instead; cli/bench/comparisons/command.py has the
-commands.
+"""Benchmarks that compare marram with other servers and stores, and that measure replication.
 
-    compare_servers.py      beside redis-server and valkey-server, in alternating pairs;  peers.py
-    compare_embedded.py     beside embedded stores, in alternating rounds;  stores.py
-    measure_replication.py  what replicas cost and give;  replica_set.py, lag.py, failover.py
-    results.py              results that were kept;  report.py and plot.py show them
-    watching.py             what a process takes of the machine
+    command.py               the subcommands server, embedded, replication and plot
+    compare_servers.py       marram against redis-server and valkey-server
+    peers.py                 starts those servers, and runs redis-benchmark
+    compare_embedded.py      marram's engines against other embedded stores
+    stores.py                one interface for those stores
+    measure_replication.py   the cost of replicas and ack levels; lag, failover, catch-up
+    replica_set.py           starts a primary and its replicas
+    lag.py                   samples replication lag
+    failover.py              kills a primary under load, and promotes a replica
+    resources.py             a process's memory, CPU time and disk use
+    results.py               writes, reads and validates result files
+    report.py                prints results as tables
+    plot.py                  draws results as PNG files
 
-Threading: each module says.
+Threading: see each module.
 """
 
 from __future__ import annotations

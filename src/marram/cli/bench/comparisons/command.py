@@ -1,13 +1,13 @@
-"""The comparisons of `marram bench`: marram beside what else there is.
+"""The subcommands of `marram bench` that run comparisons.
 
-    marram bench server       beside redis-server and valkey-server
-    marram bench embedded     beside embedded stores, in one process
+    marram bench server       against redis-server and valkey-server
+    marram bench embedded     against embedded stores, in one process
     marram bench replication  a primary and its replicas
-    marram bench plot         results, drawn again
+    marram bench plot         draws saved results
 
-Owns their options, and where results go; the measuring is marram.cli.bench.comparisons'.
+Owns their options and the output of results. Not here: the measuring (the rest of this folder).
 
-Exit codes: 0 measured; 1 something failed, or a write was lost that was to be kept; 2 bad usage.
+Exit codes: 0 measured; 1 something failed, or a write was lost despite its ack level; 2 bad usage.
 
 Threading: the main thread; servers are processes.
 """
@@ -33,12 +33,12 @@ _WORDS = "marram.cli.bench.words"
 
 
 def keep_words(ctx: click.Context, args: Sequence[str]) -> None:
-    """Have results repeat the command line."""
+    """Remember the command line, so that results can record it."""
     ctx.meta[_WORDS] = shlex.join([*ctx.command_path.split(), *args])
 
 
 def command_line() -> str:
-    """What keep_words() was given."""
+    """The command line that keep_words() remembered."""
     found: str = click.get_current_context().meta[_WORDS]
     return found
 
@@ -46,24 +46,24 @@ def command_line() -> str:
 def output_options(function: Callable[..., R]) -> Callable[..., R]:
     """Give a command --json, --output and --plot, as `as_json`, `output` and `plot`."""
     decorated = click.option("--plot", metavar="FILE.png", help="Draw the result.")(function)
-    decorated = click.option("--output", metavar="FILE.json", help="Keep the result.")(decorated)
+    decorated = click.option("--output", metavar="FILE.json", help="Save the result.")(decorated)
     return json_option(decorated)
 
 
 def _directory_option(function: Callable[..., R]) -> Callable[..., R]:
     return click.option(
         "--dir", "directory", metavar="DIR", type=click.Path(exists=True, file_okay=False),
-        help="Where the data is kept for a while: on the disk to be measured [the system's].",
+        help="Where to keep temporary data: the disk to measure [the temp directory].",
     )(function)  # fmt: skip
 
 
 def _note(text: str) -> None:
-    """What goes on, for the terminal."""
+    """Print a progress message on stderr."""
     click.echo(text, err=True)
 
 
 def finish(result: dict[str, Any], as_json: bool, output: str | None, plot: str | None) -> None:
-    """Keep, draw and print a result."""
+    """Save, plot and print a result, as the options ask."""
     if output:
         from marram.cli.bench.comparisons.results import write_result
 
@@ -89,8 +89,8 @@ def finish(result: dict[str, Any], as_json: bool, output: str | None, plot: str 
     help="redis-server, valkey-server [all that are installed].",
 )
 @click.option("--pairs", type=click.IntRange(1, 1000), default=5, help="Runs of each server [5].")
-@click.option("--quick", is_flag=True, help="A tenth of everything: to see that it works.")
-@click.option("--engine", type=click.Choice(ENGINES), default="memory", help="marram's [memory].")
+@click.option("--quick", is_flag=True, help="A smoke test with a tenth of the work.")
+@click.option("--engine", type=click.Choice(ENGINES), default="memory", help="For marram [memory].")
 @click.option("--list", "list_only", is_flag=True, help="Print the rows' names and stop.")
 @_directory_option
 @output_options  # fmt: skip
@@ -100,7 +100,7 @@ def server(
 ) -> None:  # fmt: skip
     """Compare with redis-server and valkey-server.
 
-    In alternating runs under equal durability; what counts is the ratio, pair by pair.
+    The servers run in turn, with equal durability. The result is the ratio within each pair.
     """
     from marram.cli.bench.comparisons import compare_servers, peers
 
@@ -124,12 +124,12 @@ def server(
 
 @click.command("embedded")
 @click.option("--keys", type=int, default=200_000, help="Rows of 16 + 100 bytes [200000].")
-@click.option("--rounds", type=int, default=3, help="Of all stores [3].")
+@click.option("--rounds", type=int, default=3, help="Runs of each store [3].")
 @click.option(
     "--memory-mb",
     type=click.IntRange(16, 1 << 20),
     default=256,
-    help="That a store may use, where that can be set [256].",
+    help="The memory limit for stores that have one [256].",
 )
 @click.option(
     "--engines",
@@ -140,9 +140,9 @@ def server(
 @click.option(
     "--thread-time",
     is_flag=True,
-    help="Count the asking thread's time: for a busy machine.",
+    help="Measure the calling thread's CPU time; for a busy machine.",
 )
-@click.option("--quick", is_flag=True, help="A tenth of everything: to see that it works.")
+@click.option("--quick", is_flag=True, help="A smoke test with a tenth of the work.")
 @_directory_option
 @output_options  # fmt: skip
 def embedded(
@@ -151,8 +151,8 @@ def embedded(
 ) -> None:  # fmt: skip
     """Compare with embedded stores, in one process.
 
-    marram's engines beside lmdb, rocksdict, plyvel, sqlite3, diskcache and a dict, in alternating
-    rounds; what is not installed is left out. Every answer is checked.
+    Runs marram's engines, lmdb, rocksdict, plyvel, sqlite3, diskcache and a dict in turn. Stores
+    that are not installed are skipped. Every result of a read is verified.
     """
     from marram.cli.bench.comparisons import compare_embedded
     from marram.cli.bench.comparisons.stores import MIB, make_stores
@@ -173,25 +173,25 @@ def embedded(
 
 
 @click.command("replication")
-@click.option("--replicas", type=int, default=2, help="At most, in one set-up [2].")
-@click.option("--rounds", type=int, default=3, help="Of each set-up and each failover [3].")
-@click.option("--seconds", type=float, default=2, help="Of one run of a set-up [2].")
+@click.option("--replicas", type=int, default=2, help="The most replicas in a set-up [2].")
+@click.option("--rounds", type=int, default=3, help="Runs of each set-up and each failover [3].")
+@click.option("--seconds", type=float, default=2, help="The duration of each run [2].")
 @click.option("--clients", type=int, default=50, help="Connections of a load [50].")
 @click.option(
     "--size",
     "size_bytes",
     type=click.IntRange(0, 1 << 20),
     default=100,
-    help="Bytes of a value [100].",
+    help="Value size in bytes [100].",
 )
 @click.option(
     "--rate",
     type=float,
     default=5000,
     metavar="PER_SECOND",
-    help="Of the open loop that lags are sampled under [5000].",
+    help="The request rate while lag is sampled [5000].",
 )
-@click.option("--lag-seconds", type=float, default=8, help="How long that takes [8].")
+@click.option("--lag-seconds", type=float, default=8, help="How long lag is sampled [8].")
 @click.option(
     "--catch-up",
     type=int,
@@ -205,11 +205,11 @@ def embedded(
     metavar="PART",
     help="throughput, levels, lag, failover, catch-up [all].",
 )
-@click.option("--engine", type=click.Choice(ENGINES), default="memory", help="Of all [memory].")
+@click.option("--engine", type=click.Choice(ENGINES), default="memory", help="All nodes [memory].")
 @click.option(
-    "--durability", type=click.Choice(DURABILITIES), default="sync", help="Of all [sync]."
+    "--durability", type=click.Choice(DURABILITIES), default="sync", help="All nodes [sync]."
 )
-@click.option("--quick", is_flag=True, help="A tenth of everything, once: to see that it works.")
+@click.option("--quick", is_flag=True, help="A smoke test: one round with a tenth of the work.")
 @_directory_option
 @output_options  # fmt: skip
 def replication(
@@ -218,9 +218,9 @@ def replication(
 ) -> int:  # fmt: skip
     """Measure a primary and its replicas, all on this machine.
 
-    What replicas cost the primary, what each ack level costs, how far replicas are behind, a
-    failover after kill -9, and how fast a replica that was away catches up. It starts all servers
-    itself. Exit code 1 where a write was lost that its ack level was to keep.
+    Measures the cost of replicas and of each ack level, replication lag, a failover after kill -9,
+    and how fast a restarted replica catches up. It starts all servers itself. The exit code is 1 if
+    a write was lost that its ack level should have protected.
     """
     from marram.cli.bench.comparisons import measure_replication as measuring
 
@@ -250,9 +250,9 @@ def _warn_of_memory_disk(directory: str | None) -> None:
 
 @click.command("plot")
 @click.argument("results", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False))
-@click.option("--plot", metavar="FILE.png", help="One picture of all, which have to be loads.")
+@click.option("--plot", metavar="FILE.png", help="Draw all in one picture; only for loads.")
 def plot_results(results: tuple[str, ...], plot: str | None) -> None:
-    """Draw results that were kept with --output.
+    """Draw results that were saved with --output.
 
     RESULT.json becomes RESULT.png.
     """
@@ -271,4 +271,4 @@ def plot_results(results: tuple[str, ...], plot: str | None) -> None:
 
 
 COMMANDS = (server, embedded, replication, plot_results)
-"""What `marram bench` has beside its load."""
+"""The subcommands of `marram bench`, other than load."""

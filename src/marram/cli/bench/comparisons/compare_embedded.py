@@ -1,18 +1,16 @@
-"""marram's engines beside other embedded stores, in one process and in alternating rounds.
+"""Compares marram's engines with other embedded stores, in one process.
 
-Owns the work, its checks and the ratios; not the stores (stores.py), not what is shown (report.py).
-
-E1  a round takes each store once through the same work, on the same keys in the same order; ratios
-    are taken round by round, since a shared machine's speed drifts.
-E2  every answer is compared with the one expected, outside the timed part, and so is the whole
-    store at the end: a fast store that is wrong is no result.
-E3  what is alive before a phase is kept from the garbage collector during it.
+Each round runs every store through the same phases, with the same keys in the same order. Ratios
+are computed per round, because a shared machine's speed drifts. Every read is verified outside the
+timed part, and so is the whole store at the end. Objects that exist before a phase are hidden from
+the garbage collector during it.
 
 Keys are 16 bytes, values 100 bytes that do not compress, compression is off. fillrandom and
 overwrite sync nothing, but what was written survives the end of the process; sync1 and sync16
 return from a put once it is on disk (docs/benchmarks.md says how each store is asked for that).
 
-Threading: the main thread, and for sync16 as many as it says.
+Not here: the stores (stores.py), and printing the result (report.py).
+Threading: the main thread; sync16 uses 16 more.
 """
 
 from __future__ import annotations
@@ -45,10 +43,10 @@ VALUE_BYTES: Final = 100
 SEEK_ROWS: Final = 100
 PUTS_A_SEEK: Final = 10
 THREADS: Final = 16
-SCAN_ROWS: Final = 1000  # that are kept at once: new memory for all would cost more than a row
+SCAN_ROWS: Final = 1000  # rows kept at a time: allocating for all would cost more than reading them
 COLD_SHARE_MAX: Final = 0.05
 _WARM_PUTS = 10
-_SHARED_PUTS = 10  # times as many by all threads, which may share a sync
+_SHARED_PUTS = 10  # sync16 does this many times more puts than sync1, as its threads share syncs
 
 RATE, SECONDS, SIZE = "1/s", "s", "MB"
 PHASES: Final = {  # what is measured, in which unit
@@ -67,21 +65,21 @@ PHASES: Final = {  # what is measured, in which unit
     "sync16": RATE,
 }
 UNCOMPARED: Final = ("settle",)
-"""How long a store goes on by itself is shown, and no merit."""
+"""Phases without a ratio: the time of a store's background work is shown, but not ranked."""
 
 
 class WrongAnswer(Error):
-    """A store answered something else than what was put in."""
+    """A store returned something other than what was written."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How much to do.
+    """The size of the comparison. Raises InvalidArgument.
 
-    keys: rows a store gets; rounds: of all stores; memory_bytes: that a store may use, as far as
-    that can be set; reads, cold_reads, seeks, sync_puts: requests of those phases. thread_time:
-    rates are of the processor time of the thread that asks, for a machine that others use, too.
-    Raises InvalidArgument.
+    keys: the rows written to each store.
+    memory_bytes: the memory limit, for stores that have one.
+    reads, cold_reads, seeks, sync_puts: the number of requests in those phases.
+    thread_time: compute rates from the calling thread's CPU time, for a busy machine.
     """
 
     keys: int = 200_000
@@ -114,7 +112,7 @@ class Plan:
 
 
 def compare(plan: Plan, stores: Sequence[Store], command: str, note: Note) -> dict[str, Any]:
-    """Run it all; the result. Raises WrongAnswer."""
+    """Run the comparison and return its result. Raises WrongAnswer."""
     with tempfile.TemporaryDirectory(prefix="marram-bench-", dir=plan.directory) as parent:
         about = {
             **hardware(parent, command),
@@ -143,8 +141,8 @@ def all_ratios(
 ) -> dict[str, dict[str, dict[str, float]]]:
     """{"marram-memory / lmdb": {phase: {"median", "min", "max"}}}, for each of marram's engines.
 
-    Ours by theirs: of rates, above 1 marram is the faster; of seconds and sizes, below 1 it is the
-    better.
+    A ratio is marram's figure divided by the other store's. For rates, above 1 is better for
+    marram; for seconds and sizes, below 1 is.
     """
     found: dict[str, dict[str, dict[str, float]]] = {}
     for ours in (name for name in names if name.startswith("marram-")):
@@ -159,13 +157,13 @@ def all_ratios(
 
 
 def ratios(rounds: Sequence[Round], ours: str, theirs: str, phase: str) -> list[float]:
-    """Ours by theirs, round by round; [] where either has no such phase."""
+    """`ours` divided by `theirs` for each round; [] if either store lacks the phase."""
     pairs = [(one[ours].get(phase), one[theirs].get(phase)) for one in rounds]
     return [our / max(their, 1e-9) for our, their in pairs if our is not None and their is not None]
 
 
 def _rounds(plan: Plan, stores: Sequence[Store], parent: str, note: Note) -> list[Round]:
-    """All stores in turn (E1); each in a directory that is removed after its turn."""
+    """Run the stores in turn, each in a directory that is removed afterwards."""
     work, done = Work(plan), []
     for number in range(plan.rounds):
         one: Round = {}
@@ -237,9 +235,9 @@ def timed(
 
 @contextmanager
 def frozen() -> Iterator[None]:
-    """Keep what is alive from the garbage collector for a while (E3).
+    """Hide the existing objects from the garbage collector inside this context.
 
-    A look at the lists of 5 million keys takes it a second, which some store would pay for.
+    Traversing the lists of 5 million keys takes a second, which would be charged to some store.
     """
     gc.collect()
     gc.freeze()
@@ -279,7 +277,7 @@ def run(store: Store, work: Work, directory: str, note: Note) -> dict[str, float
 
 
 def seek_and_write(store: Store, work: Work) -> float:
-    """SEEK_ROWS rows from each of some keys on, with puts before each; the seconds of reading."""
+    """Alternate puts with range reads of SEEK_ROWS rows; return the seconds spent reading."""
     total, order = 0.0, iter(work.overwrite_order)
     for number in work.seeks:
         store.put_all(work.pairs(islice(order, PUTS_A_SEEK), 1))
@@ -319,7 +317,7 @@ def read(store: Store, work: Work, found: dict[str, float]) -> None:
 
 
 def check_all(store: Store, work: Work, newer: frozenset[int]) -> float:
-    """Read all rows and compare; newer: which hold generation 2. Returns the seconds of reading."""
+    """Read and verify all rows; return the seconds spent reading. newer: rows of generation 2."""
     rows, total, count = store.rows(), 0.0, 0
     with frozen():
         while True:
@@ -339,7 +337,7 @@ def check_all(store: Store, work: Work, newer: frozenset[int]) -> float:
 
 
 def reopen(store: Store, work: Work, directory: str, found: dict[str, float], note: Note) -> None:
-    """Open and read with nothing in memory."""
+    """Measure opening and reading with a cold page cache."""
     share = drop_page_cache(directory)
     if share > COLD_SHARE_MAX:
         note(f"{store.name}: {share:.0%} of the pages stayed in memory: no cold run")
@@ -377,7 +375,7 @@ def put_each(store: Store, pairs: Sequence[Pair]) -> None:
 
 
 def in_threads(calls: Sequence[Callable[[], None]]) -> None:
-    """All at once, a thread each. Raises what the first that failed raised."""
+    """Run each call in its own thread. Re-raises the first exception."""
     failed: list[BaseException] = []
 
     def guarded(call: Callable[[], None]) -> None:

@@ -1,17 +1,18 @@
-"""marram beside redis-server and valkey-server, in alternating pairs, under equal durability.
+"""Compares marram with redis-server and valkey-server, at equal durability.
 
-Owns the work that is compared, its order and its targets; not the servers (peers.py), not what
-is shown (report.py).
+Each row of WORK is measured in several pairs. A pair runs every server once through the same work,
+the peers first. Ratios are computed per pair, because a shared machine's speed drifts, and the runs
+of a pair are only seconds apart. To keep the comparison fair:
 
-F1  a pair takes each server once through the same work, peers first, and the ratios are taken pair
-    by pair: a shared machine's speed drifts, and the two of a pair are seconds apart.
-F2  all servers of a row promise the same (peers.py); each has its own directory on one disk.
-F3  every row is warmed up on each server, and begins when no files change any more.
-F4  nobody but the client and the measured server works: the others are idle, and a rewrite or a
-    checkpoint that a run sets off belongs to that run, or is waited for before the next row.
+* All servers give the same durability (peers.py), each in its own directory on the same disk.
+* Every row is warmed up on each server, and starts when no files change any more.
+* Only the client and the measured server are busy. A rewrite or a checkpoint that a run triggers is
+  part of that run, or is waited for before the next row.
 
-Where redis-benchmark is installed it measures single commands; mixes, latencies at a rate and
-memory are the load generator's.
+Single commands are measured with redis-benchmark if it is installed. Mixes, latency at a fixed rate
+and memory use marram's load generator.
+
+Not here: starting the servers (peers.py), and printing the result (report.py).
 
 Threading: the main thread.
 """
@@ -36,12 +37,12 @@ from marram.errors import Error, InvalidArgument
 SMALL: Final = 100_000
 LARGE: Final = 1_000_000
 SIZE: Final = 100
-QUICK: Final = 10  # a quick run has so many times less to do
+QUICK: Final = 10  # a quick run divides the work by this
 _LATENCY_S: Final = 8.0
-_WARM_UP: Final = 10  # a warm-up is so many times shorter
+_WARM_UP: Final = 10  # a warm-up divides the work by this
 
 Note = Callable[[str], None]
-"""Told what is going on, a line each."""
+"""Receives progress messages, one line per call."""
 
 FASTER, SMALLER = "higher", "lower"
 BENCHMARK, LOAD, LATENCY, MEMORY = "redis-benchmark", "load", "latency", "memory"
@@ -51,9 +52,12 @@ BENCHMARK, LOAD, LATENCY, MEMORY = "redis-benchmark", "load", "latency", "memory
 class Work:
     """One row of the table.
 
-    name: for --only. title: for people. durability: of all servers. target: of the ratio of
-    marram's figure to redis-server's. measured: by what. better: whether higher or lower is.
-    test: redis-benchmark's. requests, clients, depth: as there. records: that are there before.
+    name: for --only. title: for the report.
+    target: the goal for the ratio of marram's figure to redis-server's.
+    measured: the method; BENCHMARK, LOAD, LATENCY or MEMORY.
+    better: whether a higher or a lower figure is better.
+    test, requests, clients, depth: redis-benchmark's -t, -n, -c and -P.
+    records: how many are written beforehand.
     """
 
     name: str
@@ -97,7 +101,7 @@ WORK: Final = (
 
 
 class Figure(NamedTuple):
-    """What one server did in one run; p99_ms: None where nobody asked."""
+    """One server's figure in one run. p99_ms: None if latency was not measured."""
 
     value: float
     p99_ms: float | None = None
@@ -115,7 +119,7 @@ class Plan:
 
     @property
     def scale(self) -> int:
-        """By how much less there is to do."""
+        """The divisor for the amount of work."""
         return QUICK if self.quick else 1
 
 
@@ -134,9 +138,9 @@ def chosen_work(names: Sequence[str]) -> tuple[Work, ...]:
 
 
 def compare(plan: Plan, peers: Sequence[Program], command: str, note: Note) -> dict[str, Any]:
-    """Run it all; the result. Raises Error: a server does not start, or fails."""
+    """Run the comparison and return its result. Raises Error if a server fails or won't start."""
     ours = Marram(plan.engine)
-    everyone: list[Program] = [*peers, ours]  # F1
+    everyone: list[Program] = [*peers, ours]  # the peers run first in each pair
     rows: list[dict[str, Any]] = []
     work = [one for one in plan.work if _possible(one, note)]
     with tempfile.TemporaryDirectory(prefix="marram-bench-", dir=plan.directory) as scratch:
@@ -184,7 +188,7 @@ def _stages(work: Sequence[Work]) -> Iterator[list[Work]]:
 
 @contextmanager
 def _serving(everyone: Sequence[Program], durability: str, scratch: str) -> Iterator[list[Running]]:
-    """All of them, each in a directory of its own."""
+    """Run all the servers, each in its own directory."""
     with ExitStack() as stack:
         running = []
         for program in everyone:
@@ -220,7 +224,7 @@ def _row(
     else:
         for server in servers:
             _measure(work, server, max(100, requests // _WARM_UP), records)
-    watching.wait_until_settled(scratch)  # F3
+    watching.wait_until_settled(scratch)  # let rewrites and checkpoints finish
     pairs: list[dict[str, Figure]] = []
     for number in range(plan.pairs):
         pair = {}
@@ -246,7 +250,7 @@ def _measure(work: Work, server: Running, requests: int, records: int) -> Figure
 
 
 def _load(work: Work, server: Running, requests: int, records: int) -> Figure:
-    """By the load generator, closed loop."""
+    """Measure with the load generator, in a closed loop."""
     load = Load(
         server.place, _workload(work, records), clients=work.clients, depth=work.depth,
         requests=requests, fill=False,
@@ -280,7 +284,7 @@ def _latency(server: Running, rate: float, records: int, seconds: float) -> Figu
 def _memory_row(
     plan: Plan, work: Work, everyone: Sequence[Program], scratch: str, note: Note
 ) -> dict[str, Any]:
-    """Servers that hold nothing but the records; each pair's are new."""
+    """Measure the resident memory of fresh servers that hold only the records."""
     records = work.records // plan.scale
     pairs: list[dict[str, Figure]] = []
     for number in range(plan.pairs):
@@ -316,7 +320,7 @@ def _told(work: Work, requests: int, records: int, rate: float | None) -> str:
 
 
 def _as_row(work: Work, pairs: Sequence[Mapping[str, Figure]]) -> dict[str, Any]:
-    """The row as JSON, with the ratios of marram to each other, pair by pair (F1)."""
+    """The row as JSON, with marram's ratio to each peer, computed per pair."""
     others = [name for name in pairs[0] if name != "marram"]
     ratios = {
         name: [pair["marram"].value / max(pair[name].value, 1e-9) for pair in pairs]
@@ -353,7 +357,7 @@ def met(row: Mapping[str, Any], peer: str) -> bool:
 
 
 def peers_or_raise(found: Sequence[Program], wanted: Sequence[str]) -> list[Program]:
-    """Those to compare with; `wanted`: their names, all where there are none. Raises Error."""
+    """Select the peers that `wanted` names, or all if it is empty. Raises Error."""
     unknown = set(wanted) - {program.name for program in found}
     if unknown:
         raise InvalidArgument(f"not installed: {', '.join(sorted(unknown))}")

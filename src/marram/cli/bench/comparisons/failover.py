@@ -1,13 +1,13 @@
-"""A primary killed under load, and a replica in its place: how long, and what was lost.
+"""Measures a failover: kill the primary under load, promote a replica, and count lost writes.
 
-Owns the writers, who know which of their writes were acknowledged, and the steps of a failover by
-the book (docs/replication.md); not the servers (replica_set.py).
+The failover follows the steps in docs/replication.md. Each writer writes its own keys in sequence,
+each key once, and counts the acknowledgements. So an acknowledged key that the new primary lacks is
+a lost write. A reply that had reached the kernel before the kill counts as an acknowledgement.
 
-K1  every writer writes keys of its own, one after the other, none twice: an acknowledged write that
-    the new primary lacks is lost, whatever else there is.
-K2  a reply that the kernel had before the kill counts as an acknowledgement.
-K3  the time counts from the kill. The writers notice it at once, by their connections; what
-    watching for a dead primary takes elsewhere comes on top.
+Times count from the kill. The writers notice it at once, because their connections close. In a real
+deployment, the time to detect the failure must be added.
+
+Not here: starting the servers (replica_set.py).
 
 Threading: the main thread; an event loop while the writers write.
 """
@@ -38,12 +38,14 @@ _RETRY_S: Final = 0.002
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """One of them. Milliseconds since the kill.
+    """The result of one failover. Times are milliseconds since the kill.
 
-    noticed_ms: every connection of the dead primary is gone. promoted_ms: the best replica said OK.
-    written_ms: the new primary acknowledged a write. leveled_ms: it acknowledged one that as many
-    replicas as are left of the level have on disk; None where none are left or none are asked for.
-    acknowledged, lost: writes.
+    noticed_ms: all connections to the old primary are closed.
+    promoted_ms: the best replica has confirmed its promotion.
+    written_ms: the new primary has acknowledged a write.
+    leveled_ms: it has acknowledged a write at the ack level, or with all remaining replicas if they
+        are fewer. None if no replica remains or the level needs none.
+    acknowledged, lost: numbers of writes.
     """
 
     noticed_ms: float
@@ -80,7 +82,7 @@ def fail_over(
 
 
 def _best(replicas: Sequence[Member]) -> tuple[Member, list[Member]]:
-    """The replica with the newest position, once all know that their primary is gone; the others.
+    """Wait until all replicas have lost the primary; return the most up-to-date one, and the rest.
 
     All followed one primary until now, so their epochs are equal.
     """
@@ -96,7 +98,7 @@ def _best(replicas: Sequence[Member]) -> tuple[Member, list[Member]]:
 
 
 def _write(primary: Member, killed: float, acks: int = 0) -> None:
-    """A write that is acknowledged, at a level. Raises Error: not within CATCH_UP_S."""
+    """Retry a write until it is acknowledged. Raises Error after CATCH_UP_S."""
     while True:
         try:
             if acks:
@@ -124,7 +126,7 @@ def _found(primary: Member, acknowledged: Sequence[int]) -> int:
 
 
 def key_of(writer: int, number: int) -> bytes:
-    """A key that is written once (K1)."""
+    """The key of a writer's `number`-th write; each key is written once."""
     return b"w%d:%d" % (writer, number)
 
 
@@ -154,7 +156,7 @@ class _Writer(asyncio.Protocol):
         replies, before = self.replies, self.replies.errors
         count = replies.feed(data)
         if replies.errors > before:
-            self.abort()  # the run is no good; _load_and_kill() says why
+            self.abort()  # the run is invalid; _load_and_kill() raises the error
         elif count:
             self.acknowledged += count
             assert self._transport is not None

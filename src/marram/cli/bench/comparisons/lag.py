@@ -1,17 +1,15 @@
-"""How far replicas are behind while a load runs: as the primary reports it, and as clients see it.
+"""Samples replication lag during a load, in two ways that should agree.
 
-Owns the sampling: two ways to look at one thing, which have to agree.
+    reported   the primary's own figure: the age of the oldest batch that a replica lacks on disk.
+               Each sample takes the worst replica.
+    seen       a marker is written to the primary, and a replica is polled until it has it. This is
+               the time between the two replies. The samples use the replicas in turn.
 
-    reported   the primary's own figure: the age of the oldest batch that a replica lacks on disk
-    seen       a marker is set on the primary, and a replica asked for it until it is there: from
-               the primary's reply to the replica's
+A replica is polled again POLL_S after each reply. So `seen` has a resolution of POLL_S plus a round
+trip, and never underestimates the lag.
 
-G1  the markers go to the replicas in turn; what is reported is the worst of them at that moment.
-G2  a replica is asked again POLL_S after it answered: what is seen is no finer than that and a
-    round trip, and never less than the truth.
-
-Threading: a thread of its own, from `with` to its end; the load runs in other processes
-(run_load's `apart`), so that it and the sampling do not wait for one interpreter.
+Threading: a sampling thread runs inside the `with` block. The load runs in other processes
+(`in_workers` of run_load()), so the two don't compete for the GIL.
 """
 
 from __future__ import annotations
@@ -38,7 +36,7 @@ class LagWatch:
         self.seen = Histogram()
         self.bytes = Histogram()
         self.error: Exception | None = None
-        """What ended the sampling too early."""
+        """The error that stopped the sampling early, if any."""
         self._primary = Inquiry(servers.primary.running)
         self._replicas = [Inquiry(one.running) for one in servers.replicas]
         self._over = threading.Event()
@@ -63,18 +61,18 @@ class LagWatch:
                 number += 1
                 self._look(self._primary.replication()["replicas"])
                 self._mark(number, self._replicas[number % len(self._replicas)])
-        except (Error, OSError) as error:  # whoever opened it asks
+        except (Error, OSError) as error:  # the caller checks `error` after the `with` block
             self.error = error
 
     def _look(self, replicas: list[dict[str, Any]]) -> None:
-        """What the primary says (G1). Raises Error: no replica is there to be behind."""
+        """Record the worst lag that the primary reports. Raises Error if it has no replica."""
         if not replicas:
             raise Error("no replica is connected")
         self.reported.record(max(round(one["lag_seconds"] * 1e9) for one in replicas))
         self.bytes.record(max(one["lag_bytes"] for one in replicas))
 
     def _mark(self, number: int, replica: Inquiry) -> None:
-        """What a client sees (G2)."""
+        """Write a marker, and record how long it takes to appear on the replica."""
         value = b"%d" % number
         self._primary.ask(b"SET", _KEY, value)
         since_ns = time.perf_counter_ns()

@@ -1,18 +1,16 @@
-"""What replication costs and what it gives: throughput, lag, ack levels, failover, catching up.
+"""Measures replication: throughput, lag, the cost of ack levels, failover and catch-up.
 
-Owns the measurements, their order and the result; not the servers (replica_set.py), not what is
-shown (report_replication.py).
+Each round measures the set-ups in turn, on fresh servers with empty directories, while no other
+server runs. Ratios are computed per round, because a shared machine's speed drifts.
 
-R1  set-ups are measured in turn, round by round, each on new servers and an empty directory, and
-    ratios are taken round by round: a shared machine's speed drifts. While one is measured no
-    other server runs.
-R2  a run ends for the clock with its last reply; processor time is counted until every replica has
-    it all on disk, so that nothing that was put off is left out.
-R3  processor time of the primary for 1,000 requests is what a replica costs it. Throughput is not,
-    where the replicas run on the primary's own cores: they take from it what another machine's
-    would not.
+A run's elapsed time ends with its last reply. Its CPU time is counted until every replica has all
+writes on disk, so that deferred work is included.
 
-Threading: the main thread, and what lag.py says.
+The true cost of a replica is the primary's CPU time per 1,000 requests. Throughput overstates it
+when the replicas share the primary's cores, as replicas on other machines would not.
+
+Not here: starting the servers (replica_set.py), and printing the result (report.py).
+Threading: the main thread, and the sampling thread of lag.py.
 """
 
 from __future__ import annotations
@@ -36,30 +34,34 @@ from marram.cli.bench.workload import Workload
 from marram.errors import Error, InvalidArgument
 
 PARTS: Final = ("throughput", "levels", "lag", "failover", "catch-up")
-QUICK: Final = 10  # a quick run has so many times less to do
+QUICK: Final = 10  # a quick run divides the work by this
 REPLICAS_MAX: Final = 8
 _RECORDS: Final = 100_000
-_WARM_UP: Final = 5  # a warm-up is so many times shorter
-_FAILOVER_S: Final = 1.0  # of load before the kill
+_WARM_UP: Final = 5  # a warm-up divides the duration by this
+_FAILOVER_S: Final = 1.0  # how long the load runs before the kill
 _LARGE_BYTES: Final = 4096
-_LARGE_TIMES: Final = 16  # so many times fewer records of that size
+_LARGE_TIMES: Final = 16  # divides the number of records for values of _LARGE_BYTES
 _LOOK_S: Final = 0.005
-_BACK_S: Final = 300.0  # by when a replica that was away has caught up
-_PROCESSES: Final = 2  # of the load while lags are sampled
+_BACK_S: Final = 300.0  # the timeout for a restarted replica to catch up
+_PROCESSES: Final = 2  # load generator processes while lag is sampled
 COST_MAX: Final = 0.15
-"""Of the throughput, for one asynchronous replica: the aim."""
+"""The goal: one asynchronous replica costs at most this fraction of the throughput."""
 
 Note = Callable[[str], None]
-"""Told what is going on, a line each."""
+"""Receives progress messages, one line per call."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to measure.
+    """What to measure. Raises InvalidArgument.
 
-    replicas: at most in one set-up. rounds: of each set-up, and of each failover. seconds: of a
-    run; clients, size_bytes: of every load. rate, lag_seconds: of the open loop that lags are
-    sampled under. catch_up: writes that a replica misses. parts: of PARTS. Raises InvalidArgument.
+    replicas: the most replicas in a set-up.
+    rounds: runs of each set-up and of each failover.
+    seconds: the duration of a run.
+    clients, size_bytes: the connections and the value size of every load.
+    rate, lag_seconds: the rate and the duration of the open loop during which lag is sampled.
+    catch_up: the number of writes that a stopped replica misses.
+    parts: which of PARTS to run.
     """
 
     replicas: int = 2
@@ -103,13 +105,13 @@ class Plan:
         return (LOCAL, *(Level(acks, on_disk) for acks in counts for on_disk in (False, True)))
 
     def workload(self, records: int = _RECORDS, size: int | None = None) -> Workload:
-        """SETs."""
+        """A workload of only SETs."""
         size = self.size_bytes if size is None else size
         return Workload(read=0, update=1, records=records, size_min=size, size_max=size)
 
 
 class SetUp(NamedTuple):
-    """Servers that are compared with others."""
+    """A configuration to measure: a number of replicas and an ack level."""
 
     replicas: int
     level: Level = LOCAL
@@ -125,7 +127,7 @@ class SetUp(NamedTuple):
 
 
 def measure(plan: Plan, command: str, note: Note) -> dict[str, Any]:
-    """Run it all; the result. Raises Error: a server does not start, or fails."""
+    """Run the measurements and return the result. Raises Error if a server fails or won't start."""
     program = Marram(plan.engine)
     with tempfile.TemporaryDirectory(prefix="marram-bench-", dir=plan.directory) as scratch:
         about = {
@@ -158,7 +160,7 @@ def lost_writes(result: Mapping[str, Any]) -> list[str]:
 
 @contextmanager
 def _servers(plan: Plan, scratch: str, replicas: int, level: Level = LOCAL) -> Iterator[ReplicaSet]:
-    """A set of new servers on empty directories (R1)."""
+    """Run a fresh primary and its replicas, on empty directories."""
     with (
         tempfile.TemporaryDirectory(prefix="set-", dir=scratch) as place,
         replica_set(place, plan.engine, plan.durability, replicas, level) as servers,
@@ -170,7 +172,7 @@ def _servers(plan: Plan, scratch: str, replicas: int, level: Level = LOCAL) -> I
 
 
 def _set_ups(plan: Plan, scratch: str, note: Note) -> list[dict[str, Any]]:
-    """The table: every set-up once a round (R1)."""
+    """Measure every set-up once per round; return a row for each."""
     chosen: list[SetUp] = []
     if "throughput" in plan.parts:
         chosen += [SetUp(count) for count in range(plan.replicas + 1)]
@@ -199,7 +201,7 @@ def _run(plan: Plan, scratch: str, set_up: SetUp) -> dict[str, float]:
         servers.wait_caught_up()
         before = servers.cpu_seconds()
         measured = _checked(run_load(load))
-        behind_s = servers.wait_caught_up()  # R2
+        behind_s = servers.wait_caught_up()  # so that the CPU time includes deferred work
         spent = [now - then for now, then in zip(servers.cpu_seconds(), before, strict=True)]
     thousands = max(1, measured.requests) / 1000
     latency = latency_ms(measured.overall)
@@ -222,7 +224,7 @@ def _checked(measured: Measured) -> Measured:
 def _row(
     set_up: SetUp, rounds: Sequence[Mapping[str, Mapping[str, float]]], alone: str, local: str
 ) -> dict[str, Any]:
-    """A set-up as JSON, with its ratios to the primary alone and to replicas nobody waits for."""
+    """A set-up as JSON, with its ratios to a primary alone and to asynchronous replication."""
     own = [one[set_up.name] for one in rounds]
     ratios = {
         against: {
@@ -297,9 +299,9 @@ def _lag(plan: Plan, scratch: str, note: Note) -> dict[str, Any] | None:
 
 
 def _failovers(plan: Plan, scratch: str, note: Note) -> list[dict[str, Any]]:
-    """Failovers at every level that asks for disks, in turn.
+    """Measure failovers at each on-disk ack level, in turn.
 
-    Who asks for `received` is no worse off here: the replicas live, and sync what they have.
+    The `received` levels would do no worse here: the replicas survive, and sync what they have.
     """
     if "failover" not in plan.parts:
         return []
@@ -340,7 +342,7 @@ def _failover_row(level: Level, rounds: Sequence[Failover]) -> dict[str, Any]:
 
 
 def _catch_ups(plan: Plan, scratch: str, note: Note) -> list[dict[str, Any]]:
-    """A replica that was away comes back: small values, and larger ones."""
+    """Measure how fast a restarted replica catches up, with small values and with larger ones."""
     if "catch-up" not in plan.parts:
         return []
     rows = []
@@ -357,10 +359,10 @@ def _catch_ups(plan: Plan, scratch: str, note: Note) -> list[dict[str, Any]]:
 
 
 def _catch_up(servers: ReplicaSet, workload: Workload) -> dict[str, Any]:
-    """Stop the replica, write, start it again; how fast it comes along, of the log's bytes.
+    """Stop the replica, write, and restart it; measure how fast it receives the log's bytes.
 
-    The rate is of the time it takes batches in: from when it is first seen to do so, for a start
-    of the process is not part of it, to when the last one is on its disk.
+    The rate leaves out the start of the process. It counts from when the replica is first seen
+    receiving batches until the last batch is on its disk.
     """
     away = servers.replicas.pop()
     before = away.inquiry.durable()
@@ -382,7 +384,7 @@ def _catch_up(servers: ReplicaSet, workload: Workload) -> dict[str, Any]:
     told = replica.inquiry.replication()
     total = told["received_bytes"]
     window_s, window = ended - first[0], total - first[1]
-    # Where most of it came before the first look, the time since the start is what is known.
+    # If most bytes arrived before the first poll, only the time since the start is usable.
     rate = window / window_s if window > total / 2 else total / (ended - started)
     return {
         "writes": wanted - before,
@@ -397,7 +399,7 @@ def _catch_up(servers: ReplicaSet, workload: Workload) -> dict[str, Any]:
 
 
 def shared_cores(cores: int, replicas: int) -> str:
-    """What to say where the replicas take the primary's own cores (R3); "" where there is room."""
+    """A warning if the replicas must share the primary's cores; "" if there are enough cores."""
     if cores >= replicas + 2:
         return ""
     return (

@@ -1,15 +1,15 @@
 """redis-server and valkey-server as processes, and redis-benchmark.
 
-Owns how they are started so that they promise what marram does (bench/programs.py).
+The servers are started with the same durability as marram (bench/programs.py):
 
     durability   marram                  redis-server, valkey-server
     sync         --durability sync       --appendonly yes --appendfsync always
     interval     --durability interval   --appendonly yes --appendfsync everysec
     none         --durability none       --appendonly yes --appendfsync no
 
-Everything else is left at its default, but for RDB snapshots: the append-only file is what keeps
-the data, so `--save ""`. valkey-server runs twice: with its default, which is one thread, and with
-a second one for input and output.
+All other settings are the defaults, except that RDB snapshots are off (`--save ""`), because the
+append-only file keeps the data. valkey-server runs twice: with its default of one thread, and with
+a second I/O thread.
 
 Threading: the main thread.
 """
@@ -46,7 +46,7 @@ class Redis:
         self.options = options
 
     def version(self) -> str:
-        """What it says of itself."""
+        """The version that the binary reports."""
         said = subprocess.run(
             [self.binary, "--version"], capture_output=True, text=True, check=False
         ).stdout
@@ -67,7 +67,7 @@ class Redis:
 
 
 def peers() -> tuple[list[Redis], list[str]]:
-    """Those that are installed, redis-server first; and a note for each that is not."""
+    """Return the installed servers, redis-server first, and a note for each missing one."""
     found, notes = [], []
     path = os.pathsep.join([os.environ.get("PATH", ""), os.path.dirname(sys.executable)])
     for name, how in (("redis-server", "Debian's redis-server"), ("valkey-server", "make peers")):
@@ -124,7 +124,7 @@ def redis_benchmark_command(
 
 
 def free_port() -> int:
-    """A port nobody listens on."""
+    """Return a loopback port that is not in use."""
     with socket.socket() as sock:
         sock.bind((HOST, 0))
         return int(sock.getsockname()[1])

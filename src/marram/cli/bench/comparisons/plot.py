@@ -1,7 +1,7 @@
-"""Results as pictures: PNG by matplotlib, with what was measured on printed below each.
+"""Draws results as PNG files, with matplotlib.
 
-Owns the look of all kinds of results; loads may share one picture. A picture says hardware,
-versions, durability and the exact command, so that it means something where it is shown alone.
+Each result gets its own picture; several loads may share one. A footer gives the hardware,
+versions, durability and exact command, so that the picture can be shown by itself.
 
 Threading: one thread at a time; no global state of matplotlib's is used.
 """
@@ -137,7 +137,7 @@ def _nines(percent: float) -> float:
 
 
 def _latency_curve(axes: Axes, found: Histogram, colour: str, name: str) -> None:
-    finest = 1 - 1 / (2 * max(1, found.count))  # beyond, no value was recorded
+    finest = 1 - 1 / (2 * max(1, found.count))  # too few samples for higher percentiles
     steps = 300
     span = math.log10(1 / (1 - finest))
     percents = [100 * (1 - 10 ** (-span * step / steps)) for step in range(steps + 1)]
@@ -148,7 +148,7 @@ def _latency_curve(axes: Axes, found: Histogram, colour: str, name: str) -> None
 def _rate_curve(axes: Axes, timeline: Sequence[Sequence[float]], colour: str, name: str) -> None:
     points, before = [], (0.0, 0.0)
     for seconds, done in timeline:
-        # The last look comes soon after the one before it: a rate of so short a time says nothing.
+        # The last sample can follow the previous one too closely to give a meaningful rate.
         if seconds - before[0] >= _LEAST_SPAN_S:
             points.append((seconds, (done - before[1]) / (seconds - before[0])))
             before = (seconds, done)
@@ -213,7 +213,7 @@ def _amount(value: float, unit: str) -> str:
 
 
 def _draw_embedded(result: Mapping[str, Any]) -> Figure:
-    """A panel for each phase, a bar for each store; not the dict: all others would be short."""
+    """A panel per phase, a bar per store. The dict is left out, as it would dwarf the others."""
     names = [name for name in result["stores"] if name != "dict"]
     rounds = result["rounds"]
     phases = [
@@ -312,7 +312,7 @@ def _draw_medians(axes: Axes, rows: Sequence[Mapping[str, Any]], figure: str, ti
 
 
 def _label_bars(axes: Axes, ends: Sequence[float], labels: Sequence[str]) -> None:
-    """Write what horizontal bars come to behind their ends, and make room for that."""
+    """Put a label after the end of each horizontal bar, and widen the axis to fit them."""
     for at, (end, label) in enumerate(zip(ends, labels, strict=True)):
         axes.annotate(
             label, (end, at), xytext=(4, 0), textcoords="offset points", va="center", fontsize=7

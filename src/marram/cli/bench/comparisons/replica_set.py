@@ -1,13 +1,11 @@
-"""A primary and its replicas as processes of this machine, and what they say of themselves.
+"""Runs a primary and its replicas as local processes, and queries their replication state.
 
-Owns starting, stopping and killing them, each by its process id, and asking where each is; not what
-is measured (measure_replication.py, failover.py).
+Owns starting, stopping and killing the servers, each by its process id. A set is ready when every
+replica is streaming and has all of the primary's writes on disk. A replica that does not catch up
+within CATCH_UP_S raises an Error with its position, so nothing waits forever.
 
-S1  a set is ready when every replica streams and has on disk all that its primary has.
-S2  nothing waits for ever: a replica that does not come along within CATCH_UP_S is an Error that
-    says where it stands.
-
-Threading: the main thread; an Inquiry belongs to whoever made it.
+Not here: the measurements (measure_replication.py, failover.py).
+Threading: the main thread. An `Inquiry` is used by one thread at a time.
 """
 
 from __future__ import annotations
@@ -47,7 +45,7 @@ _RECEIVE_BYTES: Final = 1 << 16
 
 
 class Level(NamedTuple):
-    """An ack level: the options of a primary. acks: replicas; on_disk: what they have to do."""
+    """A primary's ack level. acks: how many replicas must have a write; on_disk: synced, too."""
 
     acks: int = 0
     on_disk: bool = True
@@ -61,7 +59,7 @@ class Level(NamedTuple):
 
     @property
     def options(self) -> tuple[str, ...]:
-        """Of `marram serve`."""
+        """The flags of `marram serve` for this level."""
         if not self.acks:
             return ()
         level = "disk" if self.on_disk else "received"
@@ -72,7 +70,7 @@ LOCAL: Final = Level()
 
 
 class Inquiry:
-    """A server that is asked by RESP and, for statistics, by frames; one question at a time."""
+    """Queries a server, one request at a time: commands over RESP, statistics over frames."""
 
     def __init__(self, server: Running) -> None:
         """Raises ConnectionLost."""
@@ -141,17 +139,17 @@ class Member:
     stack: ExitStack
 
     def stop(self) -> None:
-        """End it in good order; idempotent."""
+        """Shut the server down cleanly; idempotent."""
         self.stack.close()
 
     def kill(self) -> None:
-        """Kill it, without a warning."""
+        """Kill the server with SIGKILL."""
         os.kill(self.running.pid, signal.SIGKILL)
 
 
 @dataclass(slots=True)
 class ReplicaSet:
-    """A primary and those who follow it."""
+    """A primary and its replicas."""
 
     engine: str
     durability: str
@@ -164,7 +162,7 @@ class ReplicaSet:
         return [self.primary, *self.replicas]
 
     def follow(self, directory: Path) -> Member:
-        """Start a replica on what is in a directory."""
+        """Start a replica in a directory, which may already have data."""
         upstream = f"{HOST}:{self.primary.running.frame_port}"
         options = ("--replica-of", upstream)
         member = _start(self.engine, self.durability, directory, options)
@@ -172,9 +170,9 @@ class ReplicaSet:
         return member
 
     def wait_caught_up(self) -> float:
-        """Return once every replica has on disk what the primary had when this was called (S1).
+        """Wait until every replica has on disk what the primary had when this was called.
 
-        Returns the seconds it took. Raises Error (S2).
+        Returns the seconds it took. Raises Error after CATCH_UP_S.
         """
         started = time.perf_counter()
         wanted = self.primary.inquiry.committed()
@@ -191,7 +189,7 @@ class ReplicaSet:
         return time.perf_counter() - started
 
     def wait_admitted(self, count: int) -> None:
-        """Return once the primary counts so many replicas as acknowledging. Raises Error (S2)."""
+        """Wait until the primary counts `count` replicas for acks. Raises Error on a timeout."""
         started = time.perf_counter()
         while (have := self.primary.inquiry.info()["min_acks_good_replicas"]) < count:
             if time.perf_counter() - started > CATCH_UP_S:
@@ -207,7 +205,7 @@ class ReplicaSet:
 def replica_set(
     scratch: str, engine: str, durability: str, replicas: int, level: Level = LOCAL
 ) -> Iterator[ReplicaSet]:
-    """A context in which a new primary, which asks for a level, and its replicas run (S1)."""
+    """Run a new primary at an ack level, and its replicas. Yields when they have caught up."""
     with ExitStack() as stack:
         place = Path(scratch, "primary")
         primary = _start(engine, durability, place, level.options)

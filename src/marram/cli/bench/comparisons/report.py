@@ -1,6 +1,6 @@
-"""Comparisons on a terminal: tables by rich.
+"""Prints the results of comparisons as tables, with rich.
 
-Owns the look; the figures are the results' (results.py).
+Not here: computing the figures, which are read from the result (results.py).
 
 Threading: the main thread.
 """
@@ -164,7 +164,7 @@ def _print_set_ups(console: Console, result: Mapping[str, Any]) -> None:
 def cost_of_one(result: Mapping[str, Any]) -> tuple[float, float] | None:
     """What one asynchronous replica costs a primary; None: it was not measured.
 
-    (the share of the throughput that is lost, the share of processor time a request that is added)
+    Returns (the fraction of throughput lost, the fraction of CPU time added per request).
     """
     for row in result["set_ups"]:
         if (row["replicas"], row["acks"]) == (1, 0) and "alone" in row["ratios"]:

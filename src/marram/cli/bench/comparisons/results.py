@@ -1,10 +1,9 @@
-"""Results as files: any kind is read again, or refused with a reason.
+"""Writes, reads and validates result files (docs/benchmarks.md).
 
-Owns the check of a result (docs/benchmarks.md); the envelope is bench/results.py's.
+read_result() accepts any result that `--json` printed, and refuses everything else with a reason.
 
-R2  read_result() takes what `--json` printed, and refuses everything else with a reason.
-
-Threading: pure functions, but for the two that use a file.
+Not here: the envelope (bench/results.py).
+Threading: no shared state.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any
 from marram.cli.bench.results import FORMAT
 from marram.errors import InvalidArgument
 
-MEMBERS = {  # of each kind, beside the envelope's
+MEMBERS = {  # the required members of each kind, in addition to the envelope's
     "beside": ("servers", "ratios"),
     "load": ("target", "requests", "seconds", "requests_per_s", "latency_ms", "histogram"),
     "embedded": ("stores", "units", "rounds", "ratios"),
@@ -28,7 +27,7 @@ ABOUT = ("cpu", "cpus", "file_system", "kernel", "python", "command", "started",
 
 
 def check(result: Any) -> dict[str, Any]:
-    """The result, if it is one. Raises InvalidArgument: what is wrong with it."""
+    """Return `result` if it is valid. Raises InvalidArgument with the reason otherwise."""
     if not isinstance(result, dict) or "marram_bench" not in result:
         raise InvalidArgument("this is no result of marram bench")
     if result["marram_bench"] != FORMAT:
@@ -46,14 +45,14 @@ def check(result: Any) -> dict[str, Any]:
 
 
 def write_result(result: Mapping[str, Any], path: str) -> None:
-    """Keep a result. Raises OSError."""
+    """Save a result. Raises OSError."""
     text = json.dumps(result, indent=1)
     with open(path, "w", encoding="utf-8") as file:
         file.write(text + "\n")
 
 
 def read_result(path: str) -> dict[str, Any]:
-    """A result that was kept. Raises OSError, InvalidArgument."""
+    """Read a saved result. Raises OSError, InvalidArgument."""
     with open(path, encoding="utf-8") as file:
         try:
             return check(json.load(file))

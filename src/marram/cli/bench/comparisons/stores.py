@@ -1,7 +1,7 @@
-"""Embedded stores behind one face, each used from Python as its users would.
+"""One interface for the embedded stores that are compared, each used as its Python users would.
 
-Owns how they are opened so that all promise the same and may use the same memory (the table is in
-docs/benchmarks.md), and what is no store of its own: which of them are installed.
+Every store is opened with the same durability and the same memory budget (the table is in
+docs/benchmarks.md). make_stores() finds out which of them are installed.
 
 Threading: put() from any thread; everything else from one.
 """
@@ -26,7 +26,7 @@ T = TypeVar("T")
 Pair = tuple[bytes, bytes]
 
 TRANSACTION = 1000
-"""Puts, and gets, a transaction in lmdb, sqlite and diskcache where nothing is synced."""
+"""Operations per transaction in lmdb, sqlite and diskcache, in the phases without syncs."""
 MIB = 1024 * 1024
 _MEMTABLE_BYTES_MAX = 64 * MIB
 _MAP_BYTES = 64 << 30
@@ -35,7 +35,7 @@ _SQLITE_OFF, _SQLITE_FULL = 0, 2
 
 
 class Store:
-    """What the work needs of a store. Lists in and out, so that a call costs little a key."""
+    """The interface of a compared store. Methods take whole lists, to keep call overhead low."""
 
     name = ""
     package = ""
@@ -55,7 +55,7 @@ class Store:
         self.db: Any = None
 
     def version(self) -> str:
-        """Of the package, and of the library below it where it tells."""
+        """The package's version, and the underlying library's if it is known."""
         return metadata.version(self.name)
 
     def open(self, directory: str, synced: bool) -> None:
@@ -362,8 +362,8 @@ OTHERS: tuple[type[Store], ...] = (Rocks, Level, Lmdb, Sqlite, Diskcache, Dict)
 def make_stores(memory_bytes: int, wanted: Sequence[str]) -> tuple[list[Store], list[str]]:
     """Those that are installed, marram's engines first, and a note for each that is not.
 
-    wanted: names; all where there are none. Raises InvalidArgument: a name is none, or is not
-    installed.
+    wanted: the names of the stores; empty for all. Raises InvalidArgument if one of them is unknown
+    or not installed.
     """
     names = [*(f"marram-{engine}" for engine in ENGINES), *(kind.name for kind in OTHERS)]
     for name in wanted:

@@ -1,7 +1,7 @@
-"""What a process takes of the machine, and when its work is done. Linux only: /proc.
+"""Measures the resources that a process and its children use. Linux only: it reads /proc.
 
-Owns the page cache of a directory, disk space, the memory and the bytes written of a process and
-its helpers.
+Covers memory, CPU time, bytes written and disk space. It can also drop a directory's page cache,
+and wait until a store's background work has finished.
 
 Threading: functions without state; a Watch samples in a thread of its own.
 """
@@ -43,10 +43,10 @@ def disk_bytes(directory: str) -> int:
 
 
 def wait_until_settled(directory: str) -> float:
-    """Return once no file in `directory` has come, gone or grown for SETTLED_S.
+    """Wait until no file in `directory` has been created, deleted or changed for SETTLED_S.
 
-    Background compactions end so; it asks no engine, so that it treats all alike. Returns the
-    seconds it took, without the last SETTLED_S; at most SETTLE_TIMEOUT_S.
+    This detects the end of background compactions without asking the engine, so all stores are
+    treated alike. Returns the seconds until the last change, at most SETTLE_TIMEOUT_S.
     """
     started = changed = time.monotonic()
     before: set[tuple[str, int, int]] = set()
@@ -63,10 +63,10 @@ def wait_until_settled(directory: str) -> float:
 
 
 def drop_page_cache(directory: str) -> float:
-    """Write the files out and have the system forget their pages.
+    """Sync the directory's files, and drop them from the page cache.
 
-    Returns the share of their pages that stayed in memory all the same, 0 to 1: below a few per
-    cent, or what follows is no cold run.
+    Returns the fraction of their pages that stayed cached, 0 to 1. Above a few per cent, the next
+    run is not cold.
     """
     resident = pages = 0
     for path in files_below(directory):
@@ -106,10 +106,10 @@ def _resident_pages(fd: int) -> tuple[int, int]:
 
 
 class Watch:
-    """Memory and bytes written, of this process and of all processes below it, while it is open.
+    """Samples the memory and the bytes written of this process and its descendants, inside `with`.
 
-    What a helper does in the last WATCH_INTERVAL_S of its life is not seen. Pages that processes
-    share count in each, so the sum is an upper bound.
+    What a child does in the last WATCH_INTERVAL_S of its life is missed. Shared pages count in each
+    process, so the sum is an upper bound.
     """
 
     def __init__(self) -> None:
@@ -154,8 +154,8 @@ class Watch:
                 total += int(status.get("VmRSS", "0 kB").split()[0]) * 1024
                 written += int(_fields(f"/proc/{pid}/io")["write_bytes"])
         self.peak_sum_bytes = max(self.peak_sum_bytes, total)
-        # A process that was waited for counts in its parent, which is read first: one that ends
-        # between the two is missed for once, hence the maximum.
+        # A reaped child's bytes move to its parent, which is read first. A child that is reaped
+        # between the two reads is missing from this sample, hence the maximum.
         self._written = max(self._written, written)
 
 
