@@ -12,8 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.api.client.url import Target
+from marram.cli.bench.protocols import make_wire
 from marram.cli.bench.target import Place, parse_place
-from marram.cli.bench.wire import Replies, make_wire
+from marram.cli.bench.wire import Replies
 from marram.cli.bench.wire_frames import FrameReplies
 from marram.cli.bench.wire_http import HttpReplies
 from marram.cli.bench.wire_resp import RespReplies

@@ -7,8 +7,8 @@ from dataclasses import asdict
 
 import pytest
 
+from marram.cli.bench.protocols import make_wire
 from marram.cli.bench.target import parse_place
-from marram.cli.bench.wire import make_wire
 from marram.cli.bench.workload import (
     HALF,
     INSERT,

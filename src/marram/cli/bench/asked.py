@@ -16,8 +16,8 @@ from typing import Any
 
 from marram.api.client.tls import connected, context_of, reason
 from marram.api.client.url import Target
+from marram.cli.bench.protocols import make_wire
 from marram.cli.bench.target import Place
-from marram.cli.bench.wire import make_wire
 from marram.errors import ConnectionLost, Error
 from marram.foundation.protocol.frames import FrameReply, FrameReplyParser, Op, encode_request
 from marram.foundation.protocol.replies import ErrorReply

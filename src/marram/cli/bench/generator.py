@@ -39,8 +39,9 @@ from marram.cli.bench.driver import (
 )
 from marram.cli.bench.histogram import Histogram
 from marram.cli.bench.pacing import Alarms, make_alarm
+from marram.cli.bench.protocols import make_wire
 from marram.cli.bench.target import Place
-from marram.cli.bench.wire import Wire, make_wire
+from marram.cli.bench.wire import Wire
 from marram.cli.bench.workload import (
     FILL_DEPTH,
     KINDS,

@@ -15,8 +15,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Protocol
 
-from marram.cli.bench.target import Place
-
 
 class Replies(ABC):
     """Counts the replies of one connection."""
@@ -73,22 +71,3 @@ class Wire(Protocol):
     def replies(self) -> Replies:
         """A counter for a new connection."""
         ...
-
-
-def make_wire(place: Place) -> Wire:
-    """The protocol that a place speaks."""
-    if place.protocol == "http":
-        from marram.cli.bench.wire_http import HttpWire
-
-        return HttpWire(place.target)
-    if place.protocol == "grpc":
-        from marram.cli.bench.wire_grpc import GrpcWire
-
-        return GrpcWire(place.target)
-    if place.protocol == "frame":
-        from marram.cli.bench.wire_frames import FrameWire
-
-        return FrameWire(place.target)
-    from marram.cli.bench.wire_resp import RespWire
-
-    return RespWire(place.target)
