@@ -33,7 +33,7 @@ from marram.api.client.url import Target
 from marram.cli.bench.comparisons.watching import cpu_seconds
 from marram.cli.bench.generator import Load, run_fill, run_load
 from marram.cli.bench.machine import hardware
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.cli.bench.workload import Workload
 
 HOST = "127.0.0.1"
@@ -50,9 +50,9 @@ class Server(NamedTuple):
     ports: dict[str, int]
 
     @property
-    def place(self) -> Place:
+    def endpoint(self) -> Endpoint:
         """Its RESP port, for a load."""
-        return Place("resp", Target(HOST, self.ports["resp"]))
+        return Endpoint("resp", Target(HOST, self.ports["resp"]))
 
     def replication(self) -> dict[str, Any]:
         """What it says of its replication, and of how far it is."""
@@ -114,11 +114,11 @@ def from_log(directory: Path, args: argparse.Namespace, value: int) -> dict[str,
     load = Workload(read=0, update=1, records=args.keys, size_min=value, size_max=value)
     with serving(directory / "primary", args) as primary:
         of = ("--replica-of", f"{HOST}:{primary.ports['frame']}")
-        run_fill(primary.place, load)
+        run_fill(primary.endpoint, load)
         with serving(directory / "replica", args, *of) as replica:
             caught_up(primary, replica, 0)
         requests = int(args.mb * 1e6) // (row + 14)  # about what a batch of one SET adds
-        run_load(Load(primary.place, load, clients=8, depth=100, requests=requests, fill=False))
+        run_load(Load(primary.endpoint, load, clients=8, depth=100, requests=requests, fill=False))
         with serving(directory / "replica", args, *of) as replica:
             done = caught_up(primary, replica, requests * (row + 14))
             return {"way": "log", "value_bytes": value, **done}
@@ -130,7 +130,7 @@ def by_copy(directory: Path, args: argparse.Namespace, value: int) -> dict[str, 
     records = int(args.mb * 1e6) // row
     load = Workload(read=0, update=1, records=records, size_min=value, size_max=value)
     with serving(directory / "primary", args) as primary:
-        run_fill(primary.place, load)
+        run_fill(primary.endpoint, load)
         of = ("--replica-of", f"{HOST}:{primary.ports['frame']}")
         with serving(directory / "replica", args, *of) as replica:
             done = caught_up(primary, replica, records * row)

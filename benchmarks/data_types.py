@@ -241,8 +241,8 @@ def compare_memory(programs: Sequence[Program], directory: str) -> None:
     for what in MEMORY:
         grown = []
         for program in programs:
-            place = tempfile.mkdtemp(dir=directory)
-            with program.running(place, "none") as server:
+            folder = tempfile.mkdtemp(dir=directory)
+            with program.running(folder, "none") as server:
                 before = resident_bytes(server.pid)
                 load(server, filling(what))
                 grown.append((resident_bytes(server.pid) - before) / 1e6)

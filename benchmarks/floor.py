@@ -31,7 +31,7 @@ from marram.cli.bench.comparisons.peers import (
     wait_until_listening,
 )
 from marram.cli.bench.programs import HOST, Marram, Program, Running, started
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 
 _RECORDS: Final = 100_000
 _SIZE: Final = 100
@@ -66,7 +66,7 @@ def _floor(program: Path, directory: str, row: Row) -> Iterator[Running]:
     file = [f"{directory}/log"] if row.durability == "sync" else []
     with started([str(program), str(port), row.answer, *file], directory, "floor") as process:
         wait_until_listening(port, process, directory, "floor")
-        yield Running("floor", process.pid, Place("resp", Target(HOST, port)))
+        yield Running("floor", process.pid, Endpoint("resp", Target(HOST, port)))
 
 
 def measure(program: Path, row: Row, turns: int) -> dict[str, list[float]]:
@@ -76,8 +76,8 @@ def measure(program: Path, row: Row, turns: int) -> dict[str, list[float]]:
     with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
         servers = [stack.enter_context(_floor(program, tempfile.mkdtemp(dir=directory), row))]
         for other in others:
-            place = tempfile.mkdtemp(dir=directory)
-            servers.append(stack.enter_context(other.running(place, row.durability)))
+            folder = tempfile.mkdtemp(dir=directory)
+            servers.append(stack.enter_context(other.running(folder, row.durability)))
         for server in servers[1:]:
             redis_benchmark(server.port, "set", 3 * _RECORDS, 50, 16, _RECORDS, _SIZE)
         found: dict[str, list[float]] = {server.name: [] for server in servers}

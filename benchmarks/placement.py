@@ -18,7 +18,7 @@ from marram.foundation.coding.slots import SLOTS
 GROUPS = 9  # before another one comes
 KEYS = 200_000
 
-Place = Callable[[int, int], list[int]]
+Placement = Callable[[int, int], list[int]]
 """(keys, groups) -> the group of each key."""
 
 
@@ -32,7 +32,7 @@ def by_remainder(keys: int, groups: int) -> list[int]:
     return [number(f"key{key}") % groups for key in range(keys)]
 
 
-def by_ring(points: int) -> Place:
+def by_ring(points: int) -> Placement:
     """Each group has so many points on a ring; a key goes to the next one."""
 
     def place(keys: int, groups: int) -> list[int]:
@@ -58,7 +58,7 @@ def main() -> None:
         f"| {GROUPS} groups, and one more | keys that move | of these between old groups "
         "| largest share, of the mean | smallest |\n|---|---|---|---|---|"
     )
-    ways: dict[str, Place] = {
+    ways: dict[str, Placement] = {
         "`hash % groups`": by_remainder,
         "ring, 1 point a group": by_ring(1),
         "ring, 100 points a group": by_ring(100),

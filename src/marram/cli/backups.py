@@ -14,11 +14,11 @@ import click
 
 from marram.cli import progress
 from marram.cli.options import (
-    Place,
+    Location,
     directory_options,
     json_option,
     print_json,
-    whole_place_options,
+    store_options,
 )
 from marram.cli.render import size_text
 from marram.errors import InvalidArgument
@@ -28,7 +28,7 @@ _DAY_S = 24 * 3600
 
 
 @click.command()
-@whole_place_options
+@store_options
 @json_option
 @click.option("--list", "lists", is_flag=True, help="Only list the backups in TARGET.")
 @click.option("--add", is_flag=True, help="Incremental: add the writes since the last backup in "
@@ -37,7 +37,7 @@ _DAY_S = 24 * 3600
               help="With --add: how many days back a restore must be possible.")  # fmt: skip
 @click.argument("target", type=click.Path(file_okay=False))
 def backup(
-    place: Place, as_json: bool, lists: bool, add: bool, keep_days: int, target: str
+    location: Location, as_json: bool, lists: bool, add: bool, keep_days: int, target: str
 ) -> None:
     """Copy a store into the new directory TARGET.
 
@@ -47,15 +47,15 @@ def backup(
     if lists:
         _list(os.path.abspath(target), as_json)
         return
-    if place.directory is None:
+    if location.directory is None:
         if add:
             raise click.UsageError("--add is for a directory; a server has --backup-every")
-        with place.connect() as server:
+        with location.connect() as server:
             position = server.backup(target)
     elif add:
-        target, position = _add(place, os.path.abspath(target), keep_days)
+        target, position = _add(location, os.path.abspath(target), keep_days)
     else:
-        with place.open_directory() as db, progress.show("backup") as told:
+        with location.open_directory() as db, progress.show("backup") as told:
             position = db.backup(target, told)
         target = os.path.abspath(target)
     if as_json:
@@ -64,14 +64,14 @@ def backup(
         click.echo(f"OK ({target} holds position {position})")
 
 
-def _add(place: Place, root: str, keep_days: int) -> tuple[str, Position]:
+def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
     from marram.storage.store.store import Store
     from marram.storage.tools.series import Series
 
-    assert place.directory is not None
-    directory = os.path.abspath(place.directory)
+    assert location.directory is not None
+    directory = os.path.abspath(location.directory)
     store = Store.open(directory, posix_env(), Options(create=False))
     try:
         made = Series(store, root, keep_days * _DAY_S).run()
@@ -112,7 +112,7 @@ def _list(root: str, as_json: bool) -> None:
 @click.option("--to", "moment", metavar="TIME|POSITION", help="Restore to this point in time, as in"
               " 2026-12-20T07:30:00 (local; with Z: UTC), or 3-1234 [the latest].")  # fmt: skip
 @click.argument("source", type=click.Path(file_okay=False))
-def restore(place: Place, as_json: bool, moment: str | None, source: str) -> None:
+def restore(location: Location, as_json: bool, moment: str | None, source: str) -> None:
     """Copy the backup in SOURCE into --dir.
 
     SOURCE is a backup, or a directory of backups; then the newest one that covers --to is used. The
@@ -123,8 +123,8 @@ def restore(place: Place, as_json: bool, moment: str | None, source: str) -> Non
     from marram.storage.tools.restore import restore as restore_backup
     from marram.storage.tools.series import choose, is_series
 
-    assert place.directory is not None
-    env, path, target = posix_env(), os.path.abspath(source), os.path.abspath(place.directory)
+    assert location.directory is not None
+    env, path, target = posix_env(), os.path.abspath(source), os.path.abspath(location.directory)
     to = None if moment is None else moment_of(moment)
     if is_series(env, path):
         path = choose(env, path, to).path

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 import click
 
 from marram.cli import progress
-from marram.cli.options import Place, json_option, print_json, whole_place_options
+from marram.cli.options import Location, json_option, print_json, store_options
 from marram.cli.render import size_text
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
@@ -410,19 +410,19 @@ def examine(figures: Figures) -> list[Finding]:
 
 
 @click.command()
-@whole_place_options
+@store_options
 @json_option
-def doctor(place: Place, as_json: bool) -> int:
+def doctor(location: Location, as_json: bool) -> int:
     """Check the health of a server or a directory, and suggest fixes.
 
     Findings are listed worst first; the exit code is 1 if one needs attention. A server (--connect)
     gets the most checks: disk, backups, replicas, memory. In a directory that is not in use, every
     byte is verified. Nothing is changed.
     """
-    if place.directory is None:
-        figures = _of_server(place)
+    if location.directory is None:
+        figures = _of_server(location)
     else:
-        figures = _of_directory(os.path.abspath(place.directory))
+        figures = _of_directory(os.path.abspath(location.directory))
     found = examine(figures)
     if as_json:
         print_json([each._asdict() | {"level": each.level.name.lower()} for each in found])
@@ -435,14 +435,14 @@ def doctor(place: Place, as_json: bool) -> int:
     return int(any(each.level > Level.ADVICE for each in found))
 
 
-def _of_server(place: Place) -> Figures:
+def _of_server(location: Location) -> Figures:
     from marram.api.client.figures import info_sections
     from marram.cli.cluster.rebalance import ask, ask_status
 
-    assert place.address is not None
-    figures = info_sections(ask(place.target(), b"INFO", b"everything"))
+    assert location.address is not None
+    figures = info_sections(ask(location.target(), b"INFO", b"everything"))
     if figures["cluster"]["cluster_enabled"]:
-        figures["cluster"] = ask_status(place.target())
+        figures["cluster"] = ask_status(location.target())
     return figures
 
 

@@ -14,11 +14,11 @@ import click
 
 from marram.cli.options import (
     Coding,
-    Place,
+    Location,
     coding_options,
     engine_option,
     json_option,
-    place_options,
+    location_options,
     print_json,
     write_bytes,
 )
@@ -27,17 +27,17 @@ EXIT_MISSING = 1
 
 
 @click.command()
-@place_options
+@location_options
 @coding_options
 @json_option
 @click.argument("key")
-def get(place: Place, coding: Coding, as_json: bool, key: str) -> int:
+def get(location: Location, coding: Coding, as_json: bool, key: str) -> int:
     """Print the value of KEY.
 
     If the key does not exist, prints "key not found" on stderr and exits with code 1.
     """
     wanted = coding.read_key(key)
-    with place.open(read_only=True) as db:
+    with location.open(read_only=True) as db:
         value = db.get(wanted)
     if value is None:
         click.echo("key not found", err=True)
@@ -56,7 +56,7 @@ def get(place: Place, coding: Coding, as_json: bool, key: str) -> int:
 
 
 @click.command()
-@place_options
+@location_options
 @coding_options
 @json_option
 @click.option("--ttl", type=float, metavar="SECONDS", help="Time to live.")
@@ -66,7 +66,7 @@ def get(place: Place, coding: Coding, as_json: bool, key: str) -> int:
 @click.argument("key")
 @click.argument("value", required=False)
 def put(
-    place: Place,
+    location: Location,
     coding: Coding,
     as_json: bool,
     ttl: float | None,
@@ -86,7 +86,7 @@ def put(
         raise click.BadParameter("it must be a positive number of seconds", param_hint="'--ttl'")
     wanted = coding.read_key(key)
     data = sys.stdin.buffer.read() if value is None else coding.read(value)
-    with place.open(create=not no_create, engine=engine) as db:
+    with location.open(create=not no_create, engine=engine) as db:
         db.put(wanted, data, ttl)
     if as_json:
         print_json({"ok": True})
@@ -95,14 +95,14 @@ def put(
 
 
 @click.command()
-@place_options
+@location_options
 @coding_options
 @json_option
 @click.argument("keys", nargs=-1, required=True, metavar="KEY...")
-def delete(place: Place, coding: Coding, as_json: bool, keys: tuple[str, ...]) -> None:
+def delete(location: Location, coding: Coding, as_json: bool, keys: tuple[str, ...]) -> None:
     """Delete each KEY; missing keys are ignored."""
     wanted = [coding.read_key(key) for key in keys]
-    with place.open() as db:
+    with location.open() as db:
         deleted = sum(db.delete(key) for key in wanted)
     if as_json:
         print_json({"ok": True, "deleted": deleted})
@@ -111,7 +111,7 @@ def delete(place: Place, coding: Coding, as_json: bool, keys: tuple[str, ...]) -
 
 
 @click.command()
-@place_options
+@location_options
 @coding_options
 @json_option
 @click.option("--prefix", default="", help="Only keys that begin with this.")
@@ -121,7 +121,7 @@ def delete(place: Place, coding: Coding, as_json: bool, keys: tuple[str, ...]) -
 @click.option("--limit", type=click.IntRange(0), metavar="N", help="At most N keys.")
 @click.option("--keys", "keys_only", is_flag=True, help="Print only the keys.")
 def scan(
-    place: Place,
+    location: Location,
     coding: Coding,
     as_json: bool,
     prefix: str,
@@ -141,7 +141,7 @@ def scan(
     def shown(data: bytes) -> str:
         return quote(data) if coding.name == "text" else coding.write(data).decode("ascii")
 
-    with place.open(read_only=True) as db:
+    with location.open(read_only=True) as db:
         pairs = db.scan(
             coding.read(prefix),
             None if start is None else coding.read(start),

@@ -36,7 +36,7 @@ ENGINE_IS_THE_SERVERS = "--engine is for a directory; a server has its engine al
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Location:
     """A keyspace of a store that is either in a directory or on a server.
 
     Exactly one of directory and address is set. address: HOST:PORT or a marram:// URL.
@@ -89,36 +89,36 @@ class Place:
             raise click.BadParameter(str(error), param_hint="'--connect'") from None
 
 
-def place_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Give a command --dir, --connect and --keyspace; its first argument is a Place."""
+def location_options(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
+    """Give a command --dir, --connect and --keyspace; its first argument is a Location."""
     decorated = click.option(
         "-n", "--keyspace", type=click.IntRange(0, KEYSPACES - 1), default=0,
         help="Which of the 16 keyspaces [0].",
-    )(_placed(function))  # fmt: skip
+    )(_with_location(function))  # fmt: skip
     return _connect_options(_directory_option(decorated))
 
 
-def whole_place_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Like place_options(), without --keyspace: for commands that work on the whole store."""
-    return _connect_options(_directory_option(_placed(function)))
+def store_options(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
+    """Like location_options(), without --keyspace: for commands that work on the whole store."""
+    return _connect_options(_directory_option(_with_location(function)))
 
 
-def directory_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Give a command only --dir; its first argument is a Place."""
-    return _directory_option(_placed(function))
+def directory_options(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
+    """Give a command only --dir; its first argument is a Location."""
+    return _directory_option(_with_location(function))
 
 
-def server_options(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
-    """Give a command a required --connect; its first argument is a Place."""
+def server_options(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
+    """Give a command a required --connect; its first argument is a Location."""
 
     @wraps(function)
     def wrapper(address: str, ask_password: bool, *args: P.args, **kwargs: P.kwargs) -> R:
-        return function(make_place(None, address, 0, ask_password), *args, **kwargs)
+        return function(make_location(None, address, 0, ask_password), *args, **kwargs)
 
     return _connect_options(wrapper, required=True)
 
 
-def _placed(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
+def _with_location(function: Callable[Concatenate[Location, P], R]) -> Callable[..., R]:
     @wraps(function)
     def wrapper(
         directory: str | None,
@@ -128,8 +128,8 @@ def _placed(function: Callable[Concatenate[Place, P], R]) -> Callable[..., R]:
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> R:
-        place = make_place(directory, address, keyspace, ask_password)
-        return function(place, *args, **kwargs)
+        location = make_location(directory, address, keyspace, ask_password)
+        return function(location, *args, **kwargs)
 
     return wrapper
 
@@ -153,10 +153,10 @@ def _connect_options(function: Callable[..., R], *, required: bool = False) -> C
     )(decorated)  # fmt: skip
 
 
-def make_place(
+def make_location(
     directory: str | None, address: str | None, keyspace: int = 0, ask_password: bool = False
-) -> Place:
-    """The Place that the options name. Raises click.UsageError."""
+) -> Location:
+    """The Location that the options name. Raises click.UsageError."""
     if address is None:
         if ask_password:
             raise click.UsageError("--ask-password goes with --connect")
@@ -164,14 +164,14 @@ def make_place(
             from marram.server.config import served_directory
 
             directory = served_directory(os.environ)
-        return Place(directory, None, keyspace)
+        return Location(directory, None, keyspace)
     if directory is not None:
         raise click.UsageError("give --dir or --connect, not both")
     if ask_password:
         password = click.prompt("Password", hide_input=True, err=True)
     else:
         password = os.environ.get("MARRAM_PASSWORD", "")
-    return Place(None, address, keyspace, password)
+    return Location(None, address, keyspace, password)
 
 
 # -- bytes in and out ------------------------------------------------------------------------------

@@ -17,12 +17,12 @@ from marram.cli import progress
 from marram.cli.options import (
     KEYSPACES,
     Coding,
-    Place,
+    Location,
     coding_options,
     directory_options,
     json_option,
     print_json,
-    whole_place_options,
+    store_options,
 )
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
@@ -35,7 +35,7 @@ _POLL_S = 0.2
 
 
 @click.command()
-@whole_place_options
+@store_options
 @coding_options
 @click.option("-n", "--keyspace", "only", type=click.IntRange(0, KEYSPACES - 1),
               help="Only this keyspace [all; 0 with --start or --stop].")  # fmt: skip
@@ -43,7 +43,7 @@ _POLL_S = 0.2
 @click.option("--stop", metavar="KEY", help="Only up to, not including, this key.")
 @json_option
 def compact(
-    place: Place,
+    location: Location,
     coding: Coding,
     only: int | None,
     start: str | None,
@@ -60,13 +60,13 @@ def compact(
     if only is not None and low is None:
         low = b""  # without any range, all keyspaces would be compacted
     with progress.show("compact", size=True) as told:
-        if place.directory is None:
-            with place.connect() as server:
+        if location.directory is None:
+            with location.connect() as server:
                 before = server.stats()
                 _compact_there(server.keyspace(only or 0), low, high, told)
                 after = server.stats()
         else:
-            with place.open_directory() as db:
+            with location.open_directory() as db:
                 before = db.stats()
                 db.keyspace(only or 0).compact(low, high, told)
                 after = db.stats()
@@ -135,7 +135,7 @@ def _tables(lsm: dict[str, Any]) -> str:
 @click.option("--engine", required=True, type=click.Choice(ENGINES), metavar="|".join(ENGINES),
               help="The copy's engine.")  # fmt: skip
 @json_option
-def convert(place: Place, target: str, engine: str, as_json: bool) -> None:
+def convert(location: Location, target: str, engine: str, as_json: bool) -> None:
     """Copy the store in --dir to NEWDIR with another engine.
 
     The copy has the same keys, values, expiry times, keyspaces and position. The store in --dir
@@ -145,10 +145,10 @@ def convert(place: Place, target: str, engine: str, as_json: bool) -> None:
     from marram.foundation.env import posix_env
     from marram.storage.tools.convert import convert as convert_store
 
-    assert place.directory is not None
+    assert location.directory is not None
     path = os.path.abspath(target)
     with progress.show("convert") as told:
-        done = convert_store(posix_env(), os.path.abspath(place.directory), path, engine, told)
+        done = convert_store(posix_env(), os.path.abspath(location.directory), path, engine, told)
     if as_json:
         print_json(
             {"ok": True, "target": path, "engine": engine, "keys": done.keys,

@@ -25,11 +25,11 @@ from marram.cli import progress
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     KEYSPACES,
-    Place,
+    Location,
     engine_option,
     json_option,
     print_json,
-    whole_place_options,
+    store_options,
 )
 from marram.cli.progress import Callback
 from marram.cli.sink import Batches, ServerSink, Sink, StoreSink, longest
@@ -50,7 +50,7 @@ _TOLD_ROWS = 1000  # rows between two updates of the progress bar
 
 
 @click.command()
-@whole_place_options
+@store_options
 @click.option(
     "-n",
     "--keyspace",
@@ -59,7 +59,7 @@ _TOLD_ROWS = 1000  # rows between two updates of the progress bar
     help="Only this keyspace [all].",
 )
 @click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
-def dump(place: Place, only: int | None, file: str) -> None:
+def dump(location: Location, only: int | None, file: str) -> None:
     """Write a store as JSON Lines to FILE [stdout].
 
     {"key": ..., "value": ..., "deadline_ms"?: ..., "keyspace"?: ...}; "key_base64" and
@@ -68,11 +68,11 @@ def dump(place: Place, only: int | None, file: str) -> None:
     """
     with ExitStack() as stack:
         told = stack.enter_context(progress.show("dump"))
-        if place.directory is None:
-            server = stack.enter_context(place.connect())
+        if location.directory is None:
+            server = stack.enter_context(location.connect())
             rows = stack.enter_context(closing(_server_rows(server, only, told)))
         else:
-            db = stack.enter_context(place.open_directory(read_only=True))
+            db = stack.enter_context(location.open_directory(read_only=True))
             rows = stack.enter_context(closing(_store_rows(db, only, told)))
         if file == "-":
             _write(sys.stdout.buffer, rows)
@@ -82,18 +82,18 @@ def dump(place: Place, only: int | None, file: str) -> None:
 
 
 @click.command()
-@whole_place_options
+@store_options
 @click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
 @engine_option
 @json_option
 @click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
-def load(place: Place, no_create: bool, engine: str | None, as_json: bool, file: str) -> None:
+def load(location: Location, no_create: bool, engine: str | None, as_json: bool, file: str) -> None:
     """Load a dump from FILE [stdin] into a store.
 
     Existing keys with the same name are overwritten; other keys are kept. Expired records are
     skipped.
     """
-    if place.directory is None and engine is not None:
+    if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     with ExitStack() as stack:
         if file == "-":
@@ -103,10 +103,10 @@ def load(place: Place, no_create: bool, engine: str | None, as_json: bool, file:
             source = stack.enter_context(open(file, "rb"))
             size = source.seek(0, 2)
             source.seek(0)
-        if place.directory is None:
-            sink: Sink = ServerSink(stack.enter_context(place.connect()))
+        if location.directory is None:
+            sink: Sink = ServerSink(stack.enter_context(location.connect()))
         else:
-            db = place.open_directory(create=not no_create, engine=engine)
+            db = location.open_directory(create=not no_create, engine=engine)
             sink = StoreSink(stack.enter_context(db))
         told = stack.enter_context(progress.show("load", size=True))
         loaded, expired = _load(source, sink, size, told)

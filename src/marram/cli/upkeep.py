@@ -16,10 +16,10 @@ import click
 from marram.cli import progress
 from marram.cli.levels import stats_lines
 from marram.cli.options import (
-    Place,
+    Location,
     json_option,
     print_json,
-    whole_place_options,
+    store_options,
 )
 from marram.cli.render import size_text
 
@@ -30,11 +30,11 @@ EXIT_DAMAGED = 1
 
 
 @click.command()
-@whole_place_options
+@store_options
 @json_option
-def stats(place: Place, as_json: bool) -> None:
+def stats(location: Location, as_json: bool) -> None:
     """Print a store's statistics."""
-    with place.open(read_only=True) as db:
+    with location.open(read_only=True) as db:
         figures = db.stats()
     if as_json:
         print_json(figures)
@@ -44,19 +44,19 @@ def stats(place: Place, as_json: bool) -> None:
 
 
 @click.command()
-@whole_place_options
+@store_options
 @json_option
-def checkpoint(place: Place, as_json: bool) -> None:
+def checkpoint(location: Location, as_json: bool) -> None:
     """Write a checkpoint: start a new generation from the current state.
 
     The new generation has an empty log, so the store opens faster next time.
     """
-    if place.directory is None:
-        with place.connect() as server:
+    if location.directory is None:
+        with location.connect() as server:
             server.checkpoint()
             generation = server.stats()["generation"]
     else:
-        with place.open_directory() as db, progress.show("checkpoint") as told:
+        with location.open_directory() as db, progress.show("checkpoint") as told:
             db.checkpoint(told)
             generation = db.stats()["generation"]
     if as_json:
@@ -66,20 +66,20 @@ def checkpoint(place: Place, as_json: bool) -> None:
 
 
 @click.command()
-@whole_place_options
+@store_options
 @json_option
-def verify(place: Place, as_json: bool) -> int:
+def verify(location: Location, as_json: bool) -> int:
     """Read every byte of a store and check it.
 
     The exit code is 1 if anything is wrong. Nothing is changed. If a server has the store open, use
     --connect: the server then checks it in the background. Given a directory of backups, it checks
     each of them.
     """
-    if place.directory is None:
-        with place.connect() as server:
+    if location.directory is None:
+        with location.connect() as server:
             report = server.verify()
     else:
-        report = _verify_directory(place.directory)
+        report = _verify_directory(location.directory)
     if as_json:
         print_json(
             {

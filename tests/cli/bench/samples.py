@@ -6,11 +6,11 @@ from typing import Any
 
 from marram.cli.bench.generator import Load, Measured
 from marram.cli.bench.results import load_result
-from marram.cli.bench.target import Place, parse_place
+from marram.cli.bench.target import Endpoint, parse_endpoint
 from marram.cli.bench.workload import READ, UPDATE, Workload
 
 COMMAND = "marram bench --connect marram://:secret@127.0.0.1:7379 --clients 2"
-PLACE = parse_place("127.0.0.1:7379")
+ENDPOINT = parse_endpoint("127.0.0.1:7379")
 READS = Workload(read=1, update=0, records=100)
 
 
@@ -24,10 +24,10 @@ def about(**more: Any) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def load_of(place: Place = PLACE, workload: Workload = READS, **options: Any) -> Load:
+def load_of(endpoint: Endpoint = ENDPOINT, workload: Workload = READS, **options: Any) -> Load:
     """A load with small defaults."""
     values: dict[str, Any] = {"clients": 2, "requests": 100, "fill": False, **options}
-    return Load(place, workload, **values)
+    return Load(endpoint, workload, **values)
 
 
 def measured_sample(seconds: float = 2.0) -> Measured:

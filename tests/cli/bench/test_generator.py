@@ -14,10 +14,10 @@ import pytest
 from marram.api.client.url import Target
 from marram.cli.bench.generator import Load, Measured, run_fill, run_load
 from marram.cli.bench.pacing import LoopAlarm, TimerAlarm, make_alarm
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.cli.bench.workload import INSERT, KINDS, READ, SCAN, UPDATE, YCSB, Workload
 from marram.errors import ConnectionLost, InvalidArgument, ServerError
-from tests.cli.bench.samples import PLACE, load_of
+from tests.cli.bench.samples import ENDPOINT, load_of
 from tests.server.serving import Running, serving
 
 MIXED = Workload(records=30, size_min=5, size_max=50)
@@ -29,9 +29,9 @@ def running(tmp_path: Any) -> Any:
         yield running
 
 
-def place_of(running: Running, protocol: str = "resp", password: str = "") -> Place:
+def endpoint_of(running: Running, protocol: str = "resp", password: str = "") -> Endpoint:
     host, port = running.address(protocol)
-    return Place(protocol, Target(host, port, password=password))
+    return Endpoint(protocol, Target(host, port, password=password))
 
 
 def calls(running: Running, name: str) -> int:
@@ -50,7 +50,7 @@ def keys(running: Running) -> int:
 )
 def test_every_request_is_sent_once_and_answered(running, clients, depth, requests):
     workload = Workload(read=0, update=1, records=20)
-    load = load_of(place_of(running), workload, clients=clients, depth=depth, requests=requests)
+    load = load_of(endpoint_of(running), workload, clients=clients, depth=depth, requests=requests)
     measured = run_load(load)
     assert (measured.requests, measured.errors, measured.unsent) == (requests, 0, 0)
     assert (calls(running, "set"), calls(running, "get")) == (requests, 0)
@@ -61,7 +61,7 @@ def test_every_request_is_sent_once_and_answered(running, clients, depth, reques
 @pytest.mark.parametrize("protocol", ["resp", "http", "frame"])
 def test_reads_find_what_was_filled_in_before(running, protocol):
     told: list[tuple[str, int]] = []
-    load = load_of(place_of(running, protocol), MIXED, depth=4, requests=400, fill=True)
+    load = load_of(endpoint_of(running, protocol), MIXED, depth=4, requests=400, fill=True)
     measured = run_load(load, lambda title, done, seconds: told.append((title, done)))
     assert (measured.requests, measured.errors, measured.misses) == (400, 0, 0)
     assert keys(running) == 30
@@ -73,7 +73,7 @@ def test_reads_find_what_was_filled_in_before(running, protocol):
 
 
 def test_reads_of_what_is_not_there_are_misses(running):
-    measured = run_load(load_of(place_of(running), Workload(read=1, update=0), requests=100))
+    measured = run_load(load_of(endpoint_of(running), Workload(read=1, update=0), requests=100))
     assert (measured.misses, measured.errors) == (100, 0)
 
 
@@ -82,7 +82,7 @@ def test_every_ycsb_workload_runs_without_a_miss(running):
         with running.connect() as client:
             client.ask(b"FLUSHALL")
         workload = Workload(records=100, size_min=20, size_max=20, **mix)
-        load = load_of(place_of(running), workload, depth=3, requests=300, fill=True)
+        load = load_of(endpoint_of(running), workload, depth=3, requests=300, fill=True)
         measured = run_load(load)
         assert (measured.requests, measured.errors, measured.misses) == (300, 0, 0)
         for kind, share in enumerate(workload.shares):
@@ -94,12 +94,12 @@ def test_every_ycsb_workload_runs_without_a_miss(running):
 
 def test_scans_work_over_http(running):
     workload = Workload(read=0, update=0, scan=1, records=50)
-    measured = run_load(load_of(place_of(running, "http"), workload, requests=50, fill=True))
+    measured = run_load(load_of(endpoint_of(running, "http"), workload, requests=50, fill=True))
     assert (measured.requests, measured.errors) == (50, 0)
 
 
 def test_an_open_loop_keeps_its_rate(running):
-    load = load_of(place_of(running), MIXED, requests=300, rate=1000, clients=4)
+    load = load_of(endpoint_of(running), MIXED, requests=300, rate=1000, clients=4)
     measured = run_load(load)
     assert measured.requests == 300
     assert measured.unsent == 0
@@ -111,7 +111,7 @@ def test_an_open_loop_keeps_its_rate(running):
 def test_several_processes_share_a_load(running, rate):
     workload = Workload(read=0, update=0.5, insert=0.5, records=10)
     load = load_of(
-        place_of(running), workload, clients=5, requests=401, processes=2, rate=rate, fill=True
+        endpoint_of(running), workload, clients=5, requests=401, processes=2, rate=rate, fill=True
     )
     told: list[int] = []
     measured = run_load(load, lambda title, done, seconds: told.append(done))
@@ -124,9 +124,9 @@ def test_several_processes_share_a_load(running, rate):
 def test_what_goes_wrong_in_a_worker_is_told():
     with socket.create_server(("127.0.0.1", 0)) as nobody:
         port = nobody.getsockname()[1]
-    place = Place("resp", Target("127.0.0.1", port))
+    endpoint = Endpoint("resp", Target("127.0.0.1", port))
     with pytest.raises(ConnectionLost, match="cannot connect"):
-        run_load(load_of(place, processes=2))
+        run_load(load_of(endpoint, processes=2))
 
 
 def test_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkeypatch):
@@ -139,8 +139,8 @@ def test_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkey
 
     monkeypatch.setattr(asyncio, "create_subprocess_exec", noting)
     with serving(tmp_path, password="a secret") as running:
-        place = place_of(running, password="a secret")
-        measured = run_load(load_of(place, MIXED, processes=2, requests=20))
+        endpoint = endpoint_of(running, password="a secret")
+        measured = run_load(load_of(endpoint, MIXED, processes=2, requests=20))
     assert measured.requests == 20
     assert started == [(sys.executable, "-m", "marram.cli.bench.worker")] * 2
 
@@ -149,33 +149,33 @@ def test_a_worker_is_told_the_password_but_not_by_its_arguments(tmp_path, monkey
 def test_a_password_lets_in_and_none_is_refused(tmp_path, protocol):
     with serving(tmp_path, password="pw", http_port=0, frame_port=0) as running:
         with pytest.raises(ServerError, match=r"(?i)noauth|password"):
-            run_load(load_of(place_of(running, protocol)))
-        place = place_of(running, protocol, "pw")
-        assert run_load(load_of(place, MIXED, requests=10)).requests == 10
+            run_load(load_of(endpoint_of(running, protocol)))
+        endpoint = endpoint_of(running, protocol, "pw")
+        assert run_load(load_of(endpoint, MIXED, requests=10)).requests == 10
 
 
 def test_error_replies_are_counted(tmp_path):
     with serving(tmp_path, memory_limit=3000) as running:
         workload = Workload(read=0, update=1, records=1000, size_min=2000, size_max=2000)
-        measured = run_load(load_of(place_of(running), workload, clients=1, requests=10))
+        measured = run_load(load_of(endpoint_of(running), workload, clients=1, requests=10))
         assert (measured.requests, measured.errors) == (10, 9)  # the first one found room
         assert "OOM" in measured.last_error
         large = replace(workload, size_min=4000, size_max=4000)
         with pytest.raises(ServerError, match="OOM"):
-            run_load(load_of(place_of(running), large, clients=1, requests=10))
+            run_load(load_of(endpoint_of(running), large, clients=1, requests=10))
         with pytest.raises(ServerError, match="OOM"):
-            run_fill(place_of(running), large)
+            run_fill(endpoint_of(running), large)
 
 
 def test_nobody_there_is_told():
     with socket.create_server(("127.0.0.1", 0)) as nobody:
         port = nobody.getsockname()[1]
     with pytest.raises(ConnectionLost, match="cannot connect"):
-        run_load(load_of(Place("resp", Target("127.0.0.1", port))))
+        run_load(load_of(Endpoint("resp", Target("127.0.0.1", port))))
 
 
 def test_shares_add_up_to_the_load():
-    load = load_of(PLACE, clients=7, requests=100, rate=30.0, processes=3)
+    load = load_of(ENDPOINT, clients=7, requests=100, rate=30.0, processes=3)
     shares = [load.share(number) for number in range(3)]
     assert sum(one.clients for one in shares) == 7
     assert sum(one.requests or 0 for one in shares) == 100
@@ -184,7 +184,9 @@ def test_shares_add_up_to_the_load():
 
 
 def test_a_load_and_what_it_measured_survive_json():
-    load = load_of(Place("http", Target("h", 1, password="p")), MIXED, requests=None, seconds=2.5)
+    load = load_of(
+        Endpoint("http", Target("h", 1, password="p")), MIXED, requests=None, seconds=2.5
+    )
     assert Load.from_json(json.loads(json.dumps(load.as_json()))) == load
     measured = Measured(seconds=1.5, errors=2, last_error="x", unsent=3)
     measured.latencies[READ].record(5)
@@ -203,7 +205,7 @@ def test_what_is_no_load_is_refused(options):
     with pytest.raises(InvalidArgument):
         load_of(**options)
     with pytest.raises(InvalidArgument, match="ranges"):
-        load_of(Place("frame", Target("h", 1)), Workload(**YCSB["e"]))
+        load_of(Endpoint("frame", Target("h", 1)), Workload(**YCSB["e"]))
 
 
 @pytest.mark.parametrize("kind", [LoopAlarm, TimerAlarm])

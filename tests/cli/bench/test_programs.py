@@ -11,7 +11,7 @@ from marram.api.client.url import Target
 from marram.cli.bench.asked import describe
 from marram.cli.bench.machine import hardware
 from marram.cli.bench.programs import Marram
-from marram.cli.bench.target import Place, parse_place
+from marram.cli.bench.target import Endpoint, parse_endpoint
 from marram.errors import ConnectionLost, Error
 from tests.server.serving import serving
 
@@ -30,7 +30,7 @@ def test_marram_runs_as_it_is_told_and_not_as_the_environment_says(tmp_path, mon
     monkeypatch.setenv("MARRAM_DURABILITY", "none")
     monkeypatch.delenv("MARRAM_CONFIG", raising=False)
     with Marram("lsm", protocol).running(str(tmp_path), "interval") as running:
-        found = describe(running.place)
+        found = describe(running.endpoint)
     assert found["durability"] == "interval"
     assert next(iter(found["versions"].values())).startswith("marram")
     assert not alive(running.pid)
@@ -52,8 +52,8 @@ def test_a_server_with_a_password_says_what_it_is_to_who_knows_it(tmp_path, prot
         tmp_path, password="pw", http_port=0, frame_port=0, durability="interval"
     ) as running:
         host, port = running.address(protocol)
-        known = describe(Place(protocol, Target(host, port, password="pw")))
-        unknown = describe(Place(protocol, Target(host, port, password="other")))
+        known = describe(Endpoint(protocol, Target(host, port, password="pw")))
+        unknown = describe(Endpoint(protocol, Target(host, port, password="other")))
     assert known["durability"] == "interval"
     assert "pw" not in str(known)
     assert unknown["durability"] == "unknown"
@@ -64,7 +64,7 @@ def test_nobody_there_is_an_error():
         port = nobody.getsockname()[1]
     for scheme in ("marram", "http", "frame"):
         with pytest.raises(ConnectionLost, match="cannot connect to"):
-            describe(parse_place(f"{scheme}://127.0.0.1:{port}"))
+            describe(parse_endpoint(f"{scheme}://127.0.0.1:{port}"))
 
 
 # -- the machine -----------------------------------------------------------------------------------

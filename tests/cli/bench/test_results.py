@@ -7,7 +7,7 @@ import pytest
 from marram.cli.bench.comparisons.report import print_result
 from marram.cli.bench.report import short
 from marram.cli.bench.results import beside_result, masked, spread
-from marram.cli.bench.target import parse_place
+from marram.cli.bench.target import parse_endpoint
 from tests.cli.bench.samples import about, load_of, load_sample, measured_sample
 
 
@@ -56,10 +56,10 @@ def test_a_table_shows_the_figures_and_what_they_were_measured_on(capsys):
 
 
 def test_servers_side_by_side_are_compared_turn_by_turn(capsys):
-    loads = [load_of(), load_of(parse_place("redis://127.0.0.1:6379"))]
+    loads = [load_of(), load_of(parse_endpoint("redis://127.0.0.1:6379"))]
     turns = [[measured_sample(2.0), measured_sample(seconds)] for seconds in (4.0, 1.0, 8.0)]
     result = beside_result(loads, turns, about())
-    assert result["ratios"][str(loads[1].place)]["requests_per_s"] == {
+    assert result["ratios"][str(loads[1].endpoint)]["requests_per_s"] == {
         "median": 2.0, "min": 0.5, "max": 4.0,
     }  # fmt: skip
     print_result(result)

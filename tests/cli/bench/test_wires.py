@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from marram.api.client.url import Target
 from marram.cli.bench.protocols import make_wire
-from marram.cli.bench.target import Place, parse_place
+from marram.cli.bench.target import Endpoint, parse_endpoint
 from marram.cli.bench.wire import Replies
 from marram.cli.bench.wire_frames import FrameReplies
 from marram.cli.bench.wire_http import HttpReplies
@@ -66,8 +66,8 @@ HTTP = st.one_of(
 
 
 def feed(counter: Replies, data: bytes, cuts: list[int]) -> int:
-    places = [0, *sorted(cut % (len(data) + 1) for cut in cuts), len(data)]
-    return sum(counter.feed(data[a:b]) for a, b in itertools.pairwise(places))
+    offsets = [0, *sorted(cut % (len(data) + 1) for cut in cuts), len(data)]
+    return sum(counter.feed(data[a:b]) for a, b in itertools.pairwise(offsets))
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_what_is_no_reply_is_refused(kind, data):
 
 
 def test_resp_requests_are_the_commands_they_should_be():
-    wire = make_wire(Place("resp", Target("h", 1, keyspace=3, user="u", password="p")))
+    wire = make_wire(Endpoint("resp", Target("h", 1, keyspace=3, user="u", password="p")))
     greeting, count = wire.greeting()
     data = greeting + wire.get(b"k\r\n") + wire.put(b"k", b"\0v") + wire.scan(b"k", 7)
     assert RequestParser().feed(data) == [
@@ -132,7 +132,7 @@ def test_resp_requests_are_the_commands_they_should_be():
 
 
 def test_frame_requests_are_the_frames_they_should_be():
-    wire = make_wire(Place("frame", Target("h", 1, password="pw")))
+    wire = make_wire(Endpoint("frame", Target("h", 1, password="pw")))
     data = wire.greeting()[0] + wire.get(b"k") + wire.put(b"k", b"v")
     assert [tuple(one) for one in FrameParser().feed(data)] == [
         (Op.PING, b"pw", b""), (Op.GET, b"k", b""), (Op.PUT, b"k", b"v"),
@@ -142,7 +142,7 @@ def test_frame_requests_are_the_frames_they_should_be():
 
 
 def test_http_requests_escape_keys_and_carry_values_in_base64():
-    wire = make_wire(Place("http", Target("h", 1, password="pw")))
+    wire = make_wire(Endpoint("http", Target("h", 1, password="pw")))
     get = wire.get(b"a/b\xff")
     assert get.startswith(b"GET /v1/kv/a%2Fb%FF HTTP/1.1\r\nHost: h:1\r\nAuthorization: Basic ")
     head, _, body = wire.put(b"k", b"\0v").partition(b"\r\n\r\n")
@@ -171,20 +171,20 @@ def test_http_errors_are_told_in_their_words():
     ],
 )  # fmt: skip
 def test_a_place_is_a_url_or_an_address(text, protocol, address):
-    place = parse_place(text)
-    assert (place.protocol, place.target.address) == (protocol, address)
+    endpoint = parse_endpoint(text)
+    assert (endpoint.protocol, endpoint.target.address) == (protocol, address)
 
 
 def test_a_password_comes_from_the_url_or_from_beside_it_and_is_not_shown():
-    assert parse_place("http://:one@h", "two").target.password == "one"
-    place = parse_place("frame://h", "two")
-    assert place.target.password == "two"
-    assert "two" not in f"{place} {place!r}"
-    assert str(place).startswith("frame://")
-    assert str(parse_place("h")).startswith("marram://h")
+    assert parse_endpoint("http://:one@h", "two").target.password == "one"
+    endpoint = parse_endpoint("frame://h", "two")
+    assert endpoint.target.password == "two"
+    assert "two" not in f"{endpoint} {endpoint!r}"
+    assert str(endpoint).startswith("frame://")
+    assert str(parse_endpoint("h")).startswith("marram://h")
 
 
 @pytest.mark.parametrize("text", ["ftp://h", "redisss://h", "http://h/1", "frame://h/2", "h:x", ""])
 def test_what_is_no_place_is_refused(text: Any):
     with pytest.raises(InvalidArgument):
-        parse_place(text)
+        parse_endpoint(text)

@@ -8,7 +8,7 @@ from dataclasses import asdict
 import pytest
 
 from marram.cli.bench.protocols import make_wire
-from marram.cli.bench.target import parse_place
+from marram.cli.bench.target import parse_endpoint
 from marram.cli.bench.workload import (
     HALF,
     INSERT,
@@ -26,7 +26,7 @@ from marram.cli.bench.workload import (
 from marram.errors import InvalidArgument
 from marram.foundation.protocol.resp import RequestParser
 
-WIRE = make_wire(parse_place("127.0.0.1"))
+WIRE = make_wire(parse_endpoint("127.0.0.1"))
 DRAWS = 20_000
 
 
@@ -154,4 +154,4 @@ def test_what_is_no_workload_is_refused(values):
 
 def test_a_protocol_without_ranges_takes_no_scans():
     with pytest.raises(InvalidArgument, match="no scans"):
-        Drawn(make_wire(parse_place("frame://h")), Workload(**YCSB["e"]), 1)
+        Drawn(make_wire(parse_endpoint("frame://h")), Workload(**YCSB["e"]), 1)

@@ -17,7 +17,7 @@ from typing import Any
 from marram.api.client.tls import connected, context_of, reason
 from marram.api.client.url import Target
 from marram.cli.bench.protocols import make_wire
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.errors import ConnectionLost, Error
 from marram.foundation.protocol.frames import FrameReply, FrameReplyParser, Op, encode_request
 from marram.foundation.protocol.replies import ErrorReply
@@ -27,28 +27,28 @@ _TIMEOUT_S = 10.0
 UNKNOWN = "unknown"
 
 
-def describe(place: Place) -> dict[str, Any]:
+def describe(endpoint: Endpoint) -> dict[str, Any]:
     """Return {"versions": {name: version}, "durability": text}. Raises ConnectionLost."""
-    if place.protocol == "grpc":  # the gRPC service has no call for this
-        return {"versions": {str(place): UNKNOWN}, "durability": UNKNOWN}
-    ask = {"resp": _ask_resp, "http": _ask_http, "frame": _ask_frames}[place.protocol]
+    if endpoint.protocol == "grpc":  # the gRPC service has no call for this
+        return {"versions": {str(endpoint): UNKNOWN}, "durability": UNKNOWN}
+    ask = {"resp": _ask_resp, "http": _ask_http, "frame": _ask_frames}[endpoint.protocol]
     try:
-        version, durability = ask(place)
+        version, durability = ask(endpoint)
     except (OSError, http.client.HTTPException) as error:
         why = reason(error)
-        raise ConnectionLost(f"cannot connect to {place.target.address}: {why}") from error
+        raise ConnectionLost(f"cannot connect to {endpoint.target.address}: {why}") from error
     except (Error, ValueError, KeyError):
         version = durability = UNKNOWN
-    return {"versions": {str(place): version}, "durability": durability}
+    return {"versions": {str(endpoint): version}, "durability": durability}
 
 
-def _ask_resp(place: Place) -> tuple[str, str]:
-    greeting, count = make_wire(place).greeting()
+def _ask_resp(endpoint: Endpoint) -> tuple[str, str]:
+    greeting, count = make_wire(endpoint).greeting()
     commands = [[b"INFO"], [b"CONFIG", b"GET", b"append*"]]
     request = greeting + b"".join(map(encode_command, commands))
     replies: list[Any] = []
     parser = ReplyParser()
-    with _connected(place.target) as sock:
+    with _connected(endpoint.target) as sock:
         sock.sendall(request)
         while len(replies) < count + len(commands):
             replies += parser.feed(_receive(sock))
@@ -76,8 +76,8 @@ def _append_only(config: Any) -> str:
     return f"appendfsync {found['appendfsync']}" if "appendfsync" in found else UNKNOWN
 
 
-def _ask_http(place: Place) -> tuple[str, str]:
-    target = place.target
+def _ask_http(endpoint: Endpoint) -> tuple[str, str]:
+    target = endpoint.target
     headers = {}
     if target.password:
         login = f"{target.user}:{target.password}".encode()
@@ -101,11 +101,11 @@ def _ask_http(place: Place) -> tuple[str, str]:
         connection.close()
 
 
-def _ask_frames(place: Place) -> tuple[str, str]:
-    greeting, count = make_wire(place).greeting()
+def _ask_frames(endpoint: Endpoint) -> tuple[str, str]:
+    greeting, count = make_wire(endpoint).greeting()
     parser = FrameReplyParser()
     replies: list[FrameReply] = []
-    with _connected(place.target) as sock:
+    with _connected(endpoint.target) as sock:
         sock.sendall(greeting + encode_request(Op.STATS))
         while len(replies) <= count:
             replies += parser.feed(_receive(sock))

@@ -30,7 +30,7 @@ from marram.cli.bench.comparisons.command import (
     output_options,
 )
 from marram.cli.bench.keys import DISTRIBUTIONS, THETA
-from marram.cli.bench.target import PROTOCOLS, Place, parse_place
+from marram.cli.bench.target import PROTOCOLS, Endpoint, parse_endpoint
 from marram.errors import InvalidArgument
 from marram.foundation.options import DURABILITIES, ENGINES
 
@@ -173,15 +173,15 @@ def bench(
     with ExitStack() as stack:
         if not addresses:
             own = (engine or "memory", durability or "sync", protocol or "resp")
-            places, about = stack.enter_context(_own_server(directory, *own))
+            endpoints, about = stack.enter_context(_own_server(directory, *own))
         else:
             if directory or durability or engine or protocol:
                 raise click.UsageError(
                     "--dir, --durability, --engine and --protocol are for a temporary server; "
                     "--connect names one that runs already"
                 )
-            places, about = _named_servers(addresses, ask_password)
-        loads = [_load(place, workload, options) for place in places]
+            endpoints, about = _named_servers(addresses, ask_password)
+        loads = [_load(endpoint, workload, options) for endpoint in endpoints]
         told = stack.enter_context(_live(loads[0]))
         turns = [
             [run_load(load if turn == 0 else replace(load, fill=False), told) for load in loads]
@@ -207,7 +207,7 @@ def _failures(load: Load, measured: Measured) -> int:
         (measured.unsent, "requests were given up: the server does not keep up with the rate"),
     ):
         if count:
-            click.echo(f"Error: {load.place}: {count} {what}", err=True)
+            click.echo(f"Error: {load.endpoint}: {count} {what}", err=True)
     return EXIT_ERRORS if measured.errors or measured.unsent else 0
 
 
@@ -235,7 +235,7 @@ def _workload(options: dict[str, Any]) -> Workload:
         raise click.UsageError(str(error)) from None
 
 
-def _load(place: Place, workload: Workload, options: dict[str, Any]) -> Load:
+def _load(endpoint: Endpoint, workload: Workload, options: dict[str, Any]) -> Load:
     from marram.cli.bench.generator import Load
 
     requests, seconds = options["requests"], options["seconds"]
@@ -243,7 +243,7 @@ def _load(place: Place, workload: Workload, options: dict[str, Any]) -> Load:
         requests = 100_000
     try:
         return Load(
-            place, workload, options["clients"], options["pipeline"], requests, seconds,
+            endpoint, workload, options["clients"], options["pipeline"], requests, seconds,
             options["rate"], options["processes"], options["seed"], not options["no_fill"],
         )  # fmt: skip
     except InvalidArgument as error:
@@ -253,7 +253,7 @@ def _load(place: Place, workload: Workload, options: dict[str, Any]) -> Load:
 @contextmanager
 def _own_server(
     directory: str | None, engine: str, durability: str, protocol: str
-) -> Iterator[tuple[list[Place], dict[str, Any]]]:
+) -> Iterator[tuple[list[Endpoint], dict[str, Any]]]:
     """Run a server on a temporary store; yield its endpoint and its description for the result."""
     from marram.cli.bench.machine import hardware
     from marram.cli.bench.programs import Marram
@@ -266,12 +266,12 @@ def _own_server(
             "durability": durability,
         }
         with program.running(scratch, durability) as running:
-            yield [running.place], about
+            yield [running.endpoint], about
 
 
 def _named_servers(
     addresses: Sequence[str], ask_password: bool
-) -> tuple[list[Place], dict[str, Any]]:
+) -> tuple[list[Endpoint], dict[str, Any]]:
     """Return the endpoints that --connect names, and their description for the result."""
     from marram.cli.bench.asked import describe
     from marram.cli.bench.machine import hardware
@@ -281,16 +281,16 @@ def _named_servers(
     else:
         password = os.environ.get("MARRAM_PASSWORD", "")
     try:
-        places = [parse_place(address, password) for address in addresses]
+        endpoints = [parse_endpoint(address, password) for address in addresses]
     except InvalidArgument as error:
         raise click.BadParameter(str(error), param_hint="'--connect'") from None
-    if len(set(map(str, places))) < len(places):
+    if len(set(map(str, endpoints))) < len(endpoints):
         raise click.UsageError("--connect names a server twice")
-    told = [describe(place) for place in places]
+    told = [describe(endpoint) for endpoint in endpoints]
     versions = {name: text for one in told for name, text in one["versions"].items()}
     durability = ", ".join(dict.fromkeys(one["durability"] for one in told))
     about = {**hardware(".", command_line()), "versions": versions, "durability": durability}
-    return places, about
+    return endpoints, about
 
 
 @contextmanager

@@ -40,7 +40,7 @@ from marram.cli.bench.driver import (
 from marram.cli.bench.histogram import Histogram
 from marram.cli.bench.pacing import Alarms, make_alarm
 from marram.cli.bench.protocols import make_wire
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.cli.bench.wire import Wire
 from marram.cli.bench.workload import (
     FILL_DEPTH,
@@ -80,7 +80,7 @@ class Load:
     silence_s: how long the server may go without replying.
     """
 
-    place: Place
+    endpoint: Endpoint
     workload: Workload
     clients: int = 50
     depth: int = 1
@@ -107,8 +107,10 @@ class Load:
             value = getattr(self, name)
             if value is not None and value <= 0:
                 raise InvalidArgument(f"{name} must be above 0, not {value}")
-        if self.workload.scan and not make_wire(self.place).scans:
-            raise InvalidArgument(f"{self.place.protocol} has no ranges, which this load asks for")
+        if self.workload.scan and not make_wire(self.endpoint).scans:
+            raise InvalidArgument(
+                f"{self.endpoint.protocol} has no ranges, which this load asks for"
+            )
 
     @property
     def total(self) -> int | None:
@@ -139,12 +141,12 @@ class Load:
     @classmethod
     def from_json(cls, given: Mapping[str, Any]) -> Load:
         """The inverse of as_json()."""
-        target = dict(given["place"]["target"])
+        target = dict(given["endpoint"]["target"])
         del target["address"]  # which follows from the rest
         target["others"] = tuple(map(tuple, target["others"]))
-        place = Place(given["place"]["protocol"], Target(**target))
+        endpoint = Endpoint(given["endpoint"]["protocol"], Target(**target))
         workload = Workload.from_json(given["workload"])
-        return cls(**{**given, "place": place, "workload": workload})
+        return cls(**{**given, "endpoint": endpoint, "workload": workload})
 
 
 @dataclass(slots=True)
@@ -229,11 +231,11 @@ def run_load(load: Load, progress: Progress | None = None, *, apart: bool = Fals
         return runner.run(_run(load, progress, apart or load.processes > 1))
 
 
-def run_fill(place: Place, workload: Workload) -> Measured:
+def run_fill(endpoint: Endpoint, workload: Workload) -> Measured:
     """Put the records and nothing else. Raises as run_load() does."""
-    load = Load(place, workload, clients=FILL_CLIENTS)
+    load = Load(endpoint, workload, clients=FILL_CLIENTS)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        return runner.run(fill(load, connect_to(place)))
+        return runner.run(fill(load, connect_to(endpoint)))
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -247,7 +249,7 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 
 
 async def _run(load: Load, progress: Progress | None, apart: bool) -> Measured:
-    connect, fill_s = connect_to(load.place), 0.0
+    connect, fill_s = connect_to(load.endpoint), 0.0
     if load.fill:
         filled = await fill(load, connect, progress=progress)
         fill_s = filled.seconds
@@ -260,13 +262,13 @@ async def _run(load: Load, progress: Progress | None, apart: bool) -> Measured:
 
 async def _alone(load: Load, progress: Progress | None) -> Measured:
     stream = stream_of(load, 0, 1)
-    return await drive(load, connect_to(load.place), stream, progress=progress)
+    return await drive(load, connect_to(load.endpoint), stream, progress=progress)
 
 
-def connect_to(place: Place) -> Connect:
+def connect_to(endpoint: Endpoint) -> Connect:
     """Return a function that connects to the server, and raises ConnectionLost if it can't."""
-    target = place.target
-    if place.protocol == "grpc":
+    target = endpoint.target
+    if endpoint.protocol == "grpc":
         from marram.cli.bench import wire_grpc
 
         return partial(wire_grpc.connect, target)
@@ -286,7 +288,7 @@ def connect_to(place: Place) -> Connect:
 
 def stream_of(load: Load, share: int, shares: int) -> Stream:
     """The requests of process `share` of `shares`. Generating them can take a while."""
-    drawn = Drawn(make_wire(load.place), load.workload, load.seed, share, shares)
+    drawn = Drawn(make_wire(load.endpoint), load.workload, load.seed, share, shares)
     # An open loop sends requests one by one, however many may be in flight.
     depth = 1 if load.rate is not None else load.depth
     return make_stream(drawn, load.workload, depth, load.total)
@@ -302,7 +304,7 @@ async def fill(
         load, clients=clients, depth=FILL_DEPTH, requests=load.workload.records, seconds=None,
         rate=None, processes=1,
     )  # fmt: skip
-    stream = Fill(make_wire(load.place), load.workload, load.seed)
+    stream = Fill(make_wire(load.endpoint), load.workload, load.seed)
     measured = await drive(filling, connect, stream, clock=clock, progress=progress, title="fill")
     if measured.errors:
         raise ServerError(measured.last_error)
@@ -318,7 +320,7 @@ async def drive(
 
     Raises ConnectionLost, ServerError: the greeting was refused.
     """
-    wire, tally = make_wire(load.place), Tally()
+    wire, tally = make_wire(load.endpoint), Tally()
     connections: list[Connection] = []
     pace: Pace | None = None
     try:
@@ -354,7 +356,7 @@ async def _open(
     made: list[Connection],
 ) -> None:  # fmt: skip
     """Append connections that are connected and greeted to `made`."""
-    name = load.place.target.address
+    name = load.endpoint.target.address
 
     async def one() -> None:
         made.append(await connect(lambda: Connection(wire, tally, stream, clock, name)))
@@ -381,7 +383,7 @@ async def _watch(
         if tally.done != before:
             before, moved_ns = tally.done, now_ns
         elif now_ns - moved_ns > load.silence_s * SECOND_NS and not pace.ended.done():
-            name = load.place.target.address
+            name = load.endpoint.target.address
             raise ConnectionLost(f"{name} said nothing for {load.silence_s:g} s")
         seconds = (now_ns - started_ns) / SECOND_NS
         timeline.append((seconds, tally.done))

@@ -19,7 +19,7 @@ from typing import Protocol
 import marram
 from marram.api.client.url import Target
 from marram.cli.bench.machine import marram_version
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.compiled import VARIABLES
 from marram.errors import Error
 
@@ -33,14 +33,14 @@ class Running:
 
     name: str
     pid: int
-    place: Place
+    endpoint: Endpoint
     frame_port: int = 0
     """Where marram's replicas connect; 0 where that is off."""
 
     @property
     def port(self) -> int:
         """Where it listens, on loopback."""
-        return self.place.target.port
+        return self.endpoint.target.port
 
 
 class Program(Protocol):
@@ -105,8 +105,8 @@ class Marram:
                 raise Error(f"marram did not start: {last_words(directory)}")
             words = dict(word.partition("=")[::2] for word in ready[2:])
             ports_of = {name: int(words[name].rpartition(":")[2]) for name in sorted(self._listens)}
-            place = Place(self.protocol, Target(HOST, ports_of[self.protocol]))
-            yield Running(self.name, process.pid, place, ports_of.get("frame", 0))
+            endpoint = Endpoint(self.protocol, Target(HOST, ports_of[self.protocol]))
+            yield Running(self.name, process.pid, endpoint, ports_of.get("frame", 0))
 
 
 # -- processes -------------------------------------------------------------------------------------

@@ -5,21 +5,21 @@ Threading: no state.
 
 from __future__ import annotations
 
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.cli.bench.wire import Wire
 from marram.cli.bench.wire_frames import FrameWire
 from marram.cli.bench.wire_http import HttpWire
 from marram.cli.bench.wire_resp import RespWire
 
 
-def make_wire(place: Place) -> Wire:
+def make_wire(endpoint: Endpoint) -> Wire:
     """Return the Wire for the server's protocol."""
-    if place.protocol == "http":
-        return HttpWire(place.target)
-    if place.protocol == "frame":
-        return FrameWire(place.target)
-    if place.protocol == "grpc":
+    if endpoint.protocol == "http":
+        return HttpWire(endpoint.target)
+    if endpoint.protocol == "frame":
+        return FrameWire(endpoint.target)
+    if endpoint.protocol == "grpc":
         from marram.cli.bench.wire_grpc import GrpcWire  # grpcio is optional
 
-        return GrpcWire(place.target)
-    return RespWire(place.target)
+        return GrpcWire(endpoint.target)
+    return RespWire(endpoint.target)

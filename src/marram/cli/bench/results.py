@@ -86,7 +86,7 @@ def load_result(load: Load, measured: Measured, about: Mapping[str, Any]) -> dic
         }
     return envelope(
         "load", about, settings,
-        target=str(load.place),
+        target=str(load.endpoint),
         requests=measured.requests,
         errors=measured.errors,
         last_error=measured.last_error,
@@ -115,14 +115,14 @@ def beside_result(
     """The result of one load on several servers. `ratios`: the first server over each other one."""
     settings = load_result(loads[0], rounds[0][0], about)["settings"]
     servers = {
-        str(load.place): {
+        str(load.endpoint): {
             "requests_per_s": [round(turn[at].requests_per_s, 1) for turn in rounds],
             "p50_ms": [turn[at].overall.percentile(50) / 1e6 for turn in rounds],
             "p99_ms": [turn[at].overall.percentile(99) / 1e6 for turn in rounds],
         }
         for at, load in enumerate(loads)
     }
-    first = str(loads[0].place)
+    first = str(loads[0].endpoint)
     ours = servers[first]
     ratios = {
         server: {

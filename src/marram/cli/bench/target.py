@@ -29,7 +29,7 @@ _PORT = re.compile(r":[0-9]+(?:/|$)")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Endpoint:
     """A server and the protocol to speak with it: one of PROTOCOLS."""
 
     protocol: str
@@ -41,17 +41,17 @@ class Place:
         return str(self.target).replace(SCHEME, scheme, 1)
 
 
-def parse_place(text: str, password: str = "") -> Place:
+def parse_endpoint(text: str, password: str = "") -> Endpoint:
     """Parse a URL, or HOST[:PORT], which means RESP.
 
     password: used if the URL has none. Raises InvalidArgument, which never contains the password.
 
-    >>> parse_place("http://127.0.0.1").target.address
+    >>> parse_endpoint("http://127.0.0.1").target.address
     '127.0.0.1:7380'
     """
     given, separator, rest = text.partition("://")
     if not separator:
-        return Place("resp", parse_address(text, password=password))
+        return Endpoint("resp", parse_address(text, password=password))
     scheme = given if given in _SCHEMES else given.removesuffix("s")
     if scheme not in _SCHEMES:
         known = ", ".join(f"{name}://" for name in _SCHEMES)
@@ -64,4 +64,4 @@ def parse_place(text: str, password: str = "") -> Place:
         target = replace(target, password=password)
     if target.keyspace and protocol != "resp":
         raise InvalidArgument(f"{scheme}:// reaches keyspace 0 alone")
-    return Place(protocol, target)
+    return Endpoint(protocol, target)

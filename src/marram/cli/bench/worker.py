@@ -35,7 +35,7 @@ async def _work(plan: dict[str, Any]) -> None:
     load = Load.from_json(plan["load"])
     stream = stream_of(load, plan["share"], plan["shares"])
     measured = await drive(
-        load, connect_to(load.place), stream,
+        load, connect_to(load.endpoint), stream,
         progress=lambda title, done, seconds: _say(done=done), ready=_wait_for_go,
     )  # fmt: skip
     _say(measured=measured.as_json())

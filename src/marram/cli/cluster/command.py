@@ -18,7 +18,7 @@ import click
 from marram.cli import progress
 from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.rebalance import ask, ask_status, beside, leaders, moves_of, spread
-from marram.cli.options import Place, json_option, print_json, server_options
+from marram.cli.options import Location, json_option, print_json, server_options
 from marram.errors import InvalidArgument, NotLeader
 from marram.foundation.coding.slots import Slots
 
@@ -67,12 +67,12 @@ def try_(directory: str, nodes: int, port: int, groups: int) -> int:
 @cluster.command()
 @server_options
 @json_option
-def status(place: Place, as_json: bool) -> int:
+def status(location: Location, as_json: bool) -> int:
     """Show the leaders, each node's lag, and any problems with their fixes.
 
     Connect to any node. The exit code is 1 if there is a problem.
     """
-    found = ask_status(place.target())
+    found = ask_status(location.target())
     if as_json:
         print_json(found)
         return 0 if found["healthy"] else 1
@@ -100,7 +100,7 @@ def status(place: Place, as_json: bool) -> int:
 @cluster.command()
 @server_options
 @click.argument("node")
-def remove(place: Place, node: str) -> None:
+def remove(location: Location, node: str) -> None:
     """Remove NODE from its shard permanently. A prefix of its id is enough.
 
     If the node is restarted, it serves nothing, and explains how to join as a new node.
@@ -108,7 +108,7 @@ def remove(place: Place, node: str) -> None:
     NODE may also be a shard that has no slots left (`rebalance --weight GROUP=0`); the other shards
     then forget it. No directory is deleted. Stop any of the removed servers that still run.
     """
-    groups = ask_status(place.target())["groups"]
+    groups = ask_status(location.target())["groups"]
     own = [
         group for group in groups for member in group["members"] if member["node"].startswith(node)
     ]
@@ -116,22 +116,22 @@ def remove(place: Place, node: str) -> None:
     count = len(own) + len(groups) - len(others)
     if count > 1:
         raise InvalidArgument(f"{count} nodes and shards have an id that begins with '{node}'")
-    _ask_leader(place, [*own, *others, *groups][0], b"REMOVE", node.encode())
+    _ask_leader(location, [*own, *others, *groups][0], b"REMOVE", node.encode())
     click.echo(f"OK ({node} leaves)")
 
 
 @cluster.command()
 @server_options
-def handover(place: Place) -> None:
+def handover(location: Location) -> None:
     """Transfer leadership to another node, as a leader does when it is stopped.
 
     This applies to the shard of the server that --connect names.
     """
-    _ask_leader(place, ask_status(place.target())["groups"][0], b"HANDOVER")
+    _ask_leader(location, ask_status(location.target())["groups"][0], b"HANDOVER")
     click.echo("OK")
 
 
-def _ask_leader(place: Place, group: dict[str, Any], *words: bytes) -> None:
+def _ask_leader(location: Location, group: dict[str, Any], *words: bytes) -> None:
     """Send a CLUSTER subcommand to a shard's leader.
 
     Raises NotLeader if it has none; InvalidArgument, ConnectionLost.
@@ -139,7 +139,7 @@ def _ask_leader(place: Place, group: dict[str, Any], *words: bytes) -> None:
     leader = leaders(group)
     if not leader:
         raise NotLeader(f"shard {group['id'][:8]} has no leader; see `marram cluster status`")
-    ask(beside(place.target(), leader[0]), b"CLUSTER", *words)
+    ask(beside(location.target(), leader[0]), b"CLUSTER", *words)
 
 
 @cluster.command()
@@ -150,16 +150,16 @@ def _ask_leader(place: Place, group: dict[str, Any], *words: bytes) -> None:
 @click.option("--cancel", is_flag=True, help="Cancel the slot moves that have not begun.")
 @click.option("--yes", "is_sure", is_flag=True, help="Carry the plan out.")
 def rebalance(
-    place: Place, as_json: bool, weights: tuple[str, ...], cancel: bool, is_sure: bool
+    location: Location, as_json: bool, weights: tuple[str, ...], cancel: bool, is_sure: bool
 ) -> None:
     """Show a plan that spreads the slots over the shards; with --yes, move them.
 
     Clients are served meanwhile. If this command is interrupted, the moves continue.
     """
-    found = ask_status(place.target())
+    found = ask_status(location.target())
     if cancel:
         for address in [at for group in found["groups"] for at in leaders(group)]:
-            ask(beside(place.target(), address), b"CLUSTER", b"TAKE", b"NOTHING")
+            ask(beside(location.target(), address), b"CLUSTER", b"TAKE", b"NOTHING")
         if as_json:
             print_json({"ok": True})
         else:
@@ -179,7 +179,7 @@ def rebalance(
         click.echo(f"{count} slots from {source[:8] or '(unassigned)'} to {target[:8]}")
     if moves and is_sure:
         with progress.show("moving slots") as tell:
-            spread(place.target(), found, shares, tell)
+            spread(location.target(), found, shares, tell)
         if not as_json:
             click.echo("OK")
     elif moves and not as_json:

@@ -13,7 +13,7 @@ from contextlib import closing
 
 import click
 
-from marram.cli.options import Place, json_option, print_json, write_bytes
+from marram.cli.options import Location, json_option, print_json, write_bytes
 from marram.cli.sink import Batches, ServerSink
 from marram.errors import Error, NotAStore
 from marram.foundation.coding.batch import DELETE, OWN_KEYSPACE, PUT, Change
@@ -103,7 +103,7 @@ def _replay(batches: Iterator[tuple[int, list[Change]]], address: str, *, missin
                 raise Error("a change of part of a value, or of many keys, cannot be replayed")
             left[change[1], change[2]] = change
     count = 0
-    with Place(None, address, 0, os.environ.get("MARRAM_PASSWORD", "")).connect() as db:
+    with Location(None, address, 0, os.environ.get("MARRAM_PASSWORD", "")).connect() as db:
         sink = ServerSink(db)
         now_ms = sink.now_ms()
         for keyspace in sorted({change[1] for change in left.values()}):

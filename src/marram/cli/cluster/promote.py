@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import click
 
-from marram.cli.options import Place, json_option, print_json, server_options
+from marram.cli.options import Location, json_option, print_json, server_options
 from marram.errors import Error
 
 
 @click.command()
 @server_options
 @json_option
-def promote(place: Place, as_json: bool) -> None:
+def promote(location: Location, as_json: bool) -> None:
     """Make a replica the primary.
 
     The replica starts a new epoch and accepts writes. Every server that knows the new epoch refuses
@@ -27,7 +27,7 @@ def promote(place: Place, as_json: bool) -> None:
     primary saves them to a diverged-*.log file when it follows. So promote the replica with the
     newest history_mark (INFO replication), by epoch and then sequence. See docs/replication.md.
     """
-    with place.connect() as server:
+    with location.connect() as server:
         position = server.promote()
     if as_json:
         print_json({"ok": True, "epoch": position.epoch, "sequence": position.sequence})
@@ -39,7 +39,7 @@ def promote(place: Place, as_json: bool) -> None:
 @server_options
 @json_option
 @click.argument("upstream", metavar="HOST:FRAMEPORT")
-def follow(place: Place, as_json: bool, upstream: str) -> None:
+def follow(location: Location, as_json: bool, upstream: str) -> None:
     """Make a server a replica of the one whose frame port is HOST:FRAMEPORT.
 
     The server refuses writes from then on, also after a restart. If it has data, it can only follow
@@ -52,7 +52,7 @@ def follow(place: Place, as_json: bool, upstream: str) -> None:
         host, port = split_address(upstream)
     except Error as error:
         raise click.BadParameter(str(error), param_hint="'HOST:FRAMEPORT'") from None
-    with place.connect() as server:
+    with location.connect() as server:
         server.follow(host, port)
     if as_json:
         print_json({"ok": True, "upstream": upstream})

@@ -27,10 +27,10 @@ from marram.cli.imports.old_stores import Item, Pickled, kind_of, read
 from marram.cli.imports.skipped import Left, lefts_text, number_of
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
-    Place,
+    Location,
     engine_option,
     json_option,
-    place_options,
+    location_options,
     print_json,
 )
 from marram.cli.progress import Callback
@@ -68,7 +68,7 @@ class _Plan:
 
 @click.command()
 @click.argument("source", type=click.Path(exists=False))
-@place_options
+@location_options
 @click.option("--table", metavar="NAME", help="The table to copy, if an sqlitedict has several.")
 @click.option("--prefix", default="", help="A prefix to add to every key, such as 'users/'.")
 @click.option(
@@ -83,7 +83,7 @@ class _Plan:
 @engine_option
 @json_option
 def migrate(
-    place: Place,
+    location: Location,
     source: str,
     table: str | None,
     prefix: str,
@@ -101,19 +101,19 @@ def migrate(
     """
     if allow_pickle and codec is None:
         raise click.UsageError("--allow-pickle needs --value: how are the values to be written?")
-    if place.directory is None and engine is not None:
+    if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     kind = kind_of(source)
     if table is not None and kind != "sqlitedict":
         raise click.UsageError(f"--table is for sqlitedict, and {source} is of {kind}")
     values = None if codec is None else CODECS[codec]()
-    plan = _Plan(place.keyspace, os.fsencode(prefix), values, allow_pickle)
+    plan = _Plan(location.keyspace, os.fsencode(prefix), values, allow_pickle)
     tally = _Tally()
     with ExitStack() as stack:
-        if place.directory is None:
-            sink: Sink = ServerSink(stack.enter_context(place.connect()))
+        if location.directory is None:
+            sink: Sink = ServerSink(stack.enter_context(location.connect()))
         else:
-            db = place.open_directory(create=not no_create, engine=engine)
+            db = location.open_directory(create=not no_create, engine=engine)
             sink = StoreSink(stack.enter_context(db))
         told = stack.enter_context(progress.show("migrate"))
         try:

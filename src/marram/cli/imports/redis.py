@@ -36,10 +36,10 @@ from marram.cli.imports.skipped import Left
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     KEYSPACES,
-    Place,
+    Location,
     engine_option,
     json_option,
-    whole_place_options,
+    store_options,
 )
 from marram.cli.progress import Callback
 from marram.cli.sink import ServerSink, Sink, StoreSink
@@ -79,7 +79,7 @@ def _tls_options(function: Any) -> Any:
 
 @click.command("import")
 @click.argument("url")
-@whole_place_options
+@store_options
 @click.option("--db", "database", metavar="N|all", help="Which database [the URL's, or all].")
 @click.option(
     "-n", "--keyspace", "chosen", type=click.IntRange(0, KEYSPACES - 1),
@@ -104,7 +104,7 @@ def _tls_options(function: Any) -> Any:
 @engine_option
 @json_option
 def import_(
-    place: Place,
+    location: Location,
     url: str,
     database: str | None,
     chosen: int | None,
@@ -131,7 +131,7 @@ def import_(
     is_file = "://" not in url and (url == "-" or os.path.isfile(url))
     where = RedisUrl() if is_file else _source_url(url, ask_redis_password)
     number = _database(where, database, chosen)
-    if place.directory is None and engine is not None:
+    if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     if any(tls.values()) and not where.tls:
         raise click.UsageError("--cacert, --cert, --key and --insecure go with rediss://")
@@ -141,7 +141,7 @@ def import_(
         with ExitStack() as stack:
             if is_file:
                 stream = stack.enter_context(click.open_file(url, "rb"))
-                sink = _sink(stack, place, create=not no_create, engine=engine)
+                sink = _sink(stack, location, create=not no_create, engine=engine)
                 told = stack.enter_context(progress.show("import"))
                 chooses = Chosen(number, chosen, None if pattern is None else os.fsencode(pattern))
                 arrivals = Arrivals(sink, tally, replaces=replaces)
@@ -158,7 +158,7 @@ def import_(
                 None if pattern is None else os.fsencode(pattern),
                 batch, replaces, total,
             )  # fmt: skip
-            sink = _sink(stack, place, create=not no_create, engine=engine)
+            sink = _sink(stack, location, create=not no_create, engine=engine)
             told = stack.enter_context(progress.show("import"))
             _Copy(source, Arrivals(sink, tally, replaces=replaces), plan, told).run()
     except (Error, OSError) as error:
@@ -235,10 +235,10 @@ def _keys(value: str) -> int:
     return int(digits) if digits.isdigit() else 0
 
 
-def _sink(stack: ExitStack, place: Place, *, create: bool, engine: str | None) -> Sink:
-    if place.directory is None:
-        return ServerSink(stack.enter_context(place.connect()))
-    return StoreSink(stack.enter_context(place.open_directory(create=create, engine=engine)))
+def _sink(stack: ExitStack, location: Location, *, create: bool, engine: str | None) -> Sink:
+    if location.directory is None:
+        return ServerSink(stack.enter_context(location.connect()))
+    return StoreSink(stack.enter_context(location.open_directory(create=create, engine=engine)))
 
 
 # -- copying ---------------------------------------------------------------------------------------

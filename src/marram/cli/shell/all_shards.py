@@ -53,14 +53,14 @@ class Everywhere:
         """
         now(self._links.everywhere(_call([b"PING"]), self._home))  # refreshes the list of shards
         routes = self._links.groups.routes
-        cursor, place = divmod(int(args[1]), len(routes))
-        link = self._links.link(routes[place], self._home.keyspace)
+        cursor, index = divmod(int(args[1]), len(routes))
+        link = self._links.link(routes[index], self._home.keyspace)
         reply = now(link.run(_call([args[0], b"%d" % cursor, *args[2:]])))
         if not isinstance(reply, list):
             return reply
-        onward = int(reply[0]) * len(routes) + place
-        if onward == place:
-            onward = (place + 1) % len(routes)
+        onward = int(reply[0]) * len(routes) + index
+        if onward == index:
+            onward = (index + 1) % len(routes)
         return [b"%d" % onward, reply[1]]
 
 

@@ -19,10 +19,10 @@ import click
 
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
-    Place,
+    Location,
     engine_option,
     json_option,
-    place_options,
+    location_options,
     print_json,
 )
 from marram.cli.shell.parse import BadLine, quote
@@ -75,13 +75,13 @@ class PlainPrinter:
 
 
 @click.command()
-@place_options
+@location_options
 @json_option
 @click.option("--no-create", is_flag=True, help="Fail where the directory holds no store.")
 @engine_option
 @click.option("-c", "--command", metavar="COMMAND", help="Run one command and exit.")
 def shell(
-    place: Place, as_json: bool, no_create: bool, engine: str | None, command: str | None
+    location: Location, as_json: bool, no_create: bool, engine: str | None, command: str | None
 ) -> int:
     """Type commands, or pipe them in.
 
@@ -92,17 +92,19 @@ def shell(
     """
     from marram.cli.shell.backends import Embedded, Remote
 
-    if place.directory is None:
+    if location.directory is None:
         if engine is not None:
             raise click.UsageError(ENGINE_IS_THE_SERVERS)
-        backend: Embedded | Remote = Remote(place.target())
+        backend: Embedded | Remote = Remote(location.target())
     else:
-        backend = Embedded(place.directory, place.keyspace, create=not no_create, engine=engine)
+        backend = Embedded(
+            location.directory, location.keyspace, create=not no_create, engine=engine
+        )
     try:
         if command is not None:
             return _run_one(backend, command, as_json=as_json)
         if sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
-            _talk(backend, place.keyspace)
+            _talk(backend, location.keyspace)
         else:
             _run_piped(backend, as_json=as_json)
     finally:

@@ -240,9 +240,9 @@ def replication(
 def _warn_of_memory_disk(directory: str | None) -> None:
     from marram.cli.bench.comparisons.watching import on_disk
 
-    place = directory or gettempdir()
-    if not on_disk(place):
-        _note(f"NOTE: {place} is kept in memory: syncs cost nothing there; name a disk by --dir")
+    path = directory or gettempdir()
+    if not on_disk(path):
+        _note(f"NOTE: {path} is kept in memory: syncs cost nothing there; name a disk by --dir")
 
 
 # -- pictures --------------------------------------------------------------------------------------

@@ -192,10 +192,10 @@ def _serving(everyone: Sequence[Program], durability: str, scratch: str) -> Iter
     with ExitStack() as stack:
         running = []
         for program in everyone:
-            place = stack.enter_context(
+            directory = stack.enter_context(
                 tempfile.TemporaryDirectory(prefix=f"{program.name}-", dir=scratch)
             )
-            running.append(stack.enter_context(program.running(place, durability)))
+            running.append(stack.enter_context(program.running(directory, durability)))
         yield running
 
 
@@ -203,7 +203,7 @@ def _fill_all(servers: Sequence[Running], records: int, note: Note) -> None:
     for server in servers:
         note(f"{server.name}: {records:,} records")
         workload = Workload(read=0, update=1, records=records, size_min=SIZE, size_max=SIZE)
-        run_fill(server.place, workload)
+        run_fill(server.endpoint, workload)
 
 
 # -- rows ------------------------------------------------------------------------------------------
@@ -252,7 +252,7 @@ def _measure(work: Work, server: Running, requests: int, records: int) -> Figure
 def _load(work: Work, server: Running, requests: int, records: int) -> Figure:
     """Measure with the load generator, in a closed loop."""
     load = Load(
-        server.place, _workload(work, records), clients=work.clients, depth=work.depth,
+        server.endpoint, _workload(work, records), clients=work.clients, depth=work.depth,
         requests=requests, fill=False,
     )  # fmt: skip
     measured = run_load(load)
@@ -275,7 +275,7 @@ def _latency(server: Running, rate: float, records: int, seconds: float) -> Figu
     """p99.9 of durable SETs that come evenly at a rate, from when each was due."""
     workload = Workload(read=0, update=1, records=records, size_min=SIZE, size_max=SIZE)
     measured = run_load(
-        Load(server.place, workload, requests=None, seconds=seconds, rate=rate, fill=False)
+        Load(server.endpoint, workload, requests=None, seconds=seconds, rate=rate, fill=False)
     )
     found = measured.overall
     return Figure(found.percentile(99.9) / 1e6, found.percentile(99) / 1e6)

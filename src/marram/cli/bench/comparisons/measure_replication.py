@@ -162,8 +162,8 @@ def lost_writes(result: Mapping[str, Any]) -> list[str]:
 def _servers(plan: Plan, scratch: str, replicas: int, level: Level = LOCAL) -> Iterator[ReplicaSet]:
     """Run a fresh primary and its replicas, on empty directories."""
     with (
-        tempfile.TemporaryDirectory(prefix="set-", dir=scratch) as place,
-        replica_set(place, plan.engine, plan.durability, replicas, level) as servers,
+        tempfile.TemporaryDirectory(prefix="set-", dir=scratch) as directory,
+        replica_set(directory, plan.engine, plan.durability, replicas, level) as servers,
     ):
         yield servers
 
@@ -192,9 +192,9 @@ def _set_ups(plan: Plan, scratch: str, note: Note) -> list[dict[str, Any]]:
 def _run(plan: Plan, scratch: str, set_up: SetUp) -> dict[str, float]:
     """One run of a set-up: its figures."""
     with _servers(plan, scratch, *set_up) as servers:
-        place = servers.primary.running.place
+        endpoint = servers.primary.running.endpoint
         load = Load(
-            place, plan.workload(), clients=plan.clients, requests=None, seconds=plan.seconds,
+            endpoint, plan.workload(), clients=plan.clients, requests=None, seconds=plan.seconds,
             fill=False,
         )  # fmt: skip
         run_load(replace(load, seconds=plan.seconds / _WARM_UP))
@@ -262,9 +262,9 @@ def _lag(plan: Plan, scratch: str, note: Note) -> dict[str, Any] | None:
     if "lag" not in plan.parts:
         return None
     with _servers(plan, scratch, plan.replicas) as servers:
-        place = servers.primary.running.place
+        endpoint = servers.primary.running.endpoint
         load = Load(
-            place, plan.workload(), clients=plan.clients, requests=None, seconds=plan.lag_seconds,
+            endpoint, plan.workload(), clients=plan.clients, requests=None, seconds=plan.lag_seconds,
             rate=plan.rate, processes=min(_PROCESSES, plan.clients), fill=False,
         )  # fmt: skip
         with LagWatch(servers) as watch:
@@ -367,7 +367,7 @@ def _catch_up(servers: ReplicaSet, workload: Workload) -> dict[str, Any]:
     away = servers.replicas.pop()
     before = away.inquiry.durable()
     away.stop()
-    run_fill(servers.primary.running.place, workload)
+    run_fill(servers.primary.running.endpoint, workload)
     wanted = servers.primary.inquiry.committed()
     started = time.perf_counter()
     replica = servers.follow(Path(away.directory))

@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from marram.api.client.url import Target
 from marram.cli.bench.programs import HOST, Running, last_words, started
-from marram.cli.bench.target import Place
+from marram.cli.bench.target import Endpoint
 from marram.errors import Error
 
 _START_S = 30.0
@@ -63,7 +63,7 @@ class Redis:
         ]  # fmt: skip
         with started(command, directory, self.name) as process:
             wait_until_listening(port, process, directory, self.name)
-            yield Running(self.name, process.pid, Place("resp", Target(HOST, port)))
+            yield Running(self.name, process.pid, Endpoint("resp", Target(HOST, port)))
 
 
 def peers() -> tuple[list[Redis], list[str]]:

@@ -74,8 +74,8 @@ class Inquiry:
 
     def __init__(self, server: Running) -> None:
         """Raises ConnectionLost."""
-        self._name = server.place.target.address
-        self._resp = Connection(server.place.target, _TIMEOUT_S)
+        self._name = server.endpoint.target.address
+        self._resp = Connection(server.endpoint.target, _TIMEOUT_S)
         self._parser = FrameReplyParser()
         try:
             self._frames = socket.create_connection((HOST, server.frame_port), _TIMEOUT_S)
@@ -207,8 +207,8 @@ def replica_set(
 ) -> Iterator[ReplicaSet]:
     """Run a new primary at an ack level, and its replicas. Yields when they have caught up."""
     with ExitStack() as stack:
-        place = Path(scratch, "primary")
-        primary = _start(engine, durability, place, level.options)
+        directory = Path(scratch, "primary")
+        primary = _start(engine, durability, directory, level.options)
         stack.callback(primary.stop)
         made = ReplicaSet(engine, durability, primary)
         stack.callback(lambda: _stop_all(made.replicas))
@@ -238,4 +238,4 @@ def _stop_all(members: Sequence[Member]) -> None:
 
 def target_of(member: Member) -> Target:
     """Where a member serves clients."""
-    return member.running.place.target
+    return member.running.endpoint.target
