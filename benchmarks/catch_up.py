@@ -30,7 +30,7 @@ from typing import Any, NamedTuple
 
 import marram
 from marram.api.client.url import Target
-from marram.cli.bench.comparisons.watching import cpu_seconds
+from marram.cli.bench.comparisons.resources import cpu_seconds
 from marram.cli.bench.generator import Load, run_fill, run_load
 from marram.cli.bench.machine import hardware
 from marram.cli.bench.target import Endpoint

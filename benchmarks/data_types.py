@@ -29,7 +29,7 @@ import click
 
 from benchmarks.instructions import Counter, Measure
 from marram.cli.bench.comparisons.peers import FSYNC, Redis, peers
-from marram.cli.bench.comparisons.watching import resident_bytes
+from marram.cli.bench.comparisons.resources import resident_bytes
 from marram.cli.bench.programs import HOST, Marram, Program, Running
 
 Words = tuple[str, ...]

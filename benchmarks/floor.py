@@ -107,12 +107,12 @@ def main(turns: int) -> None:
             theirs = found.get("redis-server")
             if theirs is None:
                 raise click.ClickException("redis-server is not installed")
-            told = []
+            cells = []
             for name, rates in found.items():
                 ratio = median(own / peer for own, peer in zip(rates, theirs, strict=True))
-                told.append(f"{name} {median(rates):9,.0f} {ratio:5.2f}")
+                cells.append(f"{name} {median(rates):9,.0f} {ratio:5.2f}")
             head = f"{row.test:5}{row.durability:5} {row.clients:3} clients -P {row.depth:2}"
-            click.echo("   ".join([head, *told]))
+            click.echo("   ".join([head, *cells]))
 
 
 if __name__ == "__main__":

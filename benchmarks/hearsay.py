@@ -45,10 +45,10 @@ def main() -> None:
             continue
         text = known.encode()
         runs = sum(len(known.slots_of(group).runs) for group in known.groups)
-        told = decode(text)
+        received = decode(text)
         # Two exchanges a second: each side writes its atlas, and reads the other one's.
         spent_ms = 2 * (cost_ms(known.encode) + cost_ms(lambda: decode(text)))  # noqa: B023
-        spent_ms += 2 * cost_ms(lambda: known.merged(told, group_id(0)))  # noqa: B023
+        spent_ms += 2 * cost_ms(lambda: known.merged(received, group_id(0)))  # noqa: B023
         links = (1 + SERVERS) * (count - 1) + SERVERS - 1
         print(
             f"| {count} | {runs} | {resting_ms(known):.1f} | {spent_ms:.0f} | {links} "

@@ -28,7 +28,7 @@ from typing import NamedTuple
 
 import marram
 from benchmarks.rows import ROW_BYTES, key_of, value_of
-from marram.cli.bench.comparisons.watching import wait_until_settled
+from marram.cli.bench.comparisons.resources import wait_until_settled
 from marram.cli.bench.machine import hardware
 
 MIB = 1024 * 1024

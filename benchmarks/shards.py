@@ -29,7 +29,7 @@ from typing import Any
 
 from marram.api.client.connection import Connection
 from marram.api.client.url import parse_address
-from marram.cli.bench.comparisons.watching import cpu_seconds
+from marram.cli.bench.comparisons.resources import cpu_seconds
 from marram.cli.cluster.local_cluster import LocalCluster
 from marram.cli.cluster.rebalance import ask_status, leaders, moves_of, spread
 from marram.foundation.coding.slots import slot_of
@@ -45,12 +45,12 @@ def running(
     directory: str, groups: int, port: int = PORT, nodes: int = 1
 ) -> Iterator[LocalCluster]:
     """So many groups of so many servers, each with its share."""
-    crew = LocalCluster(Path(directory), port, groups, nodes, ["--durability", "sync"])
-    with crew.run():
-        why_not = crew.await_ready()
+    cluster = LocalCluster(Path(directory), port, groups, nodes, ["--durability", "sync"])
+    with cluster.run():
+        why_not = cluster.await_ready()
         if why_not:
             raise SystemExit(why_not)
-        yield crew
+        yield cluster
 
 
 def rates(
@@ -61,16 +61,16 @@ def rates(
     for number in range(rounds):
         for count in counts:
             folder = f"{directory}/{number}-{count}"
-            with running(folder, count, port, nodes) as crew:
+            with running(folder, count, port, nodes) as cluster:
                 for name in ("set", "get"):
-                    before = sum(map(cpu_seconds, crew.pids))
+                    before = sum(map(cpu_seconds, cluster.pids))
                     command = [
                         "redis-benchmark", *["--cluster"][: count - 1], "-p", str(port), "-t", name,
                         "-n", str(requests), "-r", "100000", "-d", "100", "-c", "50", "--csv",
                     ]  # fmt: skip
                     out = subprocess.run(command, capture_output=True, text=True, check=True).stdout
                     rate = float(out.splitlines()[-1].split(",")[1].strip('"'))
-                    used_us = (sum(map(cpu_seconds, crew.pids)) - before) / requests * 1e6
+                    used_us = (sum(map(cpu_seconds, cluster.pids)) - before) / requests * 1e6
                     found[count].setdefault(f"{name}_per_s", []).append(rate)
                     found[count].setdefault(f"{name}_cpu_us", []).append(used_us)
     return _medians(found)
@@ -81,12 +81,12 @@ def idle(directory: str, counts: list[int], rounds: int, port: int, nodes: int) 
     found: dict[int, dict[str, list[float]]] = {count: {"cpu_ms_per_s": []} for count in counts}
     for number in range(rounds):
         for count in counts:
-            with running(f"{directory}/idle-{number}-{count}", count, port, nodes) as crew:
+            with running(f"{directory}/idle-{number}-{count}", count, port, nodes) as cluster:
                 time.sleep(2)  # what they do at first is not what they do for ever
-                before, began = sum(map(cpu_seconds, crew.pids)), time.monotonic()
+                before, began = sum(map(cpu_seconds, cluster.pids)), time.monotonic()
                 time.sleep(_IDLE_S)
-                used = sum(map(cpu_seconds, crew.pids)) - before
-                a_second = used / (time.monotonic() - began) / len(crew.pids)
+                used = sum(map(cpu_seconds, cluster.pids)) - before
+                a_second = used / (time.monotonic() - began) / len(cluster.pids)
                 found[count]["cpu_ms_per_s"].append(a_second * 1000)
     return _medians(found)
 
@@ -160,17 +160,17 @@ def fill(addresses: list[str], found: dict[str, Any], keys: int) -> None:
 
 def grow(directory: str, keys: int) -> dict[str, Any]:
     """A fourth group takes its share under load."""
-    with running(directory, 3) as crew:
-        fill(crew.addresses, ask_status(crew.first), keys)
-        load = Load(crew.addresses[0], keys)
+    with running(directory, 3) as cluster:
+        fill(cluster.addresses, ask_status(cluster.first), keys)
+        load = Load(cluster.addresses[0], keys)
         load.start()
         time.sleep(3)
-        crew.add_group()
-        while len((found := ask_status(crew.first))["groups"]) < 4:
+        cluster.add_shard()
+        while len((found := ask_status(cluster.first))["groups"]) < 4:
             time.sleep(0.1)
         moves = moves_of(found, {})
         began = time.perf_counter()
-        spread(crew.first, found, {})
+        spread(cluster.first, found, {})
         ended = time.perf_counter()
         time.sleep(3)
         load.is_over = True

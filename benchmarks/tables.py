@@ -27,15 +27,15 @@ WORDS = {  # for the phases of compare_embedded.py
 
 def about(result: Mapping[str, Any]) -> str:
     """Where and with what it was measured, as a sentence."""
-    told = result["about"]
-    versions = {name: version.partition(" (")[0] for name, version in told["versions"].items()}
+    facts = result["about"]
+    versions = {name: version.partition(" (")[0] for name, version in facts["versions"].items()}
     others = [
         f"{name} {version}" for name, version in versions.items()
         if version and "marram" not in name and "threads" not in name
     ]  # fmt: skip
     return (
-        f"{told['cpu']}, {told['cpus']} cores, {told['file_system'].partition(' on ')[0]};"
-        f" marram at commit {told['commit']}; {', '.join(others)}."
+        f"{facts['cpu']}, {facts['cpus']} cores, {facts['file_system'].partition(' on ')[0]};"
+        f" marram at commit {facts['commit']}; {', '.join(others)}."
     )
 
 
@@ -52,8 +52,8 @@ def embedded(result: Mapping[str, Any], ours: str) -> str:
             "" if not value else f"**{value:,.0f}**" if name == best else f"{value:,.0f}"
             for name, value in found.items()
         ]
-        told = words if words == phase else f"{words} (`{phase}`)"
-        rows.append((found[ours] / others, [told, *cells]))
+        title = words if words == phase else f"{words} (`{phase}`)"
+        rows.append((found[ours] / others, [title, *cells]))
     rows.sort(key=lambda row: -row[0])
     return _table(["", *names], [cells for _, cells in rows])
 

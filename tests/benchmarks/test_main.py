@@ -31,7 +31,7 @@ def cli(monkeypatch: Any, capfdbinary: Any) -> Cli:
 @pytest.fixture
 def hasty(monkeypatch):
     """Background work is short after so little, few requests are sent, pytest's garbage stays."""
-    monkeypatch.setattr("marram.cli.bench.comparisons.watching.SETTLED_S", 0.05)
+    monkeypatch.setattr("marram.cli.bench.comparisons.resources.SETTLED_S", 0.05)
     monkeypatch.setattr("marram.cli.bench.workload.POOL_REQUESTS_UNKNOWN", 1000)
     monkeypatch.setattr("gc.collect", lambda: 0)
 
@@ -104,8 +104,8 @@ def test_servers_are_compared_in_alternating_pairs(cli, tmp_path, hasty, monkeyp
     order = [line for line in done.err.decode().splitlines() if line.startswith("set-50 ")]
     assert len(order) == 2
     assert order[0].index(peer) < order[0].index("marram")
-    told = rows["set-50"]["measured_by"]
-    assert told.startswith("redis-benchmark" if tool else "marram bench --")
+    reported = rows["set-50"]["measured_by"]
+    assert reported.startswith("redis-benchmark" if tool else "marram bench --")
     said = next(line for line in done.err.decode().splitlines() if "highest rates" in line)
     highest = [float(text.replace(",", "")) for text in re.findall(r" ([0-9,]+)/s[,;]", said)]
     assert len(highest) == 2

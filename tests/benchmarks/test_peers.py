@@ -13,7 +13,7 @@ import pytest
 
 from marram.cli.bench.comparisons.compare_servers import WORK, chosen_work, peers_or_raise
 from marram.cli.bench.comparisons.peers import Redis, peers, redis_benchmark
-from marram.cli.bench.comparisons.watching import on_disk
+from marram.cli.bench.comparisons.resources import on_disk
 from marram.errors import Error, InvalidArgument
 from tests.cli.bench.test_programs import alive
 
@@ -92,12 +92,14 @@ def test_valkey_is_found_beside_the_interpreter_and_runs_with_more_threads_too(
 
 
 def test_redis_benchmarks_figures_are_read_from_its_last_line(monkeypatch):
-    told = '"test","rps","avg"\n"SET","1234.50","0.5","0.1","0.4","0.6","0.75","2.0"\n'
+    reported = '"test","rps","avg"\n"SET","1234.50","0.5","0.1","0.4","0.6","0.75","2.0"\n'
     monkeypatch.setattr(
-        subprocess, "run", lambda command, **_: subprocess.CompletedProcess(command, 0, told, "")
+        subprocess,
+        "run",
+        lambda command, **_: subprocess.CompletedProcess(command, 0, reported, ""),
     )
     assert redis_benchmark(1, "set", 10, 1, 1, 10, 100) == (1234.5, 0.75)
-    told = ""
+    reported = ""
     monkeypatch.setattr(
         subprocess, "run",
         lambda command, **_: subprocess.CompletedProcess(command, 1, "", "Could not connect"),

@@ -17,7 +17,7 @@ from marram.cli.bench.comparisons.measure_replication import (
     shared_cores,
 )
 from marram.cli.bench.comparisons.report import cost_of_one
-from marram.cli.bench.comparisons.watching import cpu_seconds
+from marram.cli.bench.comparisons.resources import cpu_seconds
 from marram.errors import Error, InvalidArgument
 from tests.benchmarks.samples import replication_sample
 
@@ -28,7 +28,7 @@ def servers_in(directory, replicas, level=replica_set.LOCAL):
 
 def leave(servers):
     """Have the only replica follow nobody."""
-    servers.replicas[0].inquiry.ask(b"REPLICAOF", b"127.0.0.1", b"1")
+    servers.replicas[0].probe.ask(b"REPLICAOF", b"127.0.0.1", b"1")
 
 
 # -- servers ---------------------------------------------------------------------------------------
@@ -36,12 +36,12 @@ def leave(servers):
 
 def test_a_set_is_ready_when_its_replica_has_what_the_primary_has(tmp_path):
     with servers_in(tmp_path, 1) as servers:
-        assert servers.replicas[0].inquiry.ask(b"GET", b"ready") == b"1"
-        told = servers.primary.inquiry.replication()
-        assert [one["state"] for one in told["replicas"]] == ["online"]
-        servers.primary.inquiry.ask(b"SET", b"more", b"2")
+        assert servers.replicas[0].probe.ask(b"GET", b"ready") == b"1"
+        reported = servers.primary.probe.replication()
+        assert [one["state"] for one in reported["replicas"]] == ["online"]
+        servers.primary.probe.ask(b"SET", b"more", b"2")
         servers.wait_caught_up()
-        assert servers.replicas[0].inquiry.durable() == servers.primary.inquiry.committed()
+        assert servers.replicas[0].probe.durable() == servers.primary.probe.committed()
         assert len(servers.cpu_seconds()) == 2
         assert min(servers.cpu_seconds()) > 0
         pids = [one.running.pid for one in servers.members]
@@ -57,7 +57,7 @@ def test_a_replica_that_does_not_come_along_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr(replica_set, "CATCH_UP_S", 60)
     with servers_in(tmp_path, 1) as servers:
         leave(servers)
-        servers.primary.inquiry.ask(b"SET", b"more", b"2")
+        servers.primary.probe.ask(b"SET", b"more", b"2")
         monkeypatch.setattr(replica_set, "CATCH_UP_S", 0.05)
         with pytest.raises(Error, match=r"a replica is at \d+ of \d+, its link is"):
             servers.wait_caught_up()
@@ -67,10 +67,10 @@ def test_processor_time_is_what_the_kernel_counted():
     def own():
         return sum(os.times()[:4])
 
-    before, told = own(), cpu_seconds(os.getpid())
+    before, reported = own(), cpu_seconds(os.getpid())
     while own() < before + 0.2:
         sum(range(1000))
-    assert cpu_seconds(os.getpid()) - told == pytest.approx(0.2, abs=0.05)
+    assert cpu_seconds(os.getpid()) - reported == pytest.approx(0.2, abs=0.05)
     assert cpu_seconds(1 << 22) == 0
 
 
@@ -80,7 +80,7 @@ def test_processor_time_is_what_the_kernel_counted():
 def test_lags_are_sampled_both_ways(tmp_path):
     with servers_in(tmp_path, 2) as servers, LagWatch(servers) as watch:
         while watch.seen.count < 5 and watch.error is None:
-            servers.primary.inquiry.ask(b"SET", b"load", b"x")
+            servers.primary.probe.ask(b"SET", b"load", b"x")
     assert watch.error is None
     assert watch.reported.count >= watch.seen.count >= 5
     assert watch.seen.minimum > 0
@@ -103,7 +103,7 @@ def test_an_acknowledged_write_that_is_not_there_is_lost(tmp_path, monkeypatch):
     monkeypatch.setattr(failover, "_ASKED", 2)
     with servers_in(tmp_path, 0) as servers:
         for writer, number in ((0, 0), (0, 1), (0, 2), (0, 3), (1, 0), (1, 2)):
-            servers.primary.inquiry.ask(b"SET", key_of(writer, number), b"x")
+            servers.primary.probe.ask(b"SET", key_of(writer, number), b"x")
         assert failover._found(servers.primary, [4, 2]) == 5  # 1:1 is missing
         assert failover._found(servers.primary, [3, 1]) == 4  # what nobody acknowledged is no find
 
@@ -113,7 +113,7 @@ def test_a_failover_at_a_level_loses_nothing_and_takes_its_steps_in_order(tmp_pa
     with servers_in(tmp_path, 2, level) as servers:
         found = fail_over(servers, level, clients=5, size=10, seconds=0.3)
         assert servers.primary.running.pid
-        roles = {one.inquiry.info()["role"] for one in servers.replicas}
+        roles = {one.probe.info()["role"] for one in servers.replicas}
     assert roles == {"master", "slave"}
     assert found.acknowledged > 5
     assert found.lost == 0
@@ -144,7 +144,7 @@ def test_the_replica_with_the_newest_position_is_promoted(monkeypatch):
 
     class Standing:
         def __init__(self, position):
-            self.inquiry = Asked(position)
+            self.probe = Asked(position)
 
     members = [Standing(5), Standing(7), Standing(6)]
     best, others = failover._best(members)

@@ -25,7 +25,7 @@ NAMES = ["marram-memory", "marram-lsm", *(kind.name for kind in OTHERS)]
 @pytest.fixture(autouse=True)
 def hasty(monkeypatch):
     """Background work is short after so few rows, and the garbage is pytest's."""
-    monkeypatch.setattr("marram.cli.bench.comparisons.watching.SETTLED_S", 0.05)
+    monkeypatch.setattr("marram.cli.bench.comparisons.resources.SETTLED_S", 0.05)
     monkeypatch.setattr("gc.collect", lambda: 0)
 
 

@@ -103,19 +103,19 @@ def test_on_a_terminal_it_shows_how_far_it_is_and_how_fast(monkeypatch, capfd):
     for plan in (
         load_of(requests=1000, fill=True), load_of(requests=None, seconds=2.0, fill=True),
     ):  # fmt: skip
-        with _live(plan) as told:
-            assert told is not None
-            told("fill", 50, 0.5)
-            told("load", 500, 1.0)
-            told("load", 501, 1.001)  # too soon to draw again
+        with _live(plan) as on_progress:
+            assert on_progress is not None
+            on_progress("fill", 50, 0.5)
+            on_progress("load", 500, 1.0)
+            on_progress("load", 501, 1.001)  # too soon to draw again
         shown = capfd.readouterr().err
         assert "fill" in shown
         assert "100/s" in shown
         assert "500/s" in shown
         assert "501" not in shown
     monkeypatch.setattr("sys.stderr.isatty", lambda: False)
-    with _live(load_of()) as told:
-        assert told is None
+    with _live(load_of()) as on_progress:
+        assert on_progress is None
 
 
 def test_nobody_there_is_one_line(cli):
@@ -132,7 +132,7 @@ def test_nobody_there_is_one_line(cli):
         (["--size", "5-4"], "the smaller size comes first"),
         (["--size", "big"], "no number of bytes"),
         (["--processes", "3", "--clients", "2"], "every process has at least one client"),
-        (["--connect", "h:1", "--durability", "none"], "for a server of its own"),
+        (["--connect", "h:1", "--durability", "none"], "for a temporary server"),
         (["--connect", "ftp://h"], "ftp://"),
         (["--connect", "h:1", "--connect", "h:1"], "names a server twice"),
         (["--protocol", "frame", "--ycsb", "e"], "no ranges"),

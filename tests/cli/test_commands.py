@@ -69,8 +69,8 @@ def test_the_version_is_told(cli):
     assert re.fullmatch(
         rf"marram {__version__} \((compiled|interpreted), Python 3\.[0-9.]+\)\n", cli.ok("version")
     )
-    told = json.loads(cli.ok("version", "--json"))
-    assert (told["version"], told["leaves"]) == (__version__, compiled.state())
+    reported = json.loads(cli.ok("version", "--json"))
+    assert (reported["version"], reported["leaves"]) == (__version__, compiled.state())
     assert cli.ok("--version") == f"{__version__}\n"
 
 

@@ -140,7 +140,7 @@ MEMBER = {"role": "voter", "node": "ab", "lag": 0, "connected": True, "address":
 
 
 @pytest.mark.parametrize(
-    ("told", "name"),
+    ("figures", "name"),
     [
         ({"cluster": {"problems": ["member ab is silent"], "groups": []}}, "group"),
         ({"cluster": {"problems": [], "groups": [{"members": [MEMBER] * 2}]}}, "group of two"),
@@ -154,8 +154,8 @@ MEMBER = {"role": "voter", "node": "ab", "lag": 0, "connected": True, "address":
          "certificate"),
     ],
 )  # fmt: skip
-def test_what_takes_several_machines_or_a_real_one_is_named(told: Figures, name: str) -> None:
-    assert [finding.name for finding in examine(told)] == [name]
+def test_what_takes_several_machines_or_a_real_one_is_named(figures: Figures, name: str) -> None:
+    assert [finding.name for finding in examine(figures)] == [name]
 
 
 def test_the_worst_comes_first() -> None:
@@ -175,7 +175,7 @@ def test_a_server_and_a_directory_are_asked(cli: Cli, tmp_path: Path) -> None:
         assert done.code == 1
         assert "soon    no backup: no backups are scheduled.\n" in done.text
         in_use = cli("doctor", "--dir", tmp_path / "data", "--json")
-        assert "--connect has it tell more" in in_use.error
+        assert "use --connect for more checks" in in_use.error
     file = tmp_path / "data" / "newVersion"  # as a crash leaves it
     file.write_text("1")
     found = json.loads(cli("doctor", "--dir", tmp_path / "data", "--json").text)

@@ -54,16 +54,16 @@ def test_each_key_goes_to_its_group_and_all_come_back(
             == "OK (101 records)\n"
         )
         for how, copied in (("--replace", 101), ("--keep-existing", 0)):
-            told = cli.ok("import", f"redis://{at}", "--connect", address, "--json", how)
-            assert json.loads(told)["copied"] == copied
+            reported = cli.ok("import", f"redis://{at}", "--connect", address, "--json", how)
+            assert json.loads(reported)["copied"] == copied
     assert cli.ok("delete", "--connect", address, "a", "b") == "OK\n"
 
 
 def test_the_shell_shows_the_keys_of_all_groups(cli: Cli, address: str) -> None:
     def ask(*lines: str) -> Any:
         typed = "\n".join(lines).encode()
-        told = cli.ok("shell", "--json", "--connect", address, stdin=typed)
-        return [json.loads(line) for line in told.splitlines()][-1]
+        reported = cli.ok("shell", "--json", "--connect", address, stdin=typed)
+        return [json.loads(line) for line in reported.splitlines()][-1]
 
     keys = [f"k{number:02}" for number in range(40)]
     assert ask("FLUSHALL", *(f"SET {key} v" for key in keys), "DBSIZE") == 40

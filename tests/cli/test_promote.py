@@ -29,14 +29,14 @@ def test_promote_and_follow_change_the_roles(cli: Cli, tmp_path: Path) -> None:
             refused = cli("put", "--connect", at, "k", "w")
             assert refused.code == 1
             assert "this is a replica" in refused.error
-            told = json.loads(cli.ok("promote", "--connect", at, "--json"))
-            assert told == {"ok": True, "epoch": 2, "sequence": 2}
+            reported = json.loads(cli.ok("promote", "--connect", at, "--json"))
+            assert reported == {"ok": True, "epoch": 2, "sequence": 2}
             assert cli.ok("promote", "--connect", at) == "OK (primary from position 2-2 on)\n"
             cli.ok("put", "--connect", at, "k", "w")
             other = "{}:{}".format(*old.address())
             downstream = "{}:{}".format(*new.address("frame"))
-            told = json.loads(cli.ok("follow", "--connect", other, downstream, "--json"))
-            assert told == {"ok": True, "upstream": downstream}
+            reported = json.loads(cli.ok("follow", "--connect", other, downstream, "--json"))
+            assert reported == {"ok": True, "upstream": downstream}
 
 
 @pytest.mark.parametrize("upstream", ["", "host", "host:", ":1", "host:0", "host:x", "::1:7381"])

@@ -290,7 +290,7 @@ def mixed(source: RedisProcess, monkeypatch: pytest.MonkeyPatch) -> RedisProcess
 def test_other_types_are_named_and_fail_the_command_at_its_end(cli, mixed, tmp_path):
     done = cli("import", mixed.url, "--dir", tmp_path / "d")
     assert (done.code, done.out) == (1, b"2 keys copied, 6 bytes\n")
-    assert done.error.startswith("Error: 7 keys cannot be kept here and were left: ")
+    assert done.error.startswith("Error: 7 keys cannot be stored and were skipped: ")
     assert '1 list ("a list")' in done.error
     assert '1 stream ("\\x1b[2J")' in done.error
     assert "5 hash (hash:" in done.error and ", ...)" in done.error
@@ -301,7 +301,7 @@ def test_other_types_are_named_and_fail_the_command_at_its_end(cli, mixed, tmp_p
 @pytest.mark.redis
 def test_skipping_other_types_succeeds_and_still_names_them(cli, mixed, tmp_path):
     out = cli.ok("import", mixed.url, "--dir", tmp_path / "d", "--skip-other-types")
-    assert out.startswith("OK (2 keys copied, 6 bytes; left: ")
+    assert out.startswith("OK (2 keys copied, 6 bytes; skipped: ")
     assert "5 hash (hash:" in out
     done = cli("import", mixed.url, "--dir", tmp_path / "d", "--json")
     report = json.loads(done.text)
@@ -376,7 +376,7 @@ def test_a_source_that_breaks_off_leaves_what_was_copied(cli, tmp_path, monkeypa
         done = cli("import", url, "--dir", tmp_path / "d", *as_json)
     assert done.code == 1
     assert "broke" in done.error
-    assert done.error.endswith("; 2000 keys copied before stay; run it again for the others")
+    assert done.error.endswith("; 2000 keys copied so far; run it again for the others")
     copied = contents(tmp_path / "d")
     assert len(copied) == 2000 and copied.items() <= pairs.items()
     if as_json:
@@ -419,30 +419,30 @@ def test_a_target_that_fails_says_how_far_it_came(cli, tmp_path, monkeypatch):
         done = cli("import", f"redis://127.0.0.1:{one.address()[1]}", "--dir", tmp_path / "d")
     assert done.code == 1
     assert done.error == (
-        "Error: no room for the log; 1000 keys copied before stay; run it again for the others"
+        "Error: no room for the log; 1000 keys copied so far; run it again for the others"
     )
 
 
 @pytest.mark.redis
 @pytest.mark.parametrize("pattern", [(), ("--match", "0*")])
 def test_progress_runs_from_nothing_to_all(cli, source, tmp_path, monkeypatch, pattern):
-    told: list[tuple[int, int]] = []
+    updates: list[tuple[int, int]] = []
 
     @contextlib.contextmanager
     def show(title: str) -> Iterator[Any]:
         assert title == "import"
-        yield lambda done, total: told.append((done, total))
+        yield lambda done, total: updates.append((done, total))
 
     monkeypatch.setattr(redis_import.progress, "show", show)
     pairs = fill(source.client)
     cli.ok("import", source.url, "--dir", tmp_path / "d", "--batch", 100, *pattern)
-    counts = [done for done, _ in told]
+    counts = [done for done, _ in updates]
     assert counts == sorted(counts) and len(counts) > 10
     if pattern:
-        assert {total for _, total in told} == {0}, "how many match is not known"
+        assert {total for _, total in updates} == {0}, "how many match is not known"
     else:
         # SCAN may give a key twice, and then the total is corrected.
-        assert told[0][1] == len(pairs) <= told[-1][0] == told[-1][1]
+        assert updates[0][1] == len(pairs) <= updates[-1][0] == updates[-1][1]
 
 
 @pytest.mark.redis

@@ -344,7 +344,7 @@ def test_a_failed_log_is_an_error_and_not_an_answer(tmp_path, monkeypatch):
 def test_a_command_that_is_interrupted_leaves_the_shell_usable(tmp_path, monkeypatch):
     backend = Embedded(str(tmp_path / "d"), 0, create=True)
     talk = Talk(backend)
-    turn = backend._turns.turn
+    turn = backend._loop.turn
     calls = 0
 
     def interrupted(wait_s: float) -> None:
@@ -354,7 +354,7 @@ def test_a_command_that_is_interrupted_leaves_the_shell_usable(tmp_path, monkeyp
             raise KeyboardInterrupt
         turn(wait_s)
 
-    monkeypatch.setattr(backend._turns, "turn", interrupted)
+    monkeypatch.setattr(backend._loop, "turn", interrupted)
     with pytest.raises(KeyboardInterrupt):
         talk.session.execute("WAITAOF 1 5 0")  # for replicas that never come
     assert talk("PING") == ["PONG"]

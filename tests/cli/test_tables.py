@@ -62,9 +62,9 @@ def test_compact_says_what_came_of_it(cli: Cli, store: Path) -> None:
     text = cli.ok("compact", "--dir", store)
     assert text.startswith("OK (2 tables of ")
     assert rows(store) == 101
-    told = json.loads(cli.ok("compact", "--dir", store, "--json"))
-    assert (told["ok"], told["engine"], told["did"]) == (True, "lsm", "compact")
-    assert told["tables"]["before"] == told["tables"]["after"]
+    reported = json.loads(cli.ok("compact", "--dir", store, "--json"))
+    assert (reported["ok"], reported["engine"], reported["did"]) == (True, "lsm", "compact")
+    assert reported["tables"]["before"] == reported["tables"]["after"]
 
 
 def test_compact_takes_a_range_or_a_keyspace(
@@ -83,8 +83,8 @@ def test_compact_on_the_memory_engine_makes_a_checkpoint(cli: Cli, tmp_path: Pat
     cli.ok("put", "--dir", tmp_path / "m", "k", "v")
     text = cli.ok("compact", "--dir", tmp_path / "m")
     assert text == "OK (the memory engine has no tables: checkpoint, generation 1)\n"
-    told = json.loads(cli.ok("compact", "--dir", tmp_path / "m", "--json"))
-    assert told == {"ok": True, "engine": "memory", "did": "checkpoint", "generation": 2}
+    reported = json.loads(cli.ok("compact", "--dir", tmp_path / "m", "--json"))
+    assert reported == {"ok": True, "engine": "memory", "did": "checkpoint", "generation": 2}
 
 
 def test_a_server_compacts_beside_its_other_work(cli: Cli, tmp_path: Path) -> None:
@@ -92,8 +92,8 @@ def test_a_server_compacts_beside_its_other_work(cli: Cli, tmp_path: Path) -> No
         address = "{}:{}".format(*running.address())
         cli.ok("put", "--connect", address, "k", "v")
         assert cli.ok("compact", "--connect", address).startswith("OK (0 tables of 0 bytes before")
-        told = json.loads(cli.ok("compact", "--connect", address, "--start", "a", "--json"))
-        assert told["tables"] == {"before": 1, "after": 1}
+        reported = json.loads(cli.ok("compact", "--connect", address, "--start", "a", "--json"))
+        assert reported["tables"] == {"before": 1, "after": 1}
         text = cli.ok("stats", "--connect", address)
         assert "\n  levels:\n" in text
         assert "\n  writers held back: never\n" in text
@@ -109,8 +109,10 @@ def test_convert_there_and_back(cli: Cli, store: Path, tmp_path: Path) -> None:
     there, back = tmp_path / "memory", tmp_path / "lsm"
     text = cli.ok("convert", "--dir", store, "--to", there, "--engine", "memory")
     assert text == f"OK ({there} is of engine memory: 101 keys, position 1-4)\n"
-    told = json.loads(cli.ok("convert", "--dir", there, "--to", back, "--engine", "lsm", "--json"))
-    assert told == {
+    reported = json.loads(
+        cli.ok("convert", "--dir", there, "--to", back, "--engine", "lsm", "--json")
+    )
+    assert reported == {
         "ok": True, "target": str(back), "engine": "lsm", "keys": 101,
         "position": {"epoch": 1, "sequence": 4},
     }  # fmt: skip

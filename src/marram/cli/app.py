@@ -129,15 +129,15 @@ def run(arguments: Sequence[str]) -> int:
         return EXIT_USAGE
     except click.UsageError as error:
         command = error.ctx.command_path if error.ctx is not None else "marram"
-        return _tell(f"{error.format_message()} (see '{command} --help')", EXIT_USAGE)
+        return _print_error(f"{error.format_message()} (see '{command} --help')", EXIT_USAGE)
     except click.ClickException as error:
-        return _tell(error.format_message(), error.exit_code)
+        return _print_error(error.format_message(), error.exit_code)
     except (click.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
     except BrokenPipeError:  # the reader of stdout has closed it, as `head` does
         return EXIT_FAILED
     except (Error, OSError) as error:
-        return _tell(describe(error), EXIT_FAILED)
+        return _print_error(describe(error), EXIT_FAILED)
     return result if isinstance(result, int) else 0
 
 
@@ -155,7 +155,7 @@ def describe(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-def _tell(message: str, code: int) -> int:
+def _print_error(message: str, code: int) -> int:
     line = " ".join(message.split())
     click.echo(f"Error: {line}", err=True)
     return code

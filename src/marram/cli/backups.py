@@ -55,8 +55,8 @@ def backup(
     elif add:
         target, position = _add(location, os.path.abspath(target), keep_days)
     else:
-        with location.open_directory() as db, progress.show("backup") as told:
-            position = db.backup(target, told)
+        with location.open_directory() as db, progress.show("backup") as on_progress:
+            position = db.backup(target, on_progress)
         target = os.path.abspath(target)
     if as_json:
         print_json({"ok": True, "target": target, "position": position._asdict()})
@@ -128,12 +128,12 @@ def restore(location: Location, as_json: bool, moment: str | None, source: str) 
     to = None if moment is None else moment_of(moment)
     if is_series(env, path):
         path = choose(env, path, to).path
-    with progress.show("restore", size=True) as told:
-        restore_backup(env, path, target, told, to)
+    with progress.show("restore", size=True) as on_progress:
+        restore_backup(env, path, target, on_progress, to)
     if as_json:
         print_json({"ok": True, "target": target, "source": path})
     else:
-        click.echo(f"OK ({place.directory} holds what {path} holds{_as_of(moment)})")
+        click.echo(f"OK ({location.directory} holds what {path} holds{_as_of(moment)})")
 
 
 def _as_of(moment: str | None) -> str:

@@ -94,7 +94,7 @@ def full_disk(figures: Figures) -> Finding | None:
         Level.NOW,
         "disk nearly full",
         f"the disk has {size_text(free)} left, and a checkpoint may need {size_text(wanted)}",
-        "free some space, or move the store to a larger disk",
+        "make room, or move the store to a larger disk",
     )
 
 
@@ -185,7 +185,7 @@ def exposed_data(figures: Figures) -> Finding | None:
     )
 
 
-def remains(figures: Figures) -> Finding | None:
+def diverged_files(figures: Figures) -> Finding | None:
     """There are diverged-*.log files: unreplicated writes of a former primary, to be reviewed."""
     count = figures["machine"].get("files_set_aside")
     if not count:
@@ -214,7 +214,7 @@ def leftovers(figures: Figures) -> Finding | None:
 # -- other servers ---------------------------------------------------------------------------------
 
 
-def troubled_group(figures: Figures) -> Finding | None:
+def troubled_shard(figures: Figures) -> Finding | None:
     """A node does not respond, or a shard has no leader."""
     problems = figures["cluster"].get("problems")
     if not problems:
@@ -222,7 +222,7 @@ def troubled_group(figures: Figures) -> Finding | None:
     return Finding(Level.NOW, "group", "; ".join(problems), "see `marram cluster status`")
 
 
-def group_of_two(figures: Figures) -> Finding | None:
+def shard_of_two(figures: Figures) -> Finding | None:
     """A shard has two voters, so it stops if either fails."""
     for group in figures["cluster"].get("groups", ()):
         if sum(member["role"] != "learner" for member in group["members"]) == 2:
@@ -237,26 +237,26 @@ def group_of_two(figures: Figures) -> Finding | None:
 
 def lagging_replica(figures: Figures) -> Finding | None:
     """A replica lags by 10 seconds or more, or is disconnected from its primary."""
-    told = figures["replication"]
-    if told.get("link_state", "connected") != "connected":
+    info = figures["replication"]
+    if info.get("link_state", "connected") != "connected":
         return Finding(
             Level.NOW,
             "replica alone",
-            f"the primary is not connected: {told.get('link_trouble') or told['link_state']}",
+            f"the primary is not connected: {info.get('link_trouble') or info['link_state']}",
             "check the primary, or `marram promote` this replica",
         )
-    behind = {f"{told.get('primary_address', 'its primary')}": told.get("lag_seconds", 0)}
-    for name, text in told.items():
+    behind = {f"{info.get('primary_address', 'its primary')}": info.get("lag_seconds", 0)}
+    for name, text in info.items():
         fields = dict(part.partition("=")[::2] for part in str(text).split(","))
         if name.startswith("slave") and "lag_seconds" in fields:
             behind[f"{fields['ip']}:{fields['port']}"] = float(fields["lag_seconds"])
-    who = max(behind, key=lambda name: behind[name])
-    if behind[who] < 10:
+    worst = max(behind, key=lambda name: behind[name])
+    if behind[worst] < 10:
         return None
     return Finding(
         Level.SOON,
         "replica lags",
-        f"the replication lag between this server and {who} is {behind[who]:.0f} s",
+        f"the replication lag between this server and {worst} is {behind[worst]:.0f} s",
         "check the network, and that server's disk and processor",
     )
 
@@ -393,8 +393,9 @@ def slow_code(figures: Figures) -> Finding | None:
 
 CHECKS: Final[tuple[Check, ...]] = (
     damage, failed_store, full_disk, unreclaimed_log, held_log, weak_durability, old_backup,
-    exposed_data, remains, leftovers, troubled_group, group_of_two, lagging_replica, short_memory,
-    few_files, expiring_certificate, wrong_clock, slow_disk, swapped, small_pages, slow_code,
+    exposed_data, diverged_files, leftovers, troubled_shard, shard_of_two, lagging_replica,
+    short_memory, few_files, expiring_certificate, wrong_clock, slow_disk, swapped, small_pages,
+    slow_code,
 )  # fmt: skip
 
 
@@ -473,8 +474,8 @@ def _of_directory(directory: str) -> Figures:
         click.echo(f"{error}; use --connect for more checks", err=True)
     else:
         try:
-            with progress.show("doctor", size=True) as told:
-                machine["problems"] = verify_locked(lock, directory, told).problems
+            with progress.show("doctor", size=True) as on_progress:
+                machine["problems"] = verify_locked(lock, directory, on_progress).problems
             machine["leftovers"] = layout.unfinished(env.list_dir(directory))
             with suppress(OSError):  # the disk may be full or read-only
                 own["sync_mean_us"] = _sync_us(env, directory)

@@ -85,11 +85,11 @@ def _bar(part: float, whole: float, block: str) -> str:
 
 def _cache(cache: Mapping[str, Any], block: str) -> str:
     asked = cache.get("hits", 0) + cache.get("misses", 0)
-    held = f"{size_text(cache.get('bytes', 0))} of {size_text(cache.get('limit_bytes', 0))}"
+    usage = f"{size_text(cache.get('bytes', 0))} of {size_text(cache.get('limit_bytes', 0))}"
     if not asked:
-        return f"nothing asked yet, {held}"
+        return f"nothing asked yet, {usage}"
     ratio = cache.get("hits", 0) / asked
-    return f"{ratio:.1%} of {asked:,} found, {held}  {_bar(ratio, 1.0, block)}".rstrip()
+    return f"{ratio:.1%} of {asked:,} found, {usage}  {_bar(ratio, 1.0, block)}".rstrip()
 
 
 def _memory(lsm: Mapping[str, Any], block: str) -> Iterator[str]:

@@ -59,28 +59,28 @@ def compact(
     high = None if stop is None else coding.read(stop)
     if only is not None and low is None:
         low = b""  # without any range, all keyspaces would be compacted
-    with progress.show("compact", size=True) as told:
+    with progress.show("compact", size=True) as on_progress:
         if location.directory is None:
             with location.connect() as server:
                 before = server.stats()
-                _compact_there(server.keyspace(only or 0), low, high, told)
+                _compact_there(server.keyspace(only or 0), low, high, on_progress)
                 after = server.stats()
         else:
             with location.open_directory() as db:
                 before = db.stats()
-                db.keyspace(only or 0).compact(low, high, told)
+                db.keyspace(only or 0).compact(low, high, on_progress)
                 after = db.stats()
     if as_json:
         print_json({"ok": True, **_compacted(before, after)})
     else:
-        click.echo(f"OK ({_told(before, after)})")
+        click.echo(f"OK ({_summary(before, after)})")
 
 
 def _compact_there(
-    server: RemoteDB, start: bytes | None, stop: bytes | None, told: Callback | None
+    server: RemoteDB, start: bytes | None, stop: bytes | None, on_progress: Callback | None
 ) -> None:
     """Run a compaction on a server, and report its progress."""
-    if told is None:
+    if on_progress is None:
         server.compact(start, stop)
         return
     from marram.api.client import calls
@@ -101,7 +101,7 @@ def _compact_there(
             status = server.call(calls.compaction_status())
         except Error:
             continue  # the compacting thread reports the error
-        told(status.get("requested_done_bytes", 0), status.get("requested_total_bytes", 0))
+        on_progress(status.get("requested_done_bytes", 0), status.get("requested_total_bytes", 0))
     if failures:
         raise failures[0]
 
@@ -115,7 +115,7 @@ def _compacted(before: dict[str, Any], after: dict[str, Any]) -> dict[str, Any]:
     return done
 
 
-def _told(before: dict[str, Any], after: dict[str, Any]) -> str:
+def _summary(before: dict[str, Any], after: dict[str, Any]) -> str:
     if "lsm" not in after:
         generation = after["generation"]
         return f"the memory engine has no tables: checkpoint, generation {generation}"
@@ -147,8 +147,10 @@ def convert(location: Location, target: str, engine: str, as_json: bool) -> None
 
     assert location.directory is not None
     path = os.path.abspath(target)
-    with progress.show("convert") as told:
-        done = convert_store(posix_env(), os.path.abspath(location.directory), path, engine, told)
+    with progress.show("convert") as on_progress:
+        done = convert_store(
+            posix_env(), os.path.abspath(location.directory), path, engine, on_progress
+        )
     if as_json:
         print_json(
             {"ok": True, "target": path, "engine": engine, "keys": done.keys,

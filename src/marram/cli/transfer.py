@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 Rows = Generator[Row, None, None]
 
-_TOLD_ROWS = 1000  # rows between two updates of the progress bar
+_PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
 
 
 @click.command()
@@ -67,13 +67,13 @@ def dump(location: Location, only: int | None, file: str) -> None:
     them.
     """
     with ExitStack() as stack:
-        told = stack.enter_context(progress.show("dump"))
+        on_progress = stack.enter_context(progress.show("dump"))
         if location.directory is None:
             server = stack.enter_context(location.connect())
-            rows = stack.enter_context(closing(_server_rows(server, only, told)))
+            rows = stack.enter_context(closing(_server_rows(server, only, on_progress)))
         else:
             db = stack.enter_context(location.open_directory(read_only=True))
-            rows = stack.enter_context(closing(_store_rows(db, only, told)))
+            rows = stack.enter_context(closing(_store_rows(db, only, on_progress)))
         if file == "-":
             _write(sys.stdout.buffer, rows)
             return
@@ -108,8 +108,8 @@ def load(location: Location, no_create: bool, engine: str | None, as_json: bool,
         else:
             db = location.open_directory(create=not no_create, engine=engine)
             sink = StoreSink(stack.enter_context(db))
-        told = stack.enter_context(progress.show("load", size=True))
-        loaded, expired = _load(source, sink, size, told)
+        on_progress = stack.enter_context(progress.show("load", size=True))
+        loaded, expired = _load(source, sink, size, on_progress)
     if as_json:
         print_json({"ok": True, "records": loaded, "expired": expired})
     else:
@@ -119,14 +119,14 @@ def load(location: Location, no_create: bool, engine: str | None, as_json: bool,
 # -- dump ------------------------------------------------------------------------------------------
 
 
-def _store_rows(db: DB, only: int | None, told: Callback | None) -> Rows:
+def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
     store = db.store
     wanted = range(KEYSPACES) if only is None else (only,)  # not the server's internal keyspace
     snapshot = store.snapshot()
     try:
         store.wait(snapshot.position)
         ahead_ms = store.clock.ahead_ms
-        for rows in store.rows(snapshot, store.now_ms(), told):
+        for rows in store.rows(snapshot, store.now_ms(), on_progress):
             for keyspace, key, value, deadline_ms, type_ in rows:
                 if keyspace in wanted:
                     shown = by_clock(type_, value, -ahead_ms)
@@ -135,13 +135,13 @@ def _store_rows(db: DB, only: int | None, told: Callback | None) -> Rows:
         store.release(snapshot)
 
 
-def _server_rows(server: RemoteDB, only: int | None, told: Callback | None) -> Rows:
+def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
     from marram.api.client import calls
 
     stats = [each["keyspaces"] for each in server.everywhere(calls.stats())]
-    held = stats[0] if len(stats) == 1 else {"0": _sum([each.get("0", {}) for each in stats])}
-    numbers = sorted(map(int, held)) if only is None else [only]
-    total = sum(held.get(str(number), {}).get("keys", 0) for number in numbers)
+    keyspaces = stats[0] if len(stats) == 1 else {"0": _sum([each.get("0", {}) for each in stats])}
+    numbers = sorted(map(int, keyspaces)) if only is None else [only]
+    total = sum(keyspaces.get(str(number), {}).get("keys", 0) for number in numbers)
     done = 0
     for number in numbers:
         begun = set()  # the shards whose snapshot has begun, each named by its slots
@@ -154,8 +154,8 @@ def _server_rows(server: RemoteDB, only: int | None, told: Callback | None) -> R
                 type_ = TYPE_NUMBERS[event.type]
                 yield number, event.key, event.value or b"", event.deadline_ms, type_
                 done += 1
-                if told is not None and not done % _TOLD_ROWS:
-                    told(done, max(done, total))
+                if on_progress is not None and not done % _PROGRESS_ROWS:
+                    on_progress(done, max(done, total))
             if event.position:  # the snapshot is complete; further events are newer changes
                 break
 
@@ -205,7 +205,7 @@ def _new_file(path: str) -> Iterator[BinaryIO]:
 # -- load ------------------------------------------------------------------------------------------
 
 
-def _load(source: BinaryIO, sink: Sink, size: int, told: Callback | None) -> tuple[int, int]:
+def _load(source: BinaryIO, sink: Sink, size: int, on_progress: Callback | None) -> tuple[int, int]:
     """Load the records; return how many were written and how many had expired.
 
     Raises InvalidArgument for a bad line.
@@ -223,8 +223,8 @@ def _load(source: BinaryIO, sink: Sink, size: int, told: Callback | None) -> tup
                 expired += 1
             elif batches.add(row):
                 last_line = number - 1
-                if told is not None:
-                    told(done, size)
+                if on_progress is not None:
+                    on_progress(done, size)
     except InvalidArgument as error:
         before = f"lines 1 to {last_line} were loaded" if last_line else "nothing was loaded"
         raise InvalidArgument(f"{error}; {before}") from None

@@ -56,8 +56,8 @@ def checkpoint(location: Location, as_json: bool) -> None:
             server.checkpoint()
             generation = server.stats()["generation"]
     else:
-        with location.open_directory() as db, progress.show("checkpoint") as told:
-            db.checkpoint(told)
+        with location.open_directory() as db, progress.show("checkpoint") as on_progress:
+            db.checkpoint(on_progress)
             generation = db.stats()["generation"]
     if as_json:
         print_json({"ok": True, "generation": generation})
@@ -118,10 +118,10 @@ def _verify_directory(directory: str) -> Report:
     env = posix_env()
     if not env.exists(path):
         raise NotAStore(f"{directory} does not exist")
-    with progress.show("verify", size=True) as told:
+    with progress.show("verify", size=True) as on_progress:
         if is_series(env, path):
-            return verify_series(env, path, told)
-        return verify_directory(env, path, told)
+            return verify_series(env, path, on_progress)
+        return verify_directory(env, path, on_progress)
 
 
 def _echo_lines(lines: Iterable[str]) -> None:

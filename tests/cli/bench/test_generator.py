@@ -60,15 +60,15 @@ def test_every_request_is_sent_once_and_answered(running, clients, depth, reques
 
 @pytest.mark.parametrize("protocol", ["resp", "http", "frame"])
 def test_reads_find_what_was_filled_in_before(running, protocol):
-    told: list[tuple[str, int]] = []
+    updates: list[tuple[str, int]] = []
     load = load_of(endpoint_of(running, protocol), MIXED, depth=4, requests=400, fill=True)
-    measured = run_load(load, lambda title, done, seconds: told.append((title, done)))
+    measured = run_load(load, lambda title, done, seconds: updates.append((title, done)))
     assert (measured.requests, measured.errors, measured.misses) == (400, 0, 0)
     assert keys(running) == 30
     assert 150 < measured.latencies[READ].count < 250
     assert measured.latencies[READ].count + measured.latencies[UPDATE].count == 400
-    assert ("fill", 30) in told
-    assert told[-1] == ("load", 400)
+    assert ("fill", 30) in updates
+    assert updates[-1] == ("load", 400)
     assert measured.fill_s > 0
 
 
@@ -113,8 +113,8 @@ def test_several_processes_share_a_load(running, rate):
     load = load_of(
         endpoint_of(running), workload, clients=5, requests=401, processes=2, rate=rate, fill=True
     )
-    told: list[int] = []
-    measured = run_load(load, lambda title, done, seconds: told.append(done))
+    updates: list[int] = []
+    measured = run_load(load, lambda title, done, seconds: updates.append(done))
     assert (measured.requests, measured.errors) == (401, 0)
     assert calls(running, "set") == 401 + 10
     assert keys(running) == 10 + measured.latencies[INSERT].count  # none inserted twice
@@ -122,8 +122,8 @@ def test_several_processes_share_a_load(running, rate):
 
 
 def test_what_goes_wrong_in_a_worker_is_told():
-    with socket.create_server(("127.0.0.1", 0)) as nobody:
-        port = nobody.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
     endpoint = Endpoint("resp", Target("127.0.0.1", port))
     with pytest.raises(ConnectionLost, match="cannot connect"):
         run_load(load_of(endpoint, processes=2))
@@ -168,8 +168,8 @@ def test_error_replies_are_counted(tmp_path):
 
 
 def test_nobody_there_is_told():
-    with socket.create_server(("127.0.0.1", 0)) as nobody:
-        port = nobody.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
     with pytest.raises(ConnectionLost, match="cannot connect"):
         run_load(load_of(Endpoint("resp", Target("127.0.0.1", port))))
 

@@ -8,9 +8,9 @@ import socket
 import pytest
 
 from marram.api.client.url import Target
-from marram.cli.bench.asked import describe
 from marram.cli.bench.machine import hardware
 from marram.cli.bench.programs import Marram
+from marram.cli.bench.server_info import describe
 from marram.cli.bench.target import Endpoint, parse_endpoint
 from marram.errors import ConnectionLost, Error
 from tests.server.serving import serving
@@ -60,8 +60,8 @@ def test_a_server_with_a_password_says_what_it_is_to_who_knows_it(tmp_path, prot
 
 
 def test_nobody_there_is_an_error():
-    with socket.create_server(("127.0.0.1", 0)) as nobody:
-        port = nobody.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
     for scheme in ("marram", "http", "frame"):
         with pytest.raises(ConnectionLost, match="cannot connect to"):
             describe(parse_endpoint(f"{scheme}://127.0.0.1:{port}"))

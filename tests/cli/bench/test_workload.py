@@ -16,9 +16,9 @@ from marram.cli.bench.workload import (
     MODIFY,
     READ,
     YCSB,
-    Drawn,
     Fill,
     Pool,
+    RandomStream,
     Workload,
     key_of,
     make_stream,
@@ -37,7 +37,7 @@ def commands(payload: bytes) -> list[list[bytes]]:
 @pytest.mark.parametrize("letter", sorted(YCSB))
 def test_a_ycsb_workload_has_its_mix_and_its_commands(letter):
     workload = Workload(records=1000, **YCSB[letter])
-    batch = Drawn(WIRE, workload, seed=1).next(DRAWS)
+    batch = RandomStream(WIRE, workload, seed=1).next(DRAWS)
     found = Counter(MODIFY if kind == HALF else kind for kind in batch.kinds)
     for kind, share in enumerate(workload.shares):
         assert found[kind] / DRAWS == pytest.approx(share, abs=0.012)
@@ -50,7 +50,7 @@ def test_a_ycsb_workload_has_its_mix_and_its_commands(letter):
 
 def test_a_read_modify_write_writes_what_it_read():
     workload = Workload(records=1000, **YCSB["f"])
-    batch = Drawn(WIRE, workload, seed=2).next(500)
+    batch = RandomStream(WIRE, workload, seed=2).next(500)
     read = [command[1] for command in commands(batch.payload)]
     halves = [key for key, kind in zip(read, batch.kinds, strict=True) if kind == HALF]
     assert batch.then is not None
@@ -60,14 +60,14 @@ def test_a_read_modify_write_writes_what_it_read():
 
 
 def test_scans_ask_for_one_to_a_hundred_records():
-    batch = Drawn(WIRE, Workload(records=10, **YCSB["e"]), seed=1).next(5000)
+    batch = RandomStream(WIRE, Workload(records=10, **YCSB["e"]), seed=1).next(5000)
     asked = {int(command[4]) for command in commands(batch.payload) if len(command) == 5}
     assert (min(asked), max(asked)) == (1, 100)
 
 
 def test_processes_insert_records_of_their_own():
     workload = Workload(read=0, update=0, insert=1, records=100)
-    batches = [Drawn(WIRE, workload, 1, share, 3).next(50) for share in range(3)]
+    batches = [RandomStream(WIRE, workload, 1, share, 3).next(50) for share in range(3)]
     inserted = [number for batch in batches for number in batch.inserted]
     assert sorted(inserted) == list(range(100, 250))
     for batch in batches:
@@ -78,33 +78,35 @@ def test_processes_insert_records_of_their_own():
 def test_a_seed_gives_the_same_and_each_process_something_else():
     workload = Workload(records=1000)
     first, again, other = (
-        Drawn(WIRE, workload, 1, share, 2).next(100).payload for share in (0, 0, 1)
+        RandomStream(WIRE, workload, 1, share, 2).next(100).payload for share in (0, 0, 1)
     )
     assert first == again != other
 
 
 def test_a_pool_goes_round_and_an_inserting_stream_does_not():
     workload = Workload(records=1000)
-    pool = make_stream(Drawn(WIRE, workload, 1), workload, 10, 30)
+    pool = make_stream(RandomStream(WIRE, workload, 1), workload, 10, 30)
     assert isinstance(pool, Pool)
     batches = [pool.next(10).payload for _ in range(6)]
     assert batches[:3] == batches[3:]
     assert len(set(batches)) == 3
     assert len(pool.next(7).kinds) == 7
     inserting = Workload(records=1000, **YCSB["d"])
-    assert isinstance(make_stream(Drawn(WIRE, inserting, 1), inserting, 10, 30), Drawn)
+    assert isinstance(
+        make_stream(RandomStream(WIRE, inserting, 1), inserting, 10, 30), RandomStream
+    )
 
 
 def test_a_pool_holds_bounded_bytes(monkeypatch):
     monkeypatch.setattr("marram.cli.bench.workload.POOL_BYTES", 5000)
     workload = Workload(read=0, update=1, records=10, size_min=1000, size_max=1000)
-    pool = Pool(Drawn(WIRE, workload, 1), 1, 1000)
+    pool = Pool(RandomStream(WIRE, workload, 1), 1, 1000)
     assert len({pool.next(1).payload for _ in range(50)}) <= 5
 
 
 def test_only_acknowledged_records_are_asked_for():
     workload = Workload(read=0.5, update=0, insert=0.5, records=50, distribution="latest")
-    stream = Drawn(WIRE, workload, 1)
+    stream = RandomStream(WIRE, workload, 1)
     known = set(range(50))
     for _ in range(200):
         batch = stream.next(10)
@@ -126,7 +128,7 @@ def test_the_load_phase_puts_every_record_once():
 
 def test_sizes_are_drawn_from_the_whole_range():
     workload = Workload(read=0, update=1, size_min=3, size_max=6)
-    batch = Drawn(WIRE, workload, 1).next(400)
+    batch = RandomStream(WIRE, workload, 1).next(400)
     sizes = Counter(len(command[2]) for command in commands(batch.payload))
     assert set(sizes) == {3, 4, 5, 6}
     assert min(sizes.values()) > 60
@@ -154,4 +156,4 @@ def test_what_is_no_workload_is_refused(values):
 
 def test_a_protocol_without_ranges_takes_no_scans():
     with pytest.raises(InvalidArgument, match="no scans"):
-        Drawn(make_wire(parse_endpoint("frame://h")), Workload(**YCSB["e"]), 1)
+        RandomStream(make_wire(parse_endpoint("frame://h")), Workload(**YCSB["e"]), 1)

@@ -26,8 +26,8 @@ from marram.cli.bench.comparisons.command import (
     EXIT_ERRORS,
     command_line,
     finish,
-    keep_words,
     output_options,
+    remember_command_line,
 )
 from marram.cli.bench.keys import DISTRIBUTIONS, THETA
 from marram.cli.bench.target import PROTOCOLS, Endpoint, parse_endpoint
@@ -46,7 +46,7 @@ class _Bench(click.Group):
     """A click group that remembers its command line, so that results can record it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        keep_words(ctx, args)
+        remember_command_line(ctx, args)
         return super().parse_args(ctx, args)
 
 
@@ -182,9 +182,12 @@ def bench(
                 )
             endpoints, about = _named_servers(addresses, ask_password)
         loads = [_load(endpoint, workload, options) for endpoint in endpoints]
-        told = stack.enter_context(_live(loads[0]))
+        on_progress = stack.enter_context(_live(loads[0]))
         turns = [
-            [run_load(load if turn == 0 else replace(load, fill=False), told) for load in loads]
+            [
+                run_load(load if turn == 0 else replace(load, fill=False), on_progress)
+                for load in loads
+            ]
             for turn in range(rounds if len(loads) > 1 else 1)
         ]
     if len(loads) > 1:
@@ -273,8 +276,8 @@ def _named_servers(
     addresses: Sequence[str], ask_password: bool
 ) -> tuple[list[Endpoint], dict[str, Any]]:
     """Return the endpoints that --connect names, and their description for the result."""
-    from marram.cli.bench.asked import describe
     from marram.cli.bench.machine import hardware
+    from marram.cli.bench.server_info import describe
 
     if ask_password:
         password = click.prompt("Password", hide_input=True, err=True)
@@ -286,9 +289,9 @@ def _named_servers(
         raise click.BadParameter(str(error), param_hint="'--connect'") from None
     if len(set(map(str, endpoints))) < len(endpoints):
         raise click.UsageError("--connect names a server twice")
-    told = [describe(endpoint) for endpoint in endpoints]
-    versions = {name: text for one in told for name, text in one["versions"].items()}
-    durability = ", ".join(dict.fromkeys(one["durability"] for one in told))
+    described = [describe(endpoint) for endpoint in endpoints]
+    versions = {name: text for one in described for name, text in one["versions"].items()}
+    durability = ", ".join(dict.fromkeys(one["durability"] for one in described))
     about = {**hardware(".", command_line()), "versions": versions, "durability": durability}
     return endpoints, about
 
@@ -314,7 +317,7 @@ def _live(plan: Load) -> Iterator[Progress | None]:
         totals = {"fill": plan.workload.records, "load": plan.total or plan.seconds}
         shown = 0.0
 
-        def told(title: str, done: int, seconds: float) -> None:
+        def on_progress(title: str, done: int, seconds: float) -> None:
             nonlocal shown
             if title not in tasks:
                 tasks[title] = progress.add_task(title, total=totals[title], rate="")
@@ -328,4 +331,4 @@ def _live(plan: Load) -> Iterator[Progress | None]:
             progress.update(tasks[title], completed=seconds if by_time else done, rate=rate)
             progress.refresh()
 
-        yield told
+        yield on_progress

@@ -117,7 +117,7 @@ class Connection(asyncio.Protocol):
         self._waiting: deque[_Sent] = deque()
 
     @property
-    def under_way(self) -> int:
+    def in_flight(self) -> int:
         """The number of batches that are not answered yet."""
         return len(self._waiting)
 
@@ -328,7 +328,7 @@ class OpenLoop:
             connection.listed = False
             self._sent += 1
             connection.send(self._stream.next(1), due_ns)
-            if connection.under_way < self._depth:
+            if connection.in_flight < self._depth:
                 self._list(connection)
         if self._sent < self._requests and now_ns > self._due_ns(2 * self._requests) + _GRACE_NS:
             self._give_up(now_ns)

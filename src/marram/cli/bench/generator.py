@@ -45,8 +45,8 @@ from marram.cli.bench.wire import Wire
 from marram.cli.bench.workload import (
     FILL_DEPTH,
     KINDS,
-    Drawn,
     Fill,
+    RandomStream,
     Stream,
     Workload,
     make_stream,
@@ -55,7 +55,7 @@ from marram.errors import ConnectionLost, InvalidArgument, ServerError
 
 FILL_CLIENTS = 8
 SILENCE_S = 30.0
-_TOLD_S = 0.2
+_PROGRESS_S = 0.2
 _CONNECTING = 64  # connections that are made at once
 _STOP_S = 10.0
 
@@ -219,7 +219,7 @@ class Measured:
         return cls(**{**given, "latencies": latencies, "waited": waited})
 
 
-def run_load(load: Load, progress: Progress | None = None, *, apart: bool = False) -> Measured:
+def run_load(load: Load, progress: Progress | None = None, *, in_workers: bool = False) -> Measured:
     """Put the records, run the load, return what was measured.
 
     in_workers: use a worker process even if load.processes is 1, because a thread of this process
@@ -228,7 +228,7 @@ def run_load(load: Load, progress: Progress | None = None, *, apart: bool = Fals
     if it refuses every request.
     """
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        return runner.run(_run(load, progress, apart or load.processes > 1))
+        return runner.run(_run(load, progress, in_workers or load.processes > 1))
 
 
 def run_fill(endpoint: Endpoint, workload: Workload) -> Measured:
@@ -248,12 +248,12 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return made
 
 
-async def _run(load: Load, progress: Progress | None, apart: bool) -> Measured:
+async def _run(load: Load, progress: Progress | None, in_workers: bool) -> Measured:
     connect, fill_s = connect_to(load.endpoint), 0.0
     if load.fill:
         filled = await fill(load, connect, progress=progress)
         fill_s = filled.seconds
-    measured = await (_shared(load, progress) if apart else _alone(load, progress))
+    measured = await (_shared(load, progress) if in_workers else _alone(load, progress))
     measured.fill_s = fill_s
     if measured.errors and measured.errors >= measured.requests:
         raise ServerError(measured.last_error)
@@ -288,7 +288,7 @@ def connect_to(endpoint: Endpoint) -> Connect:
 
 def stream_of(load: Load, share: int, shares: int) -> Stream:
     """The requests of process `share` of `shares`. Generating them can take a while."""
-    drawn = Drawn(make_wire(load.endpoint), load.workload, load.seed, share, shares)
+    drawn = RandomStream(make_wire(load.endpoint), load.workload, load.seed, share, shares)
     # An open loop sends requests one by one, however many may be in flight.
     depth = 1 if load.rate is not None else load.depth
     return make_stream(drawn, load.workload, depth, load.total)
@@ -378,7 +378,7 @@ async def _watch(
     started_ns = moved_ns = clock()
     before = 0
     while not pace.ended.done():
-        await asyncio.wait([pace.ended], timeout=_TOLD_S)
+        await asyncio.wait([pace.ended], timeout=_PROGRESS_S)
         now_ns = clock()
         if tally.done != before:
             before, moved_ns = tally.done, now_ns
@@ -406,7 +406,7 @@ async def _shared(load: Load, progress: Progress | None) -> Measured:
         started = time.perf_counter()
         running = asyncio.gather(*(worker.result() for worker in workers))
         while not running.done():
-            await asyncio.wait([running], timeout=_TOLD_S)
+            await asyncio.wait([running], timeout=_PROGRESS_S)
             seconds, done = time.perf_counter() - started, sum(one.done for one in workers)
             measured.timeline.append((seconds, done))
             if progress is not None:
@@ -437,16 +437,16 @@ class _Worker:
             sys.executable, "-m", "marram.cli.bench.worker", stdin=PIPE, stdout=PIPE, limit=16 << 20
         )
         share = self._load.share(self._number).as_json()
-        self._say({"load": share, "share": self._number, "shares": self._load.processes})
-        await self._hear("ready")
+        self._send({"load": share, "share": self._number, "shares": self._load.processes})
+        await self._receive("ready")
 
     def go(self) -> None:
         """Signal the worker to start its load."""
-        self._say("go")
+        self._send("go")
 
     async def result(self) -> Measured:
         """Wait for the worker's results. Raises ConnectionLost with its error, if it failed."""
-        return Measured.from_json(await self._hear("measured"))
+        return Measured.from_json(await self._receive("measured"))
 
     async def stop(self) -> None:
         """Terminate the process if it still runs, and wait for it."""
@@ -458,12 +458,12 @@ class _Worker:
                 process.terminate()
         await process.wait()
 
-    def _say(self, what: Any) -> None:
+    def _send(self, what: Any) -> None:
         assert self._process is not None
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps(what).encode() + b"\n")
 
-    async def _hear(self, name: str) -> Any:
+    async def _receive(self, name: str) -> Any:
         """Read up to the next message called `name`; progress messages before it update `done`."""
         assert self._process is not None
         assert self._process.stdout is not None

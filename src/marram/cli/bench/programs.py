@@ -102,7 +102,7 @@ class Marram:
             assert process.stdout is not None
             ready = process.stdout.readline().decode().split()
             if ready[:2] != ["marram", "ready"]:
-                raise Error(f"marram did not start: {last_words(directory)}")
+                raise Error(f"marram did not start: {last_error_line(directory)}")
             words = dict(word.partition("=")[::2] for word in ready[2:])
             ports_of = {name: int(words[name].rpartition(":")[2]) for name in sorted(self._listens)}
             endpoint = Endpoint(self.protocol, Target(HOST, ports_of[self.protocol]))
@@ -147,7 +147,7 @@ def _log(directory: str) -> str:
     return os.path.join(directory, "stderr.txt")
 
 
-def last_words(directory: str) -> str:
+def last_error_line(directory: str) -> str:
     """The last line that the process in `directory` wrote to stderr."""
     lines = Path(_log(directory)).read_text(errors="replace").strip().splitlines()
     return lines[-1] if lines else "it said nothing"

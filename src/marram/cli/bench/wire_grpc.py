@@ -100,7 +100,7 @@ class _Channel(asyncio.Transport):
         word = f"Basic {b64encode(login).decode()}"
         self._metadata = (("authorization", word),) if target.password else ()
         self._protocol = protocol
-        self._under_way: asyncio.Queue[tuple[int, Any]] = asyncio.Queue()
+        self._in_flight: asyncio.Queue[tuple[int, Any]] = asyncio.Queue()
         self._pump = asyncio.ensure_future(self._answer())
 
     async def open(self) -> None:
@@ -116,7 +116,7 @@ class _Channel(asyncio.Transport):
             size, method = _HEAD.unpack_from(data, at)
             at += _HEAD.size + size
             call = self._calls[method](data[at - size : at], metadata=self._metadata)
-            self._under_way.put_nowait((method, call))
+            self._in_flight.put_nowait((method, call))
 
     def abort(self) -> None:
         """Stop delivering replies, and close the channel."""
@@ -131,7 +131,7 @@ class _Channel(asyncio.Transport):
     async def _answer(self) -> None:
         """Pass the replies to the protocol, in the order of the calls."""
         while True:
-            method, call = await self._under_way.get()
+            method, call = await self._in_flight.get()
             try:
                 if method == _SCAN:
                     async for _ in call:

@@ -18,13 +18,13 @@ from marram.cli.bench.generator import Load, connect_to, drive, loop_factory, st
 from marram.errors import Error
 
 
-def _say(**what: Any) -> None:
+def _send(**what: Any) -> None:
     sys.stdout.write(json.dumps(what) + "\n")
     sys.stdout.flush()
 
 
 async def _wait_for_go() -> None:
-    _say(ready=True)
+    _send(ready=True)
     loop = asyncio.get_running_loop()
     # Read in an executor thread, so that the loop keeps serving the open connections.
     if not await loop.run_in_executor(None, sys.stdin.readline):
@@ -36,9 +36,9 @@ async def _work(plan: dict[str, Any]) -> None:
     stream = stream_of(load, plan["share"], plan["shares"])
     measured = await drive(
         load, connect_to(load.endpoint), stream,
-        progress=lambda title, done, seconds: _say(done=done), ready=_wait_for_go,
+        progress=lambda title, done, seconds: _send(done=done), ready=_wait_for_go,
     )  # fmt: skip
-    _say(measured=measured.as_json())
+    _send(measured=measured.as_json())
 
 
 def main() -> int:
@@ -48,7 +48,7 @@ def main() -> int:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             runner.run(_work(json.loads(sys.stdin.readline())))
     except (Error, OSError) as error:
-        _say(error=str(error))
+        _send(error=str(error))
         return 1
     except asyncio.CancelledError:
         return 1

@@ -175,7 +175,7 @@ class Fill:
         """Do nothing."""
 
 
-class Drawn:
+class RandomStream:
     """Generates a workload's requests on demand."""
 
     def __init__(
@@ -241,7 +241,7 @@ class Drawn:
 class Pool:
     """Cycles through pre-generated batches of `depth` requests. Shorter ones are made on demand."""
 
-    def __init__(self, drawn: Drawn, depth: int, requests: int) -> None:
+    def __init__(self, drawn: RandomStream, depth: int, requests: int) -> None:
         """requests: how many to generate; it stops earlier at POOL_BYTES."""
         self._drawn = drawn
         self._depth = depth
@@ -269,7 +269,9 @@ class Pool:
         """Do nothing."""
 
 
-def make_stream(drawn: Drawn, workload: Workload, depth: int, requests: int | None) -> Stream:
+def make_stream(
+    drawn: RandomStream, workload: Workload, depth: int, requests: int | None
+) -> Stream:
     """The stream for a workload. requests: how many will be needed, or None if unknown."""
     if workload.insert:
         return drawn

@@ -17,7 +17,7 @@ import click
 
 from marram.cli import progress
 from marram.cli.cluster.local_cluster import LocalCluster
-from marram.cli.cluster.rebalance import ask, ask_status, beside, leaders, moves_of, spread
+from marram.cli.cluster.rebalance import ask, ask_status, leaders, moves_of, spread, target_at
 from marram.cli.options import Location, json_option, print_json, server_options
 from marram.errors import InvalidArgument, NotLeader
 from marram.foundation.coding.slots import Slots
@@ -47,17 +47,17 @@ def try_(directory: str, nodes: int, port: int, groups: int) -> int:
     Kill one of its processes to see the others carry on. Run the command again to restart the
     cluster with its data.
     """
-    crew = LocalCluster(Path(directory), port, groups, nodes)
-    with crew.run():
-        why_not = crew.await_ready()
+    servers = LocalCluster(Path(directory), port, groups, nodes)
+    with servers.run():
+        why_not = servers.await_ready()
         if why_not:
             click.echo(f"Error: {why_not}", err=True)
             return 1
-        click.echo(f"marram cluster ready nodes={','.join(crew.addresses)}")
+        click.echo(f"marram cluster ready nodes={','.join(servers.addresses)}")
         if sys.stdout.isatty():
-            status = f"marram cluster status --connect {crew.addresses[0]}"
+            status = f"marram cluster status --connect {servers.addresses[0]}"
             click.echo(f"Try: redis-cli -c -p {port}    {status}")
-        crew.wait()
+        servers.wait()
     return 0
 
 
@@ -84,12 +84,12 @@ def status(location: Location, as_json: bool) -> int:
         click.echo(f"group {group['id'][:8]}, {slots} slots{more}{epoch}")
         for member in group["members"]:
             lag = member["lag"]
-            words = [
+            columns = [
                 member["node"][:8], f"{member['role']:8}",
                 "silent" if not member["connected"] else "" if lag is None else f"lacks {lag}",
                 member["address"],
             ]  # fmt: skip
-            click.echo("  " + "  ".join(word for word in words if word))
+            click.echo("  " + "  ".join(column for column in columns if column))
     for problem in found["problems"]:
         click.echo(f"! {problem}")
     if found["healthy"]:
@@ -131,7 +131,7 @@ def handover(location: Location) -> None:
     click.echo("OK")
 
 
-def _ask_leader(location: Location, group: dict[str, Any], *words: bytes) -> None:
+def _ask_leader(location: Location, group: dict[str, Any], *args: bytes) -> None:
     """Send a CLUSTER subcommand to a shard's leader.
 
     Raises NotLeader if it has none; InvalidArgument, ConnectionLost.
@@ -139,7 +139,7 @@ def _ask_leader(location: Location, group: dict[str, Any], *words: bytes) -> Non
     leader = leaders(group)
     if not leader:
         raise NotLeader(f"shard {group['id'][:8]} has no leader; see `marram cluster status`")
-    ask(beside(location.target(), leader[0]), b"CLUSTER", *words)
+    ask(target_at(location.target(), leader[0]), b"CLUSTER", *args)
 
 
 @cluster.command()
@@ -159,7 +159,7 @@ def rebalance(
     found = ask_status(location.target())
     if cancel:
         for address in [at for group in found["groups"] for at in leaders(group)]:
-            ask(beside(location.target(), address), b"CLUSTER", b"TAKE", b"NOTHING")
+            ask(target_at(location.target(), address), b"CLUSTER", b"TAKE", b"NOTHING")
         if as_json:
             print_json({"ok": True})
         else:
@@ -178,8 +178,8 @@ def rebalance(
     for (source, target), count in sorted(ways.items()) if not as_json else ():
         click.echo(f"{count} slots from {source[:8] or '(unassigned)'} to {target[:8]}")
     if moves and is_sure:
-        with progress.show("moving slots") as tell:
-            spread(location.target(), found, shares, tell)
+        with progress.show("moving slots") as on_progress:
+            spread(location.target(), found, shares, on_progress)
         if not as_json:
             click.echo("OK")
     elif moves and not as_json:

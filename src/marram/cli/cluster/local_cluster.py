@@ -26,11 +26,11 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.layout import VERSION
 
 PORTS_APART: Final = 10  # servers' ports: 7379, 7389, ...
-_DOORS: Final = ("resp", "http", "frame", "grpc")
+_LISTENERS: Final = ("resp", "http", "frame", "grpc")
 # Optional packages that listeners need. `serve` fails if such a port is given without its package.
 _NEEDS: Final = {"http": "httptools", "grpc": "grpc"}
 _READY_S: Final = 60.0
-_LOOK_S: Final = 0.05
+_POLL_S: Final = 0.05
 _PR_SET_PDEATHSIG: Final = 1
 
 
@@ -93,7 +93,7 @@ class LocalCluster:
         """The servers' process ids."""
         return [process.pid for process in self._processes]
 
-    def add_group(self) -> None:
+    def add_shard(self) -> None:
         """Start one more shard, which has no slots yet."""
         port = self._port + len(self.addresses) * PORTS_APART
         for number in range(len(self.addresses), len(self.addresses) + self._nodes):
@@ -148,7 +148,7 @@ class LocalCluster:
                         return self._ended()  # the replies may be from an earlier run's servers
                     spread(self.first, found, {})
                     is_spread = True
-            env.wait(_LOOK_S)
+            env.wait(_POLL_S)
         return f"the servers did not find each other in time: see their logs in {self._directory}"
 
     def _start(self, number: int) -> None:
@@ -156,7 +156,7 @@ class LocalCluster:
         group, member = divmod(number, self._nodes)
         port = self._port + number * PORTS_APART
         founder = group * self._nodes * PORTS_APART if member else 0
-        joins = f"{self._host}:{self._port + founder + _DOORS.index('frame')}"
+        joins = f"{self._host}:{self._port + founder + _LISTENERS.index('frame')}"
         command = [
             sys.executable, "-m", "marram.cli.main", "serve", *self._options,
             "--dir", str(self._directory / f"node{number + 1}"),
@@ -166,11 +166,11 @@ class LocalCluster:
             command += ["--group", "new"]
         if self._backups:
             command += ["--backup-dir", f"{self._backups}/node{number + 1}"]
-        for door, name in enumerate(_DOORS):
+        for offset, name in enumerate(_LISTENERS):
             is_there = name not in self._closed and (
                 name not in _NEEDS or find_spec(_NEEDS[name]) is not None
             )
-            command += [f"--{name}-port", str(port + door) if is_there else "off"]
+            command += [f"--{name}-port", str(port + offset) if is_there else "off"]
         with (self._directory / f"node{number + 1}.log").open("ab") as log:
             started = subprocess.Popen(
                 command, stdout=log, stderr=log,

@@ -29,14 +29,14 @@ from marram.foundation.protocol.resp_client import encode_command
 from marram.server.cluster.address import read_addresses
 
 _PATIENCE_S: Final = 10.0  # how long to wait for a reply, and for a stalled migration to resume
-_LOOK_S: Final = 0.1
+_POLL_S: Final = 0.1
 
 
-def ask(target: Target, *words: bytes) -> bytes:
+def ask(target: Target, *args: bytes) -> bytes:
     """Send one command to one server. Raises InvalidArgument for an error reply; ConnectionLost."""
     connection = Connection(target, _PATIENCE_S, leads=False)
     try:
-        (reply,) = connection.exchange(encode_command(words), 1)
+        (reply,) = connection.exchange(encode_command(args), 1)
     finally:
         connection.close()
     if isinstance(reply, ErrorReply):
@@ -46,7 +46,7 @@ def ask(target: Target, *words: bytes) -> bytes:
     return reply if isinstance(reply, bytes) else b""
 
 
-def beside(server: Target, *addresses: str) -> Target:
+def target_at(server: Target, *addresses: str) -> Target:
     """A Target for other nodes, given as HOST:PORT, with the login and TLS of `server`."""
     first, *others = [(at.host, at.port) for at in map(parse_address, addresses)]
     return replace(server, host=first[0], port=first[1], others=tuple(others))
@@ -62,33 +62,33 @@ def ask_status(server: Target) -> dict[str, Any]:
     found: dict[str, Any] = json.loads(_ask_any(server, b"CLUSTER", b"STATUS"))
     groups = []
     for group in found["groups"]:
-        told = group
+        entry = group
         for leader in leaders(group):
             try:
-                own = json.loads(ask(beside(server, leader), b"CLUSTER", b"STATUS"))
+                own = json.loads(ask(target_at(server, leader), b"CLUSTER", b"STATUS"))
             except ConnectionLost:
                 group_id = group["id"][:8]
                 found["problems"].append(f"group {group_id}: its leader {leader} is silent")
                 continue
-            told = own["groups"][0]
-            if told["id"] == found["groups"][0]["id"]:
+            entry = own["groups"][0]
+            if entry["id"] == found["groups"][0]["id"]:
                 found["problems"] = own["problems"]
             else:
                 found["problems"] += own["problems"]
-        groups.append(told)
+        groups.append(entry)
     served = sum(last - first + 1 for group in groups for first, last in group["slots"])
     if served < SLOTS:
         found["problems"].append(f"{SLOTS - served} slots are served by no group")
     return found | {"groups": groups, "healthy": not found["problems"]}
 
 
-def _ask_any(server: Target, *words: bytes) -> bytes:
+def _ask_any(server: Target, *args: bytes) -> bytes:
     """ask() the first reachable host of `server`. Raises ConnectionLost if there is none."""
     *others, last = [replace(server, host=host, port=port) for host, port in server.hosts]
     for each in others:
         with suppress(ConnectionLost):
-            return ask(each, *words)
-    return ask(last, *words)
+            return ask(each, *args)
+    return ask(last, *args)
 
 
 def leaders(group: dict[str, Any]) -> list[str]:
@@ -121,7 +121,7 @@ def spread(
     server: Target,
     found: dict[str, Any],
     weights: Mapping[str, float],
-    tell: Callback | None = None,
+    on_progress: Callback | None = None,
 ) -> None:
     """Ask each shard to take the slots that it lacks, and wait until they have all migrated.
 
@@ -135,16 +135,16 @@ def spread(
             raise InvalidArgument(f"shard {target.hex()[:8]} has no leader to take {count} slots")
     for target in {move.target for move in moves}:
         wanted = Slots.read(",".join(str(move.slot) for move in moves if move.target == target))
-        at = beside(server, addresses[target.hex()][0])
+        at = target_at(server, addresses[target.hex()][0])
         ask(at, b"CLUSTER", b"TAKE", str(wanted).encode())
     all_leaders = [at for group in addresses.values() for at in group]
     env = posix_env()
     well_ns = env.monotonic_ns()
     while moves:
-        now = ask_status(beside(server, *all_leaders))
+        now = ask_status(target_at(server, *all_leaders))
         left = sum(len(Slots.read(group.get("arriving", ""))) for group in now["groups"])
-        if tell is not None:
-            tell(len(moves) - left, len(moves))
+        if on_progress is not None:
+            on_progress(len(moves) - left, len(moves))
         if not left:
             return
         troubles = [
@@ -154,4 +154,4 @@ def spread(
             well_ns = env.monotonic_ns()
         elif env.monotonic_ns() - well_ns > _PATIENCE_S * 1e9:
             raise Error(f"{left} slots do not arrive: {troubles[0]}; see `marram cluster status`")
-        env.wait(_LOOK_S)
+        env.wait(_POLL_S)

@@ -24,7 +24,7 @@ import click
 from marram.api.recipes.codecs import CODECS, Codec, to_json
 from marram.cli import progress
 from marram.cli.imports.old_stores import Item, Pickled, kind_of, read
-from marram.cli.imports.skipped import Left, lefts_text, number_of
+from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     Location,
@@ -39,21 +39,21 @@ from marram.cli.sink import Batches, ServerSink, Sink, StoreSink
 from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 
-_TOLD_KEYS = 1000  # keys between two updates of the progress bar
+_PROGRESS_KEYS = 1000  # keys between two updates of the progress bar
 
 
-class _LeftBehind(Exception):
+class _Skipped(Exception):
     """A key can't be copied; the message is the reason."""
 
 
 @dataclass(slots=True)
 class _Tally:
-    """What happened to the keys. left: the skipped keys, by reason."""
+    """What happened to the keys. skipped: by reason."""
 
     copied: int = 0
     copied_bytes: int = 0
     expired: int = 0
-    left: dict[str, Left] = field(default_factory=dict)
+    skipped: dict[str, SkippedKeys] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,9 +115,9 @@ def migrate(
         else:
             db = location.open_directory(create=not no_create, engine=engine)
             sink = StoreSink(stack.enter_context(db))
-        told = stack.enter_context(progress.show("migrate"))
+        on_progress = stack.enter_context(progress.show("migrate"))
         try:
-            _copy(read(source, table), sink, plan, tally, told)
+            _copy(read(source, table), sink, plan, tally, on_progress)
         except (Error, OSError) as error:
             done = number_of(tally.copied, "key")
             raise click.ClickException(f"{error}; {done} copied so far") from error
@@ -125,21 +125,23 @@ def migrate(
 
 
 def _copy(
-    items: Iterable[Item], sink: Sink, plan: _Plan, tally: _Tally, told: Callback | None
+    items: Iterable[Item], sink: Sink, plan: _Plan, tally: _Tally, on_progress: Callback | None
 ) -> None:
     batches = Batches(sink)
     now_ms = sink.now_ms()
     for number, item in enumerate(items, 1):
-        if told is not None and number % _TOLD_KEYS == 0:
-            told(number, 0)
+        if on_progress is not None and number % _PROGRESS_KEYS == 0:
+            on_progress(number, 0)
         deadline_ms = 0 if item.until_s is None else max(1, int(item.until_s * 1000))
         if 0 < deadline_ms <= now_ms:
             tally.expired += 1
             continue
         try:
             key, value = _row(item, plan, sink)
-        except _LeftBehind as reason:
-            tally.left.setdefault(str(reason), Left()).add(plan.keyspace, _shown(item.key))
+        except _Skipped as reason:
+            tally.skipped.setdefault(str(reason), SkippedKeys()).add(
+                plan.keyspace, _shown(item.key)
+            )
             continue
         tally.copied_bytes += len(key) + len(value)
         batches.add((plan.keyspace, key, value, deadline_ms, TYPE_STRING))
@@ -150,12 +152,12 @@ def _copy(
 
 def _report(kind: str, tally: _Tally, as_json: bool) -> None:
     """Print the report. Raises click.ClickException if keys were skipped."""
-    left = tally.left
+    skipped = tally.skipped
     if as_json:
-        figures = {reason: each.figures() for reason, each in left.items()}
+        figures = {reason: each.figures() for reason, each in skipped.items()}
         print_json(
             {
-                "ok": not left,
+                "ok": not skipped,
                 "source": kind,
                 "copied": tally.copied,
                 "copied_bytes": tally.copied_bytes,
@@ -167,33 +169,35 @@ def _report(kind: str, tally: _Tally, as_json: bool) -> None:
         gone = f", {tally.expired} expired" if tally.expired else ""
         copied = f"{number_of(tally.copied, 'key')} of {kind} copied"
         text = f"{copied}, {size_text(tally.copied_bytes)}{gone}"
-        click.echo(text if left else f"OK ({text})")
-    if left:
-        count = sum(each.count for each in left.values())
-        raise click.ClickException(f"{number_of(count, 'key')} skipped: {lefts_text(left.items())}")
+        click.echo(text if skipped else f"OK ({text})")
+    if skipped:
+        count = sum(each.count for each in skipped.values())
+        raise click.ClickException(
+            f"{number_of(count, 'key')} skipped: {skipped_text(skipped.items())}"
+        )
 
 
 def _row(item: Item, plan: _Plan, sink: Sink) -> tuple[bytes, bytes]:
-    """Convert an item's key and value to bytes. Raises _LeftBehind."""
+    """Convert an item's key and value to bytes. Raises _Skipped."""
     if isinstance(item.key, Pickled):
-        raise _LeftBehind("with a pickled key")
+        raise _Skipped("with a pickled key")
     try:
         key, value = plan.prefix + _plain(item.key), item.value
     except ValueError as error:  # JSON may have half of a surrogate pair
-        raise _LeftBehind("with a key that is no text") from error
+        raise _Skipped("with a key that is no text") from error
     if isinstance(value, Pickled):
         if not plan.allow_pickle:
-            raise _LeftBehind("pickled, see --allow-pickle")
+            raise _Skipped("pickled, see --allow-pickle")
         try:
             value = value.value()
         except ValueError as error:
-            raise _LeftBehind(f"no plain data, {error}") from error
+            raise _Skipped(f"no plain data, {error}") from error
     try:
         data = _plain(value) if plan.values is None else plan.values.encode(value)
     except (Error, TypeError, ValueError, ArithmeticError) as error:
-        raise _LeftBehind(f"not for --value, {type(value).__name__}") from error
+        raise _Skipped(f"not for --value, {type(value).__name__}") from error
     if not 0 < len(key) <= sink.max_key_bytes or len(data) > sink.max_value_bytes:
-        raise _LeftBehind("too long" if key else "with an empty key")
+        raise _Skipped("too long" if key else "with an empty key")
     return key, data
 
 

@@ -111,8 +111,8 @@ def _diskcache(cache: Path) -> Iterator[Item]:
         rows = database.execute(
             "SELECT key, raw, value, mode, filename, expire_time FROM Cache ORDER BY rowid"
         )
-        for key, raw, held, mode, filename, until_s in rows:
-            value = held
+        for key, raw, value_in_row, mode, filename, until_s in rows:
+            value = value_in_row
             if filename is not None:
                 file = (cache / filename).resolve()
                 if not file.is_relative_to(cache.resolve()):

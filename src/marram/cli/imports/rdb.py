@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import BinaryIO, Final, NamedTuple
 
-from marram.cli.imports.arrivals import Arrivals
-from marram.cli.imports.skipped import Left
+from marram.cli.imports.importer import Importer
+from marram.cli.imports.skipped import SkippedKeys
 from marram.cli.options import KEYSPACES
 from marram.cli.progress import Callback
 from marram.cli.sink import BATCH_ROWS, longest
@@ -24,7 +24,7 @@ from marram.storage.interchange.rdb_file import Foreign, Library, read_file
 _BATCH_BYTES: Final = 16 << 20
 
 
-class Chosen(NamedTuple):
+class Selection(NamedTuple):
     """Which keys to copy, and to where.
 
     database: copy only this one; None for all.
@@ -37,13 +37,15 @@ class Chosen(NamedTuple):
     pattern: bytes | None
 
 
-def copy_file(stream: BinaryIO, arrivals: Arrivals, chosen: Chosen, told: Callback | None) -> int:
+def copy_file(
+    stream: BinaryIO, importer: Importer, selection: Selection, on_progress: Callback | None
+) -> int:
     """Copy a file's keys; return the number of its function libraries, which are skipped.
 
     Raises InvalidArgument if the file is damaged or not an RDB file. Keys written until then stay.
     """
-    tally, sink = arrivals.tally, arrivals.sink
-    glob = None if chosen.pattern is None else Glob(chosen.pattern)
+    tally, sink = importer.tally, importer.sink
+    glob = None if selection.pattern is None else Glob(selection.pattern)
     rows: list[Row] = []
     libraries = seen = size = 0
     now_ms = sink.now_ms()
@@ -52,26 +54,26 @@ def copy_file(stream: BinaryIO, arrivals: Arrivals, chosen: Chosen, told: Callba
             libraries += 1
             continue
         database, key = found[:2]
-        if chosen.database not in (None, database) or (glob and not glob.matches(key)):
+        if selection.database not in (None, database) or (glob and not glob.matches(key)):
             continue
         seen += 1
-        keyspace = database if chosen.keyspace is None else chosen.keyspace
+        keyspace = database if selection.keyspace is None else selection.keyspace
         if isinstance(found, Foreign):
-            tally.others.setdefault("of a module", Left()).add(database, key)
+            tally.others.setdefault("of a module", SkippedKeys()).add(database, key)
         elif keyspace >= KEYSPACES:
-            arrivals.leave(database, key, f"of a database beyond {KEYSPACES - 1}")
+            importer.skip(database, key, f"of a database beyond {KEYSPACES - 1}")
         elif 0 < found[3] <= now_ms:
             tally.gone += 1
-        elif arrivals.takes_key(database, key) and arrivals.takes_value(
+        elif importer.takes_key(database, key) and importer.takes_value(
             database, key, len(found[2]), longest(sink, found[4])
         ):
             if rows and (rows[0][0] != keyspace or len(rows) >= BATCH_ROWS or size >= _BATCH_BYTES):
-                arrivals.write(rows)
+                importer.write(rows)
                 rows, size = [], 0
-                if told is not None:
-                    told(seen, 0)
+                if on_progress is not None:
+                    on_progress(seen, 0)
             rows.append((keyspace, *found[1:]))
             size += len(key) + len(found[2])
     if rows:
-        arrivals.write(rows)
+        importer.write(rows)
     return libraries

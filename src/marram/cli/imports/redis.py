@@ -28,11 +28,11 @@ import click
 
 from marram.api.client.tls import Tls
 from marram.cli import progress
-from marram.cli.imports.arrivals import Arrivals, Tally, fail, report, so_far
-from marram.cli.imports.rdb import Chosen, copy_file
+from marram.cli.imports.importer import Importer, Tally, fail, report, so_far
+from marram.cli.imports.rdb import Selection, copy_file
 from marram.cli.imports.redis_source import MAX_VALUE_BYTES, RedisSource, RedisUrl, parse_redis_url
 from marram.cli.imports.redis_values import READS
-from marram.cli.imports.skipped import Left
+from marram.cli.imports.skipped import SkippedKeys
 from marram.cli.options import (
     ENGINE_IS_THE_SERVERS,
     KEYSPACES,
@@ -142,10 +142,14 @@ def import_(
             if is_file:
                 stream = stack.enter_context(click.open_file(url, "rb"))
                 sink = _sink(stack, location, create=not no_create, engine=engine)
-                told = stack.enter_context(progress.show("import"))
-                chooses = Chosen(number, chosen, None if pattern is None else os.fsencode(pattern))
-                arrivals = Arrivals(sink, tally, replaces=replaces)
-                outcome["libraries"] = copy_file(cast(BinaryIO, stream), arrivals, chooses, told)
+                on_progress = stack.enter_context(progress.show("import"))
+                selection = Selection(
+                    number, chosen, None if pattern is None else os.fsencode(pattern)
+                )
+                importer = Importer(sink, tally, replaces=replaces)
+                outcome["libraries"] = copy_file(
+                    cast(BinaryIO, stream), importer, selection, on_progress
+                )
                 report(tally, outcome, skip_other_types, as_json)
                 return
             source = stack.enter_context(RedisSource(where, Tls(**tls)))
@@ -159,8 +163,8 @@ def import_(
                 batch, replaces, total,
             )  # fmt: skip
             sink = _sink(stack, location, create=not no_create, engine=engine)
-            told = stack.enter_context(progress.show("import"))
-            _Copy(source, Arrivals(sink, tally, replaces=replaces), plan, told).run()
+            on_progress = stack.enter_context(progress.show("import"))
+            _Copy(source, Importer(sink, tally, replaces=replaces), plan, on_progress).run()
     except (Error, OSError) as error:
         fail(error, tally, outcome, as_json)
     except KeyboardInterrupt:
@@ -199,11 +203,11 @@ def _database(url: RedisUrl, given: str | None, keyspace: int | None) -> int | N
     if number is None and keyspace is not None:
         raise click.UsageError("--keyspace is for one database; choose it with --db")
     if number is not None and number >= KEYSPACES and keyspace is None:
-        raise click.UsageError(f"{_homeless(number)}; choose one with --keyspace")
+        raise click.UsageError(f"{_no_keyspace(number)}; choose one with --keyspace")
     return number
 
 
-def _homeless(number: int) -> str:
+def _no_keyspace(number: int) -> str:
     return f"database {number} has no keyspace of its number: there are 0 .. {KEYSPACES - 1}"
 
 
@@ -226,7 +230,9 @@ def _databases(
     )
     for each, _ in found:
         if each >= KEYSPACES:
-            raise InvalidArgument(f"{_homeless(each)}; copy it alone with --db {each} --keyspace N")
+            raise InvalidArgument(
+                f"{_no_keyspace(each)}; copy it alone with --db {each} --keyspace N"
+            )
     return [(each, each, size) for each, size in found]
 
 
@@ -248,14 +254,14 @@ class _Copy:
     """One run through the databases."""
 
     def __init__(
-        self, source: RedisSource, arrivals: Arrivals, plan: _Plan, told: Callback | None
+        self, source: RedisSource, importer: Importer, plan: _Plan, on_progress: Callback | None
     ) -> None:
         self._source = source
-        self._arrivals = arrivals
-        self._sink = arrivals.sink
+        self._importer = importer
+        self._sink = importer.sink
         self._plan = plan
-        self._tally = arrivals.tally
-        self._told = told
+        self._tally = importer.tally
+        self._on_progress = on_progress
         self._seen = 0
 
     def run(self) -> None:
@@ -268,15 +274,15 @@ class _Copy:
                 cursor, keys = self._source.scan(cursor, plan.pattern, plan.batch)
                 self._page(database, keyspace, list(dict.fromkeys(keys)))
                 self._seen += len(keys)
-                if self._told is not None:
+                if self._on_progress is not None:
                     # With a pattern, the total is unknown.
                     total = max(self._seen, plan.total) if plan.total else 0
-                    self._told(self._seen, total)
+                    self._on_progress(self._seen, total)
                 if cursor == b"0":
                     break
 
     def _page(self, database: int, keyspace: int, keys: list[bytes]) -> None:
-        fitting = [key for key in keys if self._arrivals.takes_key(database, key)]
+        fitting = [key for key in keys if self._importer.takes_key(database, key)]
         types = self._source.types(fitting)
         names = self._strings(database, fitting, types)
         others = [(key, name) for key, name in zip(fitting, types, strict=True) if name in READS]
@@ -290,8 +296,8 @@ class _Copy:
             return
         limit = max(_SMALL_BYTES, _PIECE_BYTES // len(names))
         large = self._piece(database, keyspace, names, limit)
-        for group in _groups(large):
-            self._piece(database, keyspace, group, None)
+        for piece in _pieces(large):
+            self._piece(database, keyspace, piece, None)
 
     def _collections(self, database: int, keyspace: int, keys: list[tuple[bytes, str]]) -> None:
         """Copy some collections, each given with its Redis type."""
@@ -299,19 +305,19 @@ class _Copy:
             missing = set(self._sink.missing(keyspace, [key for key, _ in keys]))
             self._tally.kept += len(keys) - len(missing)
             keys = [pair for pair in keys if pair[0] in missing]
-        arrivals, longest = self._arrivals, self._sink.max_collection_bytes
+        importer, longest = self._importer, self._sink.max_collection_bytes
         rows: list[Row] = []
         now_ms = self._sink.now_ms()
         for (key, _), found in zip(keys, self._source.read_collections(keys), strict=True):
             if found is None:
-                self._tally.others.setdefault("changed meanwhile", Left()).add(database, key)
+                self._tally.others.setdefault("changed meanwhile", SkippedKeys()).add(database, key)
             elif found[0] in (-2, 0):
                 self._tally.gone += 1
-            elif arrivals.takes_value(database, key, len(found[2]), longest):
+            elif importer.takes_value(database, key, len(found[2]), longest):
                 left_ms, type_, value = found
                 rows.append((keyspace, key, value, now_ms + left_ms if left_ms > 0 else 0, type_))
         if rows:
-            arrivals.write(rows)
+            importer.write(rows)
 
     def _strings(self, database: int, keys: list[bytes], types: list[str]) -> list[bytes]:
         strings = []
@@ -321,24 +327,24 @@ class _Copy:
             elif type_ == "none":
                 self._tally.gone += 1
             elif type_ not in READS:
-                self._tally.others.setdefault(type_, Left()).add(database, key)
+                self._tally.others.setdefault(type_, SkippedKeys()).add(database, key)
         return strings
 
     def _piece(
         self, database: int, keyspace: int, keys: Sequence[bytes], limit: int | None
     ) -> list[tuple[bytes, int]]:
         """Copy the strings of at most `limit` bytes; return the larger ones' keys and sizes."""
-        arrivals, tally = self._arrivals, self._tally
+        importer, tally = self._importer, self._tally
         longest = min(self._sink.max_value_bytes, MAX_VALUE_BYTES)
         rows: list[Row] = []
         larger: list[tuple[bytes, int]] = []
         now_ms = self._sink.now_ms()  # taken before the read, so that no deadline becomes later
         for key, found in zip(keys, self._source.read(keys, limit), strict=True):
             if found is None:
-                tally.others.setdefault("changed meanwhile", Left()).add(database, key)
+                tally.others.setdefault("changed meanwhile", SkippedKeys()).add(database, key)
             elif found.left_ms in (-2, 0):
                 tally.gone += 1
-            elif not arrivals.takes_value(database, key, found.size_bytes, longest):
+            elif not importer.takes_value(database, key, found.size_bytes, longest):
                 continue
             elif len(found.value) < found.size_bytes:
                 larger.append((key, found.size_bytes))
@@ -346,19 +352,19 @@ class _Copy:
                 deadline_ms = 0 if found.left_ms < 0 else now_ms + found.left_ms
                 rows.append((keyspace, key, found.value, deadline_ms, TYPE_STRING))
         if rows:
-            arrivals.write(rows)
+            importer.write(rows)
         return larger
 
 
-def _groups(large: list[tuple[bytes, int]]) -> Iterator[list[bytes]]:
+def _pieces(large: list[tuple[bytes, int]]) -> Iterator[list[bytes]]:
     """Split keys into lists of at most _PIECE_BYTES of values; a larger value is alone in one."""
-    group: list[bytes] = []
+    piece: list[bytes] = []
     size_bytes = 0
     for key, value_bytes in large:
-        if group and size_bytes + value_bytes > _PIECE_BYTES:
-            yield group
-            group, size_bytes = [], 0
-        group.append(key)
+        if piece and size_bytes + value_bytes > _PIECE_BYTES:
+            yield piece
+            piece, size_bytes = [], 0
+        piece.append(key)
         size_bytes += value_bytes
-    if group:
-        yield group
+    if piece:
+        yield piece

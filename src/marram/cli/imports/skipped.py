@@ -22,7 +22,7 @@ _SHOWN_BYTES = 60  # of a key in a message
 
 
 @dataclass(slots=True)
-class Left:
+class SkippedKeys:
     """The keys that were skipped for one reason. examples: (database, key) of the first few."""
 
     count: int = 0
@@ -46,10 +46,10 @@ class Left:
         return {"keys": self.count, "examples": examples}
 
 
-def lefts_text(left: Iterable[tuple[str, Left]]) -> str:
+def skipped_text(skipped: Iterable[tuple[str, SkippedKeys]]) -> str:
     """Format skipped keys by reason, as in "2 hash (a, b), 5 list (c, d, e, ...)"."""
     texts = []
-    for name, each in left:
+    for name, each in skipped:
         keys = [_shown(key) for _, key in each.examples]
         keys += ["..."] * (each.count > len(each.examples))
         texts.append(f"{each.count} {name} ({', '.join(keys)})")

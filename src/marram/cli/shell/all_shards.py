@@ -25,7 +25,7 @@ from marram.api.client.waiting import now
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 
-class Everywhere:
+class AllShards:
     """Connections to all shards."""
 
     def __init__(self, target: Target, timeout_s: float) -> None:

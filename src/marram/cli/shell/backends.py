@@ -27,7 +27,7 @@ from marram.api.client.connection import Connection, connect_to_leader
 from marram.api.client.refusals import refusal
 from marram.api.client.route import Redirected, Route
 from marram.api.client.url import Target
-from marram.cli.shell.all_shards import COMMANDS, Everywhere
+from marram.cli.shell.all_shards import COMMANDS, AllShards
 from marram.errors import OutcomeUnknown
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.env import posix_env
@@ -90,7 +90,7 @@ class _Timer:
         self.callback = None
 
 
-class _Turns:
+class _EventLoop:
     """A minimal event loop for the embedded node. It runs only during a command."""
 
     def __init__(self, env: Env) -> None:
@@ -155,8 +155,8 @@ class Embedded:
         self.goodbye = "Shutting down..."
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = Store.open(path, env, Options(create=create, engine=engine))
-        self._turns = _Turns(env)
-        self._node = Node(self._store, Settings(busy_script_ms=100), env, self._turns)
+        self._loop = _EventLoop(env)
+        self._node = Node(self._store, Settings(busy_script_ms=100), env, self._loop)
         self._node.scripts.shell = _Signals()
         self._session = self._node.open_session("shell:0", "shell:0", self._push, lambda: None)
         self._pushed: list[tuple[Push, int]] = []
@@ -167,7 +167,7 @@ class Embedded:
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run one command, and wait until what its reply depends on is committed."""
         self._finish_earlier()
-        self._turns.turn(0)
+        self._loop.turn(0)
         self._node.tick()
         reply = self._execute(list(args))
         position = self._node.waits_for
@@ -231,7 +231,7 @@ class Embedded:
         self._store.wait(self._store.last)  # no other thread commits the writes that WAIT needs
         try:
             while not deferred.done:
-                self._turns.turn(_TICK_S)
+                self._loop.turn(_TICK_S)
                 self._node.tick()
         except KeyboardInterrupt:
             if deferred.on_cancel is not None:
@@ -260,20 +260,20 @@ class Remote:
         self._keyspace = target.keyspace
         self._connection: Connection | None = None
         self._is_queueing = False  # after MULTI
-        self._everywhere: Everywhere | None = None
+        self._all_shards: AllShards | None = None
         self._connect()
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Send one command to the node or the shards that it concerns, and return the reply."""
-        if args[0].upper() in COMMANDS and not self._is_queueing and self._has_part():
-            if self._everywhere is None:
-                self._everywhere = Everywhere(
+        if args[0].upper() in COMMANDS and not self._is_queueing and self._is_sharded():
+            if self._all_shards is None:
+                self._all_shards = AllShards(
                     replace(self._route.target, keyspace=self._keyspace), CONNECT_TIMEOUT_S
                 )
-            return self._everywhere.run(args)
+            return self._all_shards.run(args)
         return self._run(args)
 
-    def _has_part(self) -> bool:
+    def _is_sharded(self) -> bool:
         """Whether the server's shard owns only some of the slots."""
         if self._connect().told is None:
             return False
@@ -323,9 +323,9 @@ class Remote:
         self._close_others()
 
     def _close_others(self) -> None:
-        if self._everywhere is not None:
-            self._everywhere.close()
-            self._everywhere = None
+        if self._all_shards is not None:
+            self._all_shards.close()
+            self._all_shards = None
 
     def _connect(self) -> Connection:
         connection = self._connection

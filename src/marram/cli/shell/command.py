@@ -104,7 +104,7 @@ def shell(
         if command is not None:
             return _run_one(backend, command, as_json=as_json)
         if sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
-            _talk(backend, location.keyspace)
+            _run_interactive(backend, location.keyspace)
         else:
             _run_piped(backend, as_json=as_json)
     finally:
@@ -132,7 +132,7 @@ def _lines(source: Iterable[bytes]) -> Iterator[str]:
         yield line.decode("utf-8", "surrogateescape")
 
 
-def _talk(backend: Backend, keyspace: int) -> None:
+def _run_interactive(backend: Backend, keyspace: int) -> None:
     from marram.cli.shell import prompt
 
     printer = prompt.TerminalPrinter()

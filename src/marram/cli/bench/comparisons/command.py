@@ -29,17 +29,17 @@ from marram.foundation.options import DURABILITIES, ENGINES
 R = TypeVar("R")
 
 EXIT_ERRORS = 1
-_WORDS = "marram.cli.bench.words"
+_COMMAND_LINE = "marram.cli.bench.command_line"
 
 
-def keep_words(ctx: click.Context, args: Sequence[str]) -> None:
+def remember_command_line(ctx: click.Context, args: Sequence[str]) -> None:
     """Remember the command line, so that results can record it."""
-    ctx.meta[_WORDS] = shlex.join([*ctx.command_path.split(), *args])
+    ctx.meta[_COMMAND_LINE] = shlex.join([*ctx.command_path.split(), *args])
 
 
 def command_line() -> str:
-    """The command line that keep_words() remembered."""
-    found: str = click.get_current_context().meta[_WORDS]
+    """The command line that remember_command_line() remembered."""
+    found: str = click.get_current_context().meta[_COMMAND_LINE]
     return found
 
 
@@ -238,7 +238,7 @@ def replication(
 
 
 def _warn_of_memory_disk(directory: str | None) -> None:
-    from marram.cli.bench.comparisons.watching import on_disk
+    from marram.cli.bench.comparisons.resources import on_disk
 
     path = directory or gettempdir()
     if not on_disk(path):

@@ -28,8 +28,8 @@ from itertools import islice
 from random import Random
 from typing import Any, Final, TypeVar
 
+from marram.cli.bench.comparisons.resources import disk_bytes, drop_page_cache, wait_until_settled
 from marram.cli.bench.comparisons.stores import MIB, Pair, Store
-from marram.cli.bench.comparisons.watching import disk_bytes, drop_page_cache, wait_until_settled
 from marram.cli.bench.machine import hardware
 from marram.cli.bench.results import envelope, spread
 from marram.errors import Error, InvalidArgument

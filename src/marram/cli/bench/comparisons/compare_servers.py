@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatch
 from typing import Any, Final, NamedTuple
 
-from marram.cli.bench.comparisons import peers, watching
+from marram.cli.bench.comparisons import peers, resources
 from marram.cli.bench.generator import Load, run_fill, run_load
 from marram.cli.bench.machine import hardware
 from marram.cli.bench.programs import Marram, Program, Running
@@ -140,20 +140,20 @@ def chosen_work(names: Sequence[str]) -> tuple[Work, ...]:
 def compare(plan: Plan, peers: Sequence[Program], command: str, note: Note) -> dict[str, Any]:
     """Run the comparison and return its result. Raises Error if a server fails or won't start."""
     ours = Marram(plan.engine)
-    everyone: list[Program] = [*peers, ours]  # the peers run first in each pair
+    programs: list[Program] = [*peers, ours]  # the peers run first in each pair
     rows: list[dict[str, Any]] = []
     work = [one for one in plan.work if _possible(one, note)]
     with tempfile.TemporaryDirectory(prefix="marram-bench-", dir=plan.directory) as scratch:
         about = {
             **hardware(scratch, command),
-            "versions": {program.name: program.version() for program in everyone},
+            "versions": {program.name: program.version() for program in programs},
             "durability": "sync = appendfsync always, interval = appendfsync everysec, row by row",
         }
         for stage in _stages(work):
             if stage[0].measured == MEMORY:
-                rows.append(_memory_row(plan, stage[0], everyone, scratch, note))
+                rows.append(_memory_row(plan, stage[0], programs, scratch, note))
                 continue
-            with _serving(everyone, stage[0].durability, scratch) as servers:
+            with _serving(programs, stage[0].durability, scratch) as servers:
                 _fill_all(servers, stage[0].records // plan.scale, note)
                 for one in stage:
                     rows.append(_row(plan, one, servers, scratch, note))
@@ -163,9 +163,9 @@ def compare(plan: Plan, peers: Sequence[Program], command: str, note: Note) -> d
         "quick": plan.quick,
         "engine": plan.engine,
         "size_bytes": SIZE,
-        "order": [program.name for program in everyone],
+        "order": [program.name for program in programs],
     }
-    names = {program.name: program.version() for program in everyone}
+    names = {program.name: program.version() for program in programs}
     return envelope("server", about, settings, programs=names, rows=rows)
 
 
@@ -187,11 +187,11 @@ def _stages(work: Sequence[Work]) -> Iterator[list[Work]]:
 
 
 @contextmanager
-def _serving(everyone: Sequence[Program], durability: str, scratch: str) -> Iterator[list[Running]]:
+def _serving(programs: Sequence[Program], durability: str, scratch: str) -> Iterator[list[Running]]:
     """Run all the servers, each in its own directory."""
     with ExitStack() as stack:
         running = []
-        for program in everyone:
+        for program in programs:
             directory = stack.enter_context(
                 tempfile.TemporaryDirectory(prefix=f"{program.name}-", dir=scratch)
             )
@@ -224,7 +224,7 @@ def _row(
     else:
         for server in servers:
             _measure(work, server, max(100, requests // _WARM_UP), records)
-    watching.wait_until_settled(scratch)  # let rewrites and checkpoints finish
+    resources.wait_until_settled(scratch)  # let rewrites and checkpoints finish
     pairs: list[dict[str, Figure]] = []
     for number in range(plan.pairs):
         pair = {}
@@ -237,7 +237,7 @@ def _row(
         shown = ", ".join(f"{name} {one.value:,.6g} {work.unit}" for name, one in pair.items())
         note(f"{work.name} {number + 1} of {plan.pairs}: {shown}")
     more = {} if rate is None else {"rate_per_s": round(rate, 1)}
-    return {**_as_row(work, pairs), "measured_by": _told(work, requests, records, rate), **more}
+    return {**_as_row(work, pairs), "measured_by": _method(work, requests, records, rate), **more}
 
 
 def _measure(work: Work, server: Running, requests: int, records: int) -> Figure:
@@ -282,26 +282,26 @@ def _latency(server: Running, rate: float, records: int, seconds: float) -> Figu
 
 
 def _memory_row(
-    plan: Plan, work: Work, everyone: Sequence[Program], scratch: str, note: Note
+    plan: Plan, work: Work, programs: Sequence[Program], scratch: str, note: Note
 ) -> dict[str, Any]:
     """Measure the resident memory of fresh servers that hold only the records."""
     records = work.records // plan.scale
     pairs: list[dict[str, Figure]] = []
     for number in range(plan.pairs):
         pair = {}
-        for program in everyone:
+        for program in programs:
             with _serving([program], work.durability, scratch) as servers:
                 _fill_all(servers, records, lambda text: None)
-                watching.wait_until_settled(scratch)  # rewrites and checkpoints take memory too
-                pair[program.name] = Figure(watching.resident_bytes(servers[0].pid) / 1e6)
+                resources.wait_until_settled(scratch)  # rewrites and checkpoints take memory too
+                pair[program.name] = Figure(resources.resident_bytes(servers[0].pid) / 1e6)
         pairs.append(pair)
         shown = ", ".join(f"{name} {one.value:,.0f} MB" for name, one in pair.items())
         note(f"{work.name} {number + 1} of {plan.pairs}: {shown}")
-    told = f"VmRSS of the server's processes with {records:,} records, nothing running"
-    return {**_as_row(work, pairs), "measured_by": told}
+    method = f"VmRSS of the server's processes with {records:,} records, nothing running"
+    return {**_as_row(work, pairs), "measured_by": method}
 
 
-def _told(work: Work, requests: int, records: int, rate: float | None) -> str:
+def _method(work: Work, requests: int, records: int, rate: float | None) -> str:
     """How a row was measured, for the result."""
     if rate is not None:
         return f"marram bench --rate {rate:.0f} --clients {work.clients} --read-ratio 0"

@@ -64,13 +64,13 @@ def fail_over(
         killed, acknowledged = runner.run(_load_and_kill(servers, clients, size, seconds))
     noticed = time.perf_counter()
     best, others = _best(servers.replicas)
-    best.inquiry.ask(b"REPLICAOF", b"NO", b"ONE")
+    best.probe.ask(b"REPLICAOF", b"NO", b"ONE")
     promoted = time.perf_counter()
     _write(best, killed)
     written = time.perf_counter()
     for member in others:
         port = b"%d" % best.running.frame_port
-        member.inquiry.ask(b"REPLICAOF", HOST.encode(), port)
+        member.probe.ask(b"REPLICAOF", HOST.encode(), port)
     leveled: float | None = None
     if reachable := min(level.acks, len(others)):
         _write(best, killed, reachable)
@@ -88,11 +88,11 @@ def _best(replicas: Sequence[Member]) -> tuple[Member, list[Member]]:
     """
     started = time.perf_counter()
     for member in replicas:
-        while member.inquiry.info()["master_link_status"] == "up":
+        while member.probe.info()["master_link_status"] == "up":
             if time.perf_counter() - started > CATCH_UP_S:
                 raise Error("a replica does not notice that its primary was killed")
             time.sleep(_RETRY_S)
-    positions = [member.inquiry.durable() for member in replicas]
+    positions = [member.probe.durable() for member in replicas]
     best = replicas[positions.index(max(positions))]
     return best, [member for member in replicas if member is not best]
 
@@ -102,8 +102,8 @@ def _write(primary: Member, killed: float, acks: int = 0) -> None:
     while True:
         try:
             if acks:
-                primary.inquiry.ask(b"ACKS", b"%d" % acks)
-            primary.inquiry.ask(b"SET", b"after", b"1")
+                primary.probe.ask(b"ACKS", b"%d" % acks)
+            primary.probe.ask(b"SET", b"after", b"1")
         except (NoReplicas, ReadOnly):
             if time.perf_counter() - killed > CATCH_UP_S:
                 raise
@@ -118,7 +118,7 @@ def _found(primary: Member, acknowledged: Sequence[int]) -> int:
     for writer, count in enumerate(acknowledged):
         for at in range(0, count, _ASKED):
             keys = [key_of(writer, number) for number in range(at, min(at + _ASKED, count))]
-            found += cast(int, primary.inquiry.ask(b"EXISTS", *keys))
+            found += cast(int, primary.probe.ask(b"EXISTS", *keys))
     return found
 
 

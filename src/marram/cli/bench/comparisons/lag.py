@@ -18,7 +18,7 @@ import threading
 import time
 from typing import Any, Final, Self
 
-from marram.cli.bench.comparisons.replica_set import CATCH_UP_S, Inquiry, ReplicaSet
+from marram.cli.bench.comparisons.replica_set import CATCH_UP_S, ReplicaSet, ServerProbe
 from marram.cli.bench.histogram import Histogram
 from marram.errors import Error
 
@@ -37,8 +37,8 @@ class LagWatch:
         self.bytes = Histogram()
         self.error: Exception | None = None
         """The error that stopped the sampling early, if any."""
-        self._primary = Inquiry(servers.primary.running)
-        self._replicas = [Inquiry(one.running) for one in servers.replicas]
+        self._primary = ServerProbe(servers.primary.running)
+        self._replicas = [ServerProbe(one.running) for one in servers.replicas]
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
@@ -71,7 +71,7 @@ class LagWatch:
         self.reported.record(max(round(one["lag_seconds"] * 1e9) for one in replicas))
         self.bytes.record(max(one["lag_bytes"] for one in replicas))
 
-    def _mark(self, number: int, replica: Inquiry) -> None:
+    def _mark(self, number: int, replica: ServerProbe) -> None:
         """Write a marker, and record how long it takes to appear on the replica."""
         value = b"%d" % number
         self._primary.ask(b"SET", _KEY, value)

@@ -41,7 +41,7 @@ _WARM_UP: Final = 5  # a warm-up divides the duration by this
 _FAILOVER_S: Final = 1.0  # how long the load runs before the kill
 _LARGE_BYTES: Final = 4096
 _LARGE_TIMES: Final = 16  # divides the number of records for values of _LARGE_BYTES
-_LOOK_S: Final = 0.005
+_POLL_S: Final = 0.005
 _BACK_S: Final = 300.0  # the timeout for a restarted replica to catch up
 _PROCESSES: Final = 2  # load generator processes while lag is sampled
 COST_MAX: Final = 0.15
@@ -264,11 +264,12 @@ def _lag(plan: Plan, scratch: str, note: Note) -> dict[str, Any] | None:
     with _servers(plan, scratch, plan.replicas) as servers:
         endpoint = servers.primary.running.endpoint
         load = Load(
-            endpoint, plan.workload(), clients=plan.clients, requests=None, seconds=plan.lag_seconds,
-            rate=plan.rate, processes=min(_PROCESSES, plan.clients), fill=False,
+            endpoint, plan.workload(), clients=plan.clients, requests=None,
+            seconds=plan.lag_seconds, rate=plan.rate, processes=min(_PROCESSES, plan.clients),
+            fill=False,
         )  # fmt: skip
         with LagWatch(servers) as watch:
-            measured = _checked(run_load(load, apart=True))
+            measured = _checked(run_load(load, in_workers=True))
         if watch.error is not None:
             raise watch.error
         servers.wait_caught_up()
@@ -365,31 +366,31 @@ def _catch_up(servers: ReplicaSet, workload: Workload) -> dict[str, Any]:
     receiving batches until the last batch is on its disk.
     """
     away = servers.replicas.pop()
-    before = away.inquiry.durable()
+    before = away.probe.durable()
     away.stop()
     run_fill(servers.primary.running.endpoint, workload)
-    wanted = servers.primary.inquiry.committed()
+    wanted = servers.primary.probe.committed()
     started = time.perf_counter()
     replica = servers.follow(Path(away.directory))
-    first = (time.perf_counter(), replica.inquiry.replication()["received_bytes"])
+    first = (time.perf_counter(), replica.probe.replication()["received_bytes"])
     opened = first[0]
     deadline = started + _BACK_S
-    while replica.inquiry.durable() < wanted:
+    while replica.probe.durable() < wanted:
         if time.perf_counter() > deadline:
             raise Error(f"the replica is not back after {_BACK_S:g} s")
-        time.sleep(_LOOK_S)
+        time.sleep(_POLL_S)
         if not first[1]:
-            first = (time.perf_counter(), replica.inquiry.replication()["received_bytes"])
+            first = (time.perf_counter(), replica.probe.replication()["received_bytes"])
     ended = time.perf_counter()
-    told = replica.inquiry.replication()
-    total = told["received_bytes"]
+    stats = replica.probe.replication()
+    total = stats["received_bytes"]
     window_s, window = ended - first[0], total - first[1]
     # If most bytes arrived before the first poll, only the time since the start is usable.
     rate = window / window_s if window > total / 2 else total / (ended - started)
     return {
         "writes": wanted - before,
         "size_bytes": workload.size_max,
-        "by": "a full copy" if told["upstream"]["full_syncs"] else "the log",
+        "by": "a full copy" if stats["upstream"]["full_syncs"] else "the log",
         "mb": round(total / 1e6, 3),
         "seconds": round(ended - started, 4),
         "ready_s": round(opened - started, 4),

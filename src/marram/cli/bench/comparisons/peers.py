@@ -28,7 +28,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from marram.api.client.url import Target
-from marram.cli.bench.programs import HOST, Running, last_words, started
+from marram.cli.bench.programs import HOST, Running, last_error_line, started
 from marram.cli.bench.target import Endpoint
 from marram.errors import Error
 
@@ -142,4 +142,4 @@ def wait_until_listening(
             time.sleep(0.02)  # it says nothing when it is ready
         else:
             return
-    raise Error(f"{name} did not start: {last_words(directory)}")
+    raise Error(f"{name} did not start: {last_error_line(directory)}")

@@ -5,7 +5,7 @@ replica is streaming and has all of the primary's writes on disk. A replica that
 within CATCH_UP_S raises an Error with its position, so nothing waits forever.
 
 Not here: the measurements (measure_replication.py, failover.py).
-Threading: the main thread. An `Inquiry` is used by one thread at a time.
+Threading: the main thread. A ServerProbe is used by one thread at a time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from marram.api.client.connection import Connection
 from marram.api.client.figures import info_sections
 from marram.api.client.refusals import refusal
 from marram.api.client.url import Target
-from marram.cli.bench.comparisons.watching import cpu_seconds
+from marram.cli.bench.comparisons.resources import cpu_seconds
 from marram.cli.bench.programs import HOST, Marram, Running
 from marram.errors import ConnectionLost, Error
 from marram.foundation.protocol.frames import (
@@ -39,7 +39,7 @@ from marram.foundation.protocol.replies import ErrorReply, Reply, Verbatim
 from marram.foundation.protocol.resp_client import encode_command
 
 CATCH_UP_S: Final = 120.0
-_LOOK_S: Final = 0.005
+_POLL_S: Final = 0.005
 _TIMEOUT_S: Final = 30.0
 _RECEIVE_BYTES: Final = 1 << 16
 
@@ -69,7 +69,7 @@ class Level(NamedTuple):
 LOCAL: Final = Level()
 
 
-class Inquiry:
+class ServerProbe:
     """Queries a server, one request at a time: commands over RESP, statistics over frames."""
 
     def __init__(self, server: Running) -> None:
@@ -99,8 +99,8 @@ class Inquiry:
 
     def info(self) -> dict[str, Any]:
         """INFO's section about replication."""
-        told = self.ask(b"INFO", b"replication")
-        text = told.data if isinstance(told, Verbatim) else b""
+        reply = self.ask(b"INFO", b"replication")
+        text = reply.data if isinstance(reply, Verbatim) else b""
         return info_sections(text)["replication"]
 
     def replication(self) -> dict[str, Any]:
@@ -135,7 +135,7 @@ class Member:
 
     running: Running
     directory: Path
-    inquiry: Inquiry
+    probe: ServerProbe
     stack: ExitStack
 
     def stop(self) -> None:
@@ -175,9 +175,9 @@ class ReplicaSet:
         Returns the seconds it took. Raises Error after CATCH_UP_S.
         """
         started = time.perf_counter()
-        wanted = self.primary.inquiry.committed()
+        wanted = self.primary.probe.committed()
         for member in self.replicas:
-            while (info := member.inquiry.info())["slave_repl_offset"] < wanted or info[
+            while (info := member.probe.info())["slave_repl_offset"] < wanted or info[
                 "master_link_status"
             ] != "up":
                 if time.perf_counter() - started > CATCH_UP_S:
@@ -185,16 +185,16 @@ class ReplicaSet:
                         f"a replica is at {info['slave_repl_offset']} of {wanted}, its link is "
                         f"{info['link_state']} {info['link_trouble']}"
                     )
-                time.sleep(_LOOK_S)
+                time.sleep(_POLL_S)
         return time.perf_counter() - started
 
     def wait_admitted(self, count: int) -> None:
         """Wait until the primary counts `count` replicas for acks. Raises Error on a timeout."""
         started = time.perf_counter()
-        while (have := self.primary.inquiry.info()["min_acks_good_replicas"]) < count:
+        while (have := self.primary.probe.info()["min_acks_good_replicas"]) < count:
             if time.perf_counter() - started > CATCH_UP_S:
                 raise Error(f"{have} of {count} replicas are connected")
-            time.sleep(_LOOK_S)
+            time.sleep(_POLL_S)
 
     def cpu_seconds(self) -> list[float]:
         """Processor time of each member so far, the primary first."""
@@ -217,7 +217,7 @@ def replica_set(
         made.wait_admitted(replicas)
         if replicas:
             # A replica of an empty primary has nothing; the first write shows that all of it works.
-            primary.inquiry.ask(b"SET", b"ready", b"1")
+            primary.probe.ask(b"SET", b"ready", b"1")
             made.wait_caught_up()
         yield made
 
@@ -227,8 +227,8 @@ def _start(engine: str, durability: str, directory: Path, options: Sequence[str]
     program = Marram(engine, frames=True, options=options)
     with ExitStack() as stack:
         running = stack.enter_context(program.running(str(directory), durability))
-        inquiry = stack.enter_context(Inquiry(running))
-        return Member(running, directory, inquiry, stack.pop_all())
+        probe = stack.enter_context(ServerProbe(running))
+        return Member(running, directory, probe, stack.pop_all())
 
 
 def _stop_all(members: Sequence[Member]) -> None:

@@ -104,9 +104,9 @@ def _print_replication(console: Console, result: Mapping[str, Any]) -> None:
     settings = result["settings"]
     if settings["quick"]:
         console.print("QUICK: figures are no evidence")
-    told = shared_cores(result["about"]["cpus"], settings["replicas"])
-    if told:
-        console.print(told, markup=False, soft_wrap=True)
+    warning = shared_cores(result["about"]["cpus"], settings["replicas"])
+    if warning:
+        console.print(warning, markup=False, soft_wrap=True)
     if result["set_ups"]:
         _print_set_ups(console, result)
     if result["lag"]:

@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 
 import click
 
-from marram.cli.imports.skipped import Left, lefts_text, number_of
+from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
 from marram.cli.options import print_json
 from marram.cli.render import size_text
 from marram.cli.sink import Sink
@@ -35,11 +35,11 @@ class Tally:
     copied_bytes: int = 0
     kept: int = 0
     gone: int = 0
-    others: dict[str, Left] = field(default_factory=dict)  # by type
-    unfit: dict[str, Left] = field(default_factory=dict)  # by reason
+    others: dict[str, SkippedKeys] = field(default_factory=dict)  # by type
+    unfit: dict[str, SkippedKeys] = field(default_factory=dict)  # by reason
 
 
-class Arrivals:
+class Importer:
     """Checks keys against the sink's limits, writes them, and keeps the tally."""
 
     def __init__(self, sink: Sink, tally: Tally, *, replaces: bool) -> None:
@@ -64,18 +64,18 @@ class Arrivals:
         if key and len(key) <= self.sink.max_key_bytes:
             return True
         longest = size_text(self.sink.max_key_bytes)
-        self.leave(database, key, f"key longer than {longest}" if key else "empty key")
+        self.skip(database, key, f"key longer than {longest}" if key else "empty key")
         return False
 
     def takes_value(self, database: int, key: bytes, size_bytes: int, most: int) -> bool:
         """Return whether a value has at most `most` bytes; if not, count its key as skipped."""
         if size_bytes > most:
-            self.leave(database, key, f"value longer than {size_text(most)}")
+            self.skip(database, key, f"value longer than {size_text(most)}")
         return size_bytes <= most
 
-    def leave(self, database: int, key: bytes, reason: str) -> None:
+    def skip(self, database: int, key: bytes, reason: str) -> None:
         """Count a key that the store can't hold."""
-        self.tally.unfit.setdefault(reason, Left()).add(database, key)
+        self.tally.unfit.setdefault(reason, SkippedKeys()).add(database, key)
 
 
 # -- the report ------------------------------------------------------------------------------------
@@ -86,25 +86,27 @@ def report(tally: Tally, outcome: dict[str, Any], skips: bool, as_json: bool) ->
 
     skips: keys of unsupported types are no error (--skip-other-types).
     """
-    left = [] if skips else [*tally.others.items()]
-    ok = not left and not tally.unfit
+    skipped = [] if skips else [*tally.others.items()]
+    ok = not skipped and not tally.unfit
     if as_json:
         print_json({"ok": ok, **_figures(tally), **outcome})
     else:
-        others = f"; skipped: {lefts_text([*tally.others.items()])}" if ok and tally.others else ""
+        others = (
+            f"; skipped: {skipped_text([*tally.others.items()])}" if ok and tally.others else ""
+        )
         click.echo(f"OK ({_counts(tally)}{others})" if ok else _counts(tally))
         if outcome.get("libraries"):
             click.echo(
-                f"Function libraries ({outcome['libraries']}) were skipped: copy them with "
+                f"Libraries of functions ({outcome['libraries']}) were skipped: copy them with "
                 "FUNCTION DUMP on the Redis and FUNCTION RESTORE here."
             )
         if outcome["cluster"]:
             click.echo("This was one node of a cluster; import from each of its primaries.")
     if ok:
         return
-    reasons = lefts_text([*left, *tally.unfit.items()])
-    hint = "; --skip-other-types skips them without an error" if left and not tally.unfit else ""
-    count = sum(each.count for _, each in [*left, *tally.unfit.items()])
+    reasons = skipped_text([*skipped, *tally.unfit.items()])
+    hint = "; --skip-other-types skips them without an error" if skipped and not tally.unfit else ""
+    count = sum(each.count for _, each in [*skipped, *tally.unfit.items()])
     raise click.ClickException(
         f"{number_of(count, 'key')} cannot be stored and {'was' if count == 1 else 'were'} "
         f"skipped: {reasons}{hint}"
@@ -143,6 +145,6 @@ def _figures(tally: Tally) -> dict[str, Any]:
         "copied_bytes": tally.copied_bytes,
         "kept": tally.kept,
         "gone": tally.gone,
-        "other_types": {name: left.figures() for name, left in tally.others.items()},
-        "unfit": {name: left.figures() for name, left in tally.unfit.items()},
+        "other_types": {name: skipped.figures() for name, skipped in tally.others.items()},
+        "unfit": {name: skipped.figures() for name, skipped in tally.unfit.items()},
     }
