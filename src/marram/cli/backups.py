@@ -34,15 +34,16 @@ _DAY_S = 24 * 3600
 @click.option("--add", is_flag=True, help="Incremental: add the writes since the last backup in "
               "TARGET. `marram serve --backup-every` does this in the background.")  # fmt: skip
 @click.option("--keep-days", type=click.IntRange(1, 36500), default=7, show_default=True,
-              help="With --add: how many days back a restore must be possible.")  # fmt: skip
+              help="With --add: keep what is needed to restore this many days back, and "
+              "delete older backups.")  # fmt: skip
 @click.argument("target", type=click.Path(file_okay=False))
 def backup(
     location: Location, as_json: bool, lists: bool, add: bool, keep_days: int, target: str
 ) -> None:
     """Copy a store into the new directory TARGET.
 
-    The copy is a consistent snapshot, and is itself a store. With --connect the server makes it in
-    the background, and TARGET is a name inside the server's --backup-dir.
+    The copy is a consistent snapshot, and is itself a store. With --connect the server makes it
+    while it keeps serving, and TARGET is a name inside the server's --backup-dir.
     """
     if lists:
         _list(os.path.abspath(target), as_json)

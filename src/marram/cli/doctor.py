@@ -122,7 +122,7 @@ def held_log(figures: Figures) -> Finding | None:
         Level.SOON,
         "log is held",
         f"{size_text(kept)} of old log are kept for {own['history_held_by']}",
-        "find out why they lag: on a full disk the old log is deleted, and they need a full copy",
+        "find out why they lag: on a full disk the old log is deleted, and they must start over",
     )
 
 

@@ -53,7 +53,7 @@ def compact(
     """Compact the store: drop deleted and overwritten data.
 
     All data is flushed and merged down as far as possible. The memory engine has no tables, and
-    makes a checkpoint instead. With --connect the server compacts in the background.
+    makes a checkpoint instead. With --connect the server compacts while it keeps serving.
     """
     low = None if start is None else coding.read(start)
     high = None if stop is None else coding.read(stop)

@@ -72,8 +72,8 @@ def verify(location: Location, as_json: bool) -> int:
     """Read every byte of a store and check it.
 
     The exit code is 1 if anything is wrong. Nothing is changed. If a server has the store open, use
-    --connect: the server then checks it in the background. Given a directory of backups, it checks
-    each of them.
+    --connect: the server then checks it while it keeps serving. Given a directory of backups, it
+    checks each of them.
     """
     if location.directory is None:
         with location.connect() as server:

@@ -166,9 +166,9 @@ def _report(kind: str, tally: _Tally, as_json: bool) -> None:
             }
         )
     else:
-        gone = f", {tally.expired} expired" if tally.expired else ""
+        expired = f", {tally.expired} expired" if tally.expired else ""
         copied = f"{number_of(tally.copied, 'key')} of {kind} copied"
-        text = f"{copied}, {size_text(tally.copied_bytes)}{gone}"
+        text = f"{copied}, {size_text(tally.copied_bytes)}{expired}"
         click.echo(text if skipped else f"OK ({text})")
     if skipped:
         count = sum(each.count for each in skipped.values())

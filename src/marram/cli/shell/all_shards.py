@@ -65,7 +65,10 @@ class AllShards:
 
 
 def _call(args: Sequence[bytes]) -> Call[Reply]:
-    """A Call that returns the raw reply. It raises only errors that another node may not give."""
+    """A Call that returns the raw reply, also an ErrorReply.
+
+    An error that a retry on another node can cure is raised instead, so that the router retries.
+    """
 
     def read(replies: list[Any]) -> Reply:
         (reply,) = replies
