@@ -414,7 +414,7 @@ def examine(figures: Figures) -> list[Finding]:
 @store_options
 @json_option
 def doctor(location: Location, as_json: bool) -> int:
-    """Check the health of a server or a directory, and suggest fixes.
+    """Check a server or a directory, and suggest fixes.
 
     Findings are listed worst first; the exit code is 1 if one needs attention. A server (--connect)
     gets the most checks: disk, backups, replicas, memory. In a directory that is not in use, every

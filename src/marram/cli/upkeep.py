@@ -47,9 +47,9 @@ def stats(location: Location, as_json: bool) -> None:
 @store_options
 @json_option
 def checkpoint(location: Location, as_json: bool) -> None:
-    """Write a checkpoint: start a new generation from the current state.
+    """Write a checkpoint of the current state.
 
-    The new generation has an empty log, so the store opens faster next time.
+    This starts a new generation with an empty log, so the store opens faster next time.
     """
     if location.directory is None:
         with location.connect() as server:

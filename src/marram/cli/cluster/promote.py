@@ -40,7 +40,7 @@ def promote(location: Location, as_json: bool) -> None:
 @json_option
 @click.argument("upstream", metavar="HOST:FRAMEPORT")
 def follow(location: Location, as_json: bool, upstream: str) -> None:
-    """Make a server a replica of the one whose frame port is HOST:FRAMEPORT.
+    """Make a server a replica of the one at HOST:FRAMEPORT.
 
     The server refuses writes from then on, also after a restart. If it has data, it can only follow
     a server whose history starts like its own. Writes that only it has are rolled back and saved to

@@ -276,11 +276,11 @@ def _draw_replication(result: Mapping[str, Any]) -> Figure:
         panels.append(partial(_draw_catch_up, rows=result["catch_up"]))
     lines = max(1, -(-len(panels) // 2))
     figure = _new(12, 0.5 + 2.9 * lines, len(footer([result])))
-    endpoints = figure.subplots(lines, 2, squeeze=False).flat
-    for draw, axes in zip(panels, endpoints, strict=False):  # panels first: they end first
+    grid = figure.subplots(lines, 2, squeeze=False).flat
+    for draw, axes in zip(panels, grid, strict=False):  # panels first: they end first
         draw(axes)
         _plain(axes)
-    for axes in endpoints:
+    for axes in grid:
         axes.set_axis_off()
     settings = result["settings"]
     quick = " (quick run: no evidence)" if settings["quick"] else ""
