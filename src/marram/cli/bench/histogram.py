@@ -74,7 +74,7 @@ class Histogram:
 
     @property
     def mean(self) -> float:
-        """0 where nothing was recorded."""
+        """The mean value; 0 if nothing was recorded."""
         return self.total / self.count if self.count else 0.0
 
     def percentile(self, percent: float) -> int:

@@ -23,11 +23,11 @@ class Alarm(Protocol):
     """Calls back once for each set(); a later set() replaces an earlier one."""
 
     def set(self, delay_ns: int) -> None:
-        """Call back in so many nanoseconds."""
+        """Call back after `delay_ns` nanoseconds."""
         ...
 
     def close(self) -> None:
-        """Call back no more."""
+        """Cancel the alarm."""
         ...
 
 
@@ -52,12 +52,12 @@ class LoopAlarm:
         self._handle: asyncio.TimerHandle | None = None
 
     def set(self, delay_ns: int) -> None:
-        """Call back in so many nanoseconds."""
+        """Call back after `delay_ns` nanoseconds."""
         self.close()
         self._handle = self._loop.call_later(delay_ns / 1e9, self._call)
 
     def close(self) -> None:
-        """Call back no more."""
+        """Cancel the alarm."""
         if self._handle is not None:
             self._handle.cancel()
 
@@ -86,7 +86,7 @@ class TimerAlarm:
         self._loop.add_reader(self._fd, self._ring)
 
     def set(self, delay_ns: int) -> None:
-        """Call back in so many nanoseconds."""
+        """Call back after `delay_ns` nanoseconds."""
         seconds, nanoseconds = divmod(max(1, delay_ns), 1_000_000_000)  # 0 would disarm it
         self._spec.value_s, self._spec.value_ns = seconds, nanoseconds
         if self._settime(self._fd, 0, ctypes.byref(self._spec), None) < 0:

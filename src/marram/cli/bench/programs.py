@@ -87,7 +87,7 @@ class Marram:
 
     @contextmanager
     def running(self, directory: str, durability: str) -> Iterator[Running]:
-        """A context in which it runs."""
+        """Start the server, yield when it is ready, and stop it afterwards."""
         ports = [
             word
             for name in ("resp", "http", "frame", "grpc")

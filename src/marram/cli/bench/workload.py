@@ -33,7 +33,7 @@ from marram.errors import InvalidArgument
 KINDS: Final = ("read", "update", "insert", "scan", "read-modify-write")
 READ, UPDATE, INSERT, SCAN, MODIFY = range(5)
 HALF: Final = 5
-"""A read whose update is still to come: it is no request of its own."""
+"""The read half of a read-modify-write. It does not count as a request."""
 
 POOL_REQUESTS: Final = 1 << 20
 POOL_REQUESTS_UNKNOWN: Final = 1 << 18  # for a run that is limited by time, not by a count

@@ -57,7 +57,7 @@ def skipped_text(skipped: Iterable[tuple[str, SkippedKeys]]) -> str:
 
 
 def number_of(count: int, noun: str) -> str:
-    """ "1 key", "2 keys"."""
+    """A count with its noun: "1 key", "2 keys"."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 

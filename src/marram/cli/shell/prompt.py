@@ -121,7 +121,7 @@ class Prompt:
         input_: Input | None = None,
         output: Output | None = None,
     ) -> None:
-        """input_, output: where keys come from and the screen goes; the terminal by default."""
+        """input_, output: the keyboard and the screen; the terminal by default."""
         self._session = session
         self._prompt: PromptSession[str] = PromptSession(
             history=history,

@@ -130,7 +130,7 @@ def find(words: Sequence[str]) -> Found | None:
 
 
 def did_you_mean(name: str) -> str:
-    """ " Did you mean X?", or nothing."""
+    """The hint " Did you mean X?" if a command has a similar name, else ""."""
     close = get_close_matches(name.upper(), topics(), n=1, cutoff=0.6)
     return f" Did you mean {close[0]}?" if close else ""
 

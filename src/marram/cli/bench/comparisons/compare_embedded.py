@@ -225,7 +225,7 @@ class Work:
 def timed(
     call: Callable[..., T], *args: Any, clock: Callable[[], float] = time.perf_counter
 ) -> tuple[float, T]:
-    """(seconds, answer)."""
+    """Call a function; return the seconds it took, and its result."""
     with frozen():
         started = clock()
         answer = call(*args)

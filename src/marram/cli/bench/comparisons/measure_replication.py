@@ -118,7 +118,7 @@ class SetUp(NamedTuple):
 
     @property
     def name(self) -> str:
-        """For results."""
+        """The set-up's name in results."""
         if not self.replicas:
             return "alone"
         plural = "" if self.replicas == 1 else "s"

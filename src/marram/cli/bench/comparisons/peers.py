@@ -55,7 +55,7 @@ class Redis:
 
     @contextmanager
     def running(self, directory: str, durability: str) -> Iterator[Running]:
-        """A context in which it runs."""
+        """Start the server, yield when it listens, and stop it afterwards."""
         port = free_port()
         command = [
             self.binary, "--port", str(port), "--bind", HOST, "--dir", directory, "--save", "",

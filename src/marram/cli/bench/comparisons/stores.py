@@ -63,7 +63,7 @@ class Store:
         raise TypeError(directory, synced)
 
     def put_all(self, pairs: Iterable[Pair]) -> None:
-        """Put all, as a user would who needs no sync."""
+        """Put all pairs without syncing, as the store's users normally would."""
         put = self.db.put
         for key, value in pairs:
             put(key, value)
@@ -321,7 +321,7 @@ class Diskcache(Store):
 
 
 class Dict(Store):
-    """Python's own."""
+    """A plain dict, as a baseline."""
 
     name = "dict"
     persistent = False
