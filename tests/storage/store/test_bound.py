@@ -1,4 +1,4 @@
-"""store/commit.py with a bound: durable here, and committed where replicas have it as well."""
+"""store/positions.py with a bound: durable here, and committed where replicas have it as well."""
 
 from __future__ import annotations
 

@@ -297,9 +297,9 @@ def test_uses_by_time_keep_their_order_while_keys_come() -> None:
         uses.write(key)
         if number % 1000 == 0:
             uses.fit(number + 2000)
-    uses.tell_time(61_000)
+    uses.set_time(61_000)
     uses.touch(keys[0])
-    worths = [uses.worth(key) for key in keys]
+    worths = [uses.score(key) for key in keys]
     in_order = sum(first < second for first, second in pairwise(worths[1:]))
     assert in_order > 0.95 * len(keys), "few share a slot"
     assert worths[0] == max(worths)
@@ -322,7 +322,7 @@ def test_uses_by_frequency_grow_slowly_and_decay() -> None:
     for _ in range(1000):
         uses.touch(b"k")
     before = uses.frequency(b"k")
-    uses.tell_time(7 * 60_000)
+    uses.set_time(7 * 60_000)
     assert uses.frequency(b"k") == before - 3
-    uses.tell_time(10**9)
+    uses.set_time(10**9)
     assert uses.frequency(b"k") == 0

@@ -1,4 +1,4 @@
-"""Removing fields of hashes that are past their deadlines (store/expiry.py Y4)."""
+"""Removing fields of hashes that are past their deadlines (store/expiry.py)."""
 
 from __future__ import annotations
 

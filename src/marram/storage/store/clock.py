@@ -1,22 +1,20 @@
-"""The store's clock: what deadlines are measured by, and how it stands to the wall clock.
+"""The store's clock, which deadlines are measured by. It stays right when the wall clock is set.
 
-Owns the rules that keep deadlines honest when the wall clock is not.
+Rule clock-never-goes-back: now_ms() only grows, also from one opening to the next. At an opening it
+starts at the time of the log's last frame, plus what the wall clock says has passed since. From
+then on it follows the monotonic clock, so a step of the wall clock neither expires keys early nor
+brings expired ones back.
 
-T1  now_ms() never goes back, neither while the store is open nor from one opening to the next: it
-    starts where the log ended, and later by the time that the wall clock says has passed since.
-T2  while the store is open it follows the monotonic clock only: a step of the wall clock neither
-    expires keys early nor brings expired ones back.
-T3  a replica's stands still but for what it hears of its primary's: a key is past its deadline
-    there when it is so on the primary, and not because two clocks differ. If it leads later, its
-    clock goes on from there: where its own wall clock says something else, that one is wrong.
-T4  the times that clients give and are told are the wall clock's. `ahead_ms` is how far the store's
-    clock is ahead of it; times are translated where they come in or go out (store_time(),
-    wall_time()). look() sees whether the wall clock was set meanwhile.
-T5  when the store is opened again, its clock is as far ahead or behind as it was, else keys would
-    expire late or early: so that is written down, in the file `clock`. One exception: if the wall
-    clock is past the log's end now, it was the wall clock that was behind, and is not any more.
+Clients give and get times by the wall clock. `ahead_ms` is how far the store's clock is ahead of
+that, and store_time() and wall_time() convert between the two. The offset is saved in the file
+`clock`, or keys would expire early or late after a restart. One exception: if at an opening the
+wall clock is past the end of the log, it was the wall clock that was behind, and it no longer is.
 
-Threading: now_ms() from any thread; everything else by one at a time.
+A replica's clock only advances when its primary sends the time. So a key expires there when it does
+on the primary, however the machines' clocks differ. A replica that is promoted continues from that
+time, and if its own wall clock disagrees, the wall clock counts as wrong.
+
+Threading: now_ms() from any thread; everything else by one thread at a time.
 """
 
 from __future__ import annotations
@@ -35,44 +33,46 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else it is C's
+if not cython.compiled:  # compiled, it is a C function
     from marram.foundation.env.ticks import boot_ns
 
 _logger = logging.getLogger("marram.store")
 
 _MS_NS = 1_000_000
-_BOOT_NS = ticks.boot_ns  # as an object, which a machine's env has
+_BOOT_NS = ticks.boot_ns  # as a Python object: what the real Env has as monotonic_ns
 
-# By how much the two clocks have to part for the wall clock to count as set. What merely keeps it
-# right makes both run faster or slower.
+# The wall clock counts as set once the two clocks have drifted apart by this much. NTP's slewing
+# does not count, because it changes the rate of both.
 _STEP_MS = 50
-_TRIES = 5  # to read both without an interruption in between
+_TRIES = 5  # to read both clocks without being descheduled in between
 APART_MS = 1000
-"""By how much a clock may differ from what was heard of another server's, which was on its way."""
+"""How much a clock may differ from the time that another server sent, which was in transit."""
 
 
 def ask(monotonic_ns: Callable[[], int]) -> int:
-    """monotonic_ns(), quick where it is the machine's."""
+    """Call monotonic_ns(); in C if it is the machine's clock."""
     return boot_ns() if monotonic_ns is _BOOT_NS else monotonic_ns()
 
 
 def store_time(wall_ms: int, ahead_ms: int) -> int:
-    """A deadline by the wall clock as the store's clock has it; 0, for none, stays 0 (T4)."""
+    """Convert a deadline from the wall clock to the store's. 0 means none, and stays 0."""
     return by_other_clock(wall_ms, ahead_ms)
 
 
 def wall_time(deadline_ms: int, ahead_ms: int) -> int:
-    """A deadline by the store's clock as the wall clock has it; 0, for none, stays 0 (T4)."""
+    """Convert a deadline from the store's clock to the wall clock. 0 means none, and stays 0."""
     return by_other_clock(deadline_ms, -ahead_ms)
 
 
 class StoreClock:
-    """Milliseconds since 1970, about, anchored when the store opens.
+    """Milliseconds since 1970, roughly; anchored to the monotonic clock when the store opens.
 
-    ahead_ms: how far it is ahead of the wall clock, negative if it is behind. noted_ms: what is
-    written down of that (T5). anchor: since when and by what it runs, (ms, ns, clock): now_ms() is
-    ms + (clock() - ns) // 10**6. It is one value, so that it changes in one step. heard: while it
-    stands still, what time it was last, and when by the monotonic clock, (ms, ns); None: unknown.
+    ahead_ms: how far it is ahead of the wall clock; negative if it is behind.
+    noted_ms: the value of `ahead_ms` that was last saved.
+    anchor: (ms, ns, clock), and now_ms() is ms + (clock() - ns) // 10**6. It is one tuple, so that
+    it changes in one step.
+    heard: on a replica, the primary's last time and when it arrived by the monotonic clock, as
+    (ms, ns). None if that is unknown.
     """
 
     __slots__ = ("_env", "ahead_ms", "anchor", "heard", "noted_ms")
@@ -89,48 +89,48 @@ class StoreClock:
         self.lead()
 
     def now_ms(self) -> int:
-        """The time now."""
+        """Return the current time."""
         anchor_ms, anchor_ns, monotonic_ns = self.anchor
         now_ns = ask(monotonic_ns) if cython.compiled else monotonic_ns()
         return anchor_ms + (now_ns - anchor_ns) // _MS_NS
 
     @property
     def is_led(self) -> bool:
-        """Whether it stands still but for what it hears."""
+        """Whether this is a replica's clock, which advances only with the primary's."""
         return self.anchor[2] is _standing
 
     def wall_ms(self) -> int:
-        """The time now by the wall clock, which clients count from (T4)."""
+        """Return the current time by the wall clock, which clients count from."""
         if self.is_led:
             return self._env.wall_ms()
         return self.now_ms() - self.ahead_ms
 
     def look(self) -> None:
-        """See whether the wall clock was set (T4); a replica's primary does that (T3)."""
+        """Update `ahead_ms` if the wall clock was set. A replica leaves that to its primary."""
         anchor_ms, anchor_ns, _ = self.anchor
         if not self.is_led:
             wall_ms, now_ns = self._read()
             self._compare(anchor_ms + (now_ns - anchor_ns) // _MS_NS, wall_ms)
 
     def follow(self, time_ms: int) -> None:
-        """Stand still at that time, which may be long ago, until hear() or lead() (T3)."""
+        """Stop at this time, which may be long ago, until hear() or lead()."""
         self.anchor, self.heard = (time_ms, 0, _standing), None
 
     def hear(self, time_ms: int) -> None:
-        """It was that late at the primary: be no earlier; goes on as it does."""
+        """Advance to a time that the primary has reached, if this clock is earlier."""
         if time_ms > self.now_ms():
             _, _, monotonic_ns = self.anchor
             self.anchor = (time_ms, monotonic_ns(), monotonic_ns)
 
     def hear_now(self, time_ms: int) -> None:
-        """It is that late at the primary now."""
+        """hear(), for the primary's current time."""
         self.hear(time_ms)
         self.heard = time_ms, self._env.monotonic_ns()
 
     def lead(self) -> None:
-        """Run by the monotonic clock from now on; from the wall clock's time if that is later.
+        """Run by the monotonic clock from now on, starting at the wall clock's time if it is later.
 
-        What was heard of the primary's clock counts more than a wall clock that differs (T3).
+        If the wall clock disagrees with the former primary's clock, the primary's counts.
         """
         wall_ms, now_ns = self._read()
         floor_ms = self.now_ms()
@@ -146,12 +146,12 @@ class StoreClock:
         self._compare(start_ms, wall_ms)
 
     def _compare(self, now_ms: int, wall_ms: int) -> None:
-        """What the two clocks say at one moment."""
+        """Update `ahead_ms` from simultaneous readings of both clocks."""
         if abs(now_ms - wall_ms - self.ahead_ms) >= _STEP_MS:
             self.ahead_ms = now_ms - wall_ms
 
     def _read(self) -> tuple[int, int]:
-        """The wall clock, ms, and the monotonic one, ns, of the same moment."""
+        """Read the wall clock (ms) and the monotonic clock (ns) at the same instant."""
         env = self._env
         for _ in range(_TRIES):
             before_ns, wall_ms, now_ns = env.monotonic_ns(), env.wall_ms(), env.monotonic_ns()
@@ -161,19 +161,19 @@ class StoreClock:
 
 
 def read_ahead(env: Env, directory: str) -> int:
-    """How far a store's clock was ahead of the wall clock, ms (T5). Raises Corruption, OSError."""
+    """Return a store's saved `ahead_ms`. Raises Corruption, OSError."""
     return read_number(env, directory, CLOCK) if env.exists(f"{directory}/{CLOCK}") else 0
 
 
 def write_ahead(env: Env, directory: str, ahead_ms: int) -> None:
-    """Have that written down, durably. Raises Corruption, OSError."""
+    """Save `ahead_ms`, durably. Raises Corruption, OSError."""
     if ahead_ms != read_ahead(env, directory):
         write_number(env, directory, NEW_CLOCK, ahead_ms)
         put_in_place(env, directory, NEW_CLOCK, CLOCK)
 
 
 def watch_clocks(env: Env, directory: str, clock: StoreClock) -> None:
-    """See whether the wall clock was set, and write down what the next opening must know (T5)."""
+    """Check whether the wall clock was set, and save the new offset for the next opening."""
     clock.look()
     ahead_ms = clock.ahead_ms
     if ahead_ms == clock.noted_ms:

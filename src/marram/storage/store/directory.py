@@ -1,13 +1,11 @@
-"""A store's directory before it is opened: there or to be made, and never somebody else's.
+"""Creates a store's directory, durably, and empties it again; never touches a foreign one.
 
-Owns making it, durably with its name, keeping it while a copy is written to it, and emptying it;
-not what is in it (recovery.py).
+A copy of a store (a backup, a restore, a conversion) is made in a new directory. If it fails, it
+leaves nothing behind, so the same command can be run again. If a crash interrupts it, a marker file
+stays: the rest then counts neither as a store nor as empty, and the next copy removes it.
 
-D1  a copy that fails leaves nothing behind: the same command can be given again.
-D2  what a crash leaves of a copy is marked: nobody takes it for a store, nor for an empty
-    directory, and the next copy to that directory removes it.
-
-Threading: callers race at most to make the same directory, which is fine.
+Not here: the files of a store (recovery.py).
+Threading: any thread. Two callers may race to create the same directory, which is harmless.
 """
 
 from __future__ import annotations
@@ -24,7 +22,7 @@ from marram.storage.store import recovery
 
 
 def prepare_directory(env: Env, directory: str, options: Options) -> None:
-    """Make the directory where it is missing and that is wanted; leave a foreign one untouched.
+    """Check that the directory is a store's or may become one; create it if the options say so.
 
     Raises NotAStore, UnsupportedSystem, OSError.
     """
@@ -45,16 +43,15 @@ def prepare_directory(env: Env, directory: str, options: Options) -> None:
 
 @contextlib.contextmanager
 def new_directory(env: Env, directory: str) -> Iterator[Env]:
-    """Have an empty directory, made where it is missing, to oneself: for a copy of a store.
+    """Create and lock an empty directory for a copy of a store; yield the Env to reach it by.
 
-    Gives what to reach it by, and all that `env` reaches. An error removes what was made (D1); what
-    a crash left of a copy makes room for the next one (D2). Raises InvalidArgument: it is not
-    empty; Locked, OSError.
+    An error removes what was created. Raises InvalidArgument if the directory is not empty; Locked,
+    OSError.
     """
     check_system()
     made = [] if env.exists(directory) else _make_directory(env, directory)
     try:
-        _check_room(env, directory)  # a store that is open, such as the source, is not empty either
+        _check_room(env, directory)  # before locking: an open store is "not empty", not Locked
         lock = DirectoryLock.acquire(env, directory, write=False)
         try:
             _check_room(lock.env, directory)
@@ -63,14 +60,14 @@ def new_directory(env: Env, directory: str) -> Iterator[Env]:
         finally:
             lock.release()
     except BaseException:
-        with contextlib.suppress(OSError):  # somebody else has put something there
+        with contextlib.suppress(OSError):  # another program has put something there
             for path in made:
                 env.remove_dir(path)
         raise
 
 
 def _check_room(env: Env, directory: str) -> None:
-    """Raises InvalidArgument: it is not empty, nor has it but what is left of a copy (D2)."""
+    """Raise InvalidArgument unless the directory is empty, or has only an unfinished copy."""
     names = env.list_dir(directory)
     if layout.COPYING in names:
         is_free = layout.VERSION not in names and not any(map(layout.is_foreign, names))
@@ -82,7 +79,7 @@ def _check_room(env: Env, directory: str) -> None:
 
 @contextlib.contextmanager
 def _marked(env: Env, directory: str) -> Iterator[None]:
-    """Have the directory marked as one where a copy is being made, and nothing else in it."""
+    """Empty the directory, and keep the marker of an unfinished copy in it for the block."""
     try:
         remove_store(env, directory)
         layout.write_new(env, f"{directory}/{layout.COPYING}", lambda file: b"")
@@ -96,9 +93,9 @@ def _marked(env: Env, directory: str) -> Iterator[None]:
 
 
 def remove_store(env: Env, directory: str) -> None:
-    """Remove the files of a store, or of what was to become one. Raises OSError."""
+    """Remove the files of a store, or of an unfinished copy. Raises OSError."""
     names = [name for name in env.list_dir(directory) if name != layout.LOST_FOUND]
-    if layout.VERSION in names:  # first: without it the rest is no store to anybody
+    if layout.VERSION in names:  # first: without it the rest cannot be opened as a store
         env.remove(f"{directory}/{layout.VERSION}")
         env.sync_dir(directory)
     for name in names:
@@ -112,7 +109,7 @@ def remove_store(env: Env, directory: str) -> None:
 
 
 def _make_directory(env: Env, directory: str) -> list[str]:
-    """Make the directory and its name durable, missing parents included; gives all, it first."""
+    """Create a directory and its parents, durably; return the new ones, the innermost first."""
     missing = []
     path = directory
     while path and not env.exists(path):

@@ -1,10 +1,11 @@
-"""Setting batches aside: what a deposed primary has that its successor does not.
+"""Saves the batches of a deposed primary that its successor does not have.
 
-Owns the file diverged-EPOCH-FROM-TO.log; not the decision. It is a log (docs/formats/log.md) like
-any other, with number 0 and the batches after the position both agree on, ended by a mark. No store
-reads it: it is there for people, who may want to know what was lost, and keep it or throw it away.
+They go to a file diverged-EPOCH-FROM-TO.log. That is a log like any other (docs/formats/log.md),
+with number 0, the batches after the last common position, and a mark at the end. No store reads
+it. It shows an operator what was lost, and may be deleted.
 
-Threading: any thread; the log is read beside its writer.
+Not here: removing the batches from the store (rollback.py).
+Threading: any thread; the log is read while it is being written.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ _logger = logging.getLogger("marram.store")
 
 
 def set_aside(store: Store, after: int) -> str | None:
-    """Write the batches after position `after` to a file of their own, durably; returns its path.
+    """Write the batches after position `after` to a file, durably; return its path.
 
-    None where there are none. Those that the log has no more are left out, which is warned of.
+    Returns None if there are none. Batches that the log no longer has are skipped, with a warning.
     Raises OSError, Corruption, OutcomeUnknown, StoreFailed, Closed.
     """
     store.check_open()
@@ -44,7 +45,7 @@ def set_aside(store: Store, after: int) -> str | None:
     )
     path = layout.diverged_path(store.directory, newest.epoch, base.sequence + 1, newest.sequence)
     env = store.env
-    if env.exists(path):  # of an earlier try: the same batches, maybe not all of them
+    if env.exists(path):  # from an earlier try: the same batches, maybe not all of them
         env.remove(path)
     log = LogWriter.create_at(env, store.directory, path, header, 0)
     try:

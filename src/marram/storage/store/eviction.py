@@ -1,22 +1,22 @@
-"""Eviction: what a bounded store deletes to make room for what is written.
+"""Eviction: deleting keys so that a store stays within its memory limit.
 
-Owns the bound, whose turn it is, and what evictions come to; not how keys' uses are remembered
-(uses.py), nor what counts as a byte (Engine.bounded_bytes()).
+An eviction is a deletion in the log, so recovery, replicas, watchers and snapshots see it as they
+see DEL. A replica evicts nothing by itself.
 
-V1  an eviction is a deletion in the log, as everywhere: replays, replicas, watchers and snapshots
-    find the key gone as they do after DEL. Who takes no writes of its own evicts nothing.
-V2  a write that would pass the bound is refused if no other keys may go for it; that changes
-    nothing. Else they go in the batch after it: what it was made from was there until then.
-V3  a unit (EXEC, a script) is refused if the store holds more than it may when it begins, and no
-    key may go; its parts never are. What is too much by then goes after it.
-V4  one write evicts KEYS_MAX keys at most, and those after it go on.
-V5  keys whose deadlines passed go first; those of locks and queues (shelf/), and of slots that are
-    not served here, never.
+Before a write that would exceed the limit, expired keys are deleted, and then victims are chosen.
+If there are not enough, the write is refused. Otherwise they are deleted in the batch after it,
+because the write may have been computed from them. One write evicts at most KEYS_MAX keys; the
+following writes continue.
 
-Whose turn it is: of a keyspace with FEW keys or less, exactly whose. Of a larger one some keys are
-drawn by chance for each eviction, as in Redis; the best of all that were drawn are kept in a pool,
-and the first of them goes.
+A unit (EXEC, a script) is refused only if the store is over its limit when it begins, and nothing
+can be evicted. Its parts are never refused; the excess is evicted after it.
 
+In a keyspace of up to FEW keys the victim is exactly the one that the policy names. In a larger one
+some keys are sampled for each eviction, as in Redis; a pool keeps the best candidates of all
+samples. The keys of locks and queues (recipes/), and of slots that are not served here, are never
+evicted.
+
+Not here: the keys' scores (key_usage.py), and what counts as a byte (Engine.bounded_bytes()).
 Threading: under the store's lock.
 """
 
@@ -56,25 +56,25 @@ if TYPE_CHECKING:
 KEYS_MAX: Final = 1000
 FEW: Final = 1000
 
-_AT_ONCE: Final = 100  # keys of one batch
-_DUE: Final = 200  # keys past their deadlines that are deleted at once
-_POOL: Final = 16
-_NEXT: Final = 4  # ttl looks at so many keys for each that it wants, before it goes by chance
-_TRIES: Final = 10  # draws that find nothing before there is taken to be none; each is larger
-_GRANT_SHIFT: Final = 6  # a 64th of the bound is written at most before the bytes are counted again
-_SPARE_SHIFT: Final = 8  # of many keys so much of the bound is evicted at once, and not for each
+_AT_ONCE: Final = 100  # keys that shrink() deletes in one batch
+_DUE: Final = 200  # expired keys that are deleted in one batch
+_POOL: Final = 16  # candidates
+_NEXT: Final = 4  # the policy "ttl" examines so many keys for each victim, before it samples
+_TRIES: Final = 10  # samples without a victim, each twice as large, before the search gives up
+_GRANT_SHIFT: Final = 6  # the bytes are counted again after at most a 64th of the limit was written
+_SPARE_SHIFT: Final = 8  # a large store evicts a 256th of the limit more, to spare the next writes
 _KEPT: Final = (b"marram-locks/", b"marram-queues/")
 _UNFLUSHED: Final = "the data in memory exceeds memory_limit, and cannot be flushed"
 
 
 class LimitReached(StoreFull):
-    """The store holds as much as it may, and there is nothing to be evicted."""
+    """The store is at its memory limit, and nothing can be evicted."""
 
 
 class Policy(NamedTuple):
-    """Which keys may go, and in which order: by their uses, their deadlines, or as drawn.
+    """Which keys may be evicted, and in which order: by their usage, by deadline, or at random.
 
-    among: contract.ANY or VOLATILE.
+    among: contract.ANY for all keys, or VOLATILE for those with a deadline.
     """
 
     among: int
@@ -93,11 +93,11 @@ POLICIES: Final[dict[str, Policy | None]] = {
     "volatile-lfu": Policy(VOLATILE, by_uses=True, by_frequency=True),
     "volatile-random": Policy(VOLATILE),
 }
-"""By what options.eviction may be."""
+"""The policies, by the values of Options.eviction."""
 
 
 class Rules(NamedTuple):
-    """What a store is told of its bound; the fields are those of options.Options."""
+    """A store's memory limit and eviction settings; the fields are those of Options."""
 
     max_bytes: int = 0
     eviction: str = "none"
@@ -107,7 +107,7 @@ class Rules(NamedTuple):
 
 
 def rules_of(options: Options, engine: str) -> Rules:
-    """What options say; in the memory engine all data is in memory, so memory_limit bounds it."""
+    """Return the options' rules. With the memory engine, `memory_limit` limits all data, too."""
     limits = [options.max_bytes, options.memory_limit if engine == MemoryEngine.name else 0]
     return Rules(
         min([limit for limit in limits if limit], default=0),
@@ -119,11 +119,14 @@ def rules_of(options: Options, engine: str) -> Rules:
 
 
 class Eviction:
-    """The bound of one store.
+    """Keeps one store within its memory limit.
 
-    rules: change them by follow(). uses: of its keys, None if nothing goes by them. count: keys
-    evicted. planned: what goes after the present write. served: as of Store. tell: is given the
-    deletions before they are written.
+    rules: the current settings; follow() changes them.
+    usage: the scores of the keys; None if nothing needs them.
+    count: how many keys were evicted.
+    planned: the deletions that follow the current write.
+    served: as Store.served.
+    on_evict: called with the deletions before they are written.
     """
 
     __slots__ = (
@@ -155,15 +158,16 @@ class Eviction:
         self.tell: Callable[[list[Change]], None] | None = None
         self._policy: Policy | None = None
         self._now_ms = now_ms
-        self._granted = 0  # bytes that may be written before they are counted again
+        self._granted = 0  # bytes that may be written before the store's size is counted again
         self._spare_bytes = 0
         self._random = Random(now_ms())
-        self._pool: list[tuple[int, int, int, bytes]] = []  # (worth, a draw, keyspace, key)
+        # (score, a random tie-breaker, keyspace, key); the next victim is the last.
+        self._pool: list[tuple[int, int, int, bytes]] = []
         self._exceeded_since_ms = 0
         self._exceeded_ms = 0
 
     def follow(self, rules: Rules) -> None:
-        """Go by these from now on. What is known of keys' uses stays if it is of the same kind."""
+        """Use these rules from now on. The keys' scores are kept if they are of the same kind."""
         policy = POLICIES[rules.eviction]
         self.rules, self._policy, self.max_bytes = rules, policy, rules.max_bytes
         self.recount()
@@ -178,24 +182,24 @@ class Eviction:
             self.usage.decay_minutes = rules.lfu_decay_minutes
 
     def remember(self, writer: Writer) -> KeyUsage:
-        """The uses of keys, by time from now on where no policy has asked for them."""
+        """Return the keys' scores. If no policy needs them, start recording times of use now."""
         if self.usage is None:
             self.usage = KeyUsage(self._now_ms(), by_frequency=False)
             writer.refuse(writer.read_only)
         return self.usage
 
     def recount(self) -> None:
-        """Something was written past this: count the bytes before the next write."""
+        """Count the store's size before the next write: it changed without admit()."""
         self._granted = 0
 
     # -- writing ---------------------------------------------------------------------------------
 
     def admit(self, writer: Writer, batch: Batch, is_part: bool) -> None:
-        """See whether a batch may be written, and what goes for it; its keys are used.
+        """Check that a batch may be written, plan its evictions, and record the use of its keys.
 
-        is_part: of a unit (V3). Raises LimitReached.
+        is_part: it is a part of a unit. Raises LimitReached.
         """
-        self.planned = []  # of a write that failed in between
+        self.planned = []  # left by a write that failed after it was admitted
         if writer.engine.is_full() and adds_data(batch):
             raise LimitReached(_UNFLUSHED)
         if self.max_bytes:
@@ -211,24 +215,24 @@ class Eviction:
             self.note(batch)
 
     def admit_unit(self, writer: Writer) -> None:
-        """admit(), of a unit that is about to begin and may add data."""
+        """Check that a unit which may add data may begin. Raises LimitReached."""
         if writer.engine.is_full():
             raise LimitReached(_UNFLUSHED)
         if self.is_stuck(writer.engine):
             raise LimitReached(self._refusal(0))
 
     def is_stuck(self, engine: Engine) -> bool:
-        """Whether the store holds more than it may, and nothing can be evicted."""
+        """Whether the store is over its limit, and nothing can be evicted."""
         is_over = self.max_bytes > 0 and self._missing(engine, 0) > 0
         return is_over and not self._choose(engine, 1, 1)[0]
 
     def carry_out(self, writer: Writer) -> None:
-        """Delete what was planned; the batch it goes for was written."""
+        """Delete the planned keys, after the batch that they make room for was written."""
         planned, self.planned = self.planned, []
         self._delete(writer, planned)
 
     def shrink(self, writer: Writer) -> bool:
-        """Evict some keys if the store holds more than it may; whether more are to go."""
+        """Evict some keys if the store is over its limit; return whether more should follow."""
         if not self.max_bytes or self._policy is None:
             return False
         missing = self._missing(writer.engine, 0)
@@ -239,7 +243,7 @@ class Eviction:
         return self._delete(writer, victims) and missing > 0
 
     def note(self, batch: Batch) -> None:
-        """A batch's keys are used."""
+        """Record the use of the keys that a batch writes."""
         usage = self.usage
         if usage is None:
             return
@@ -257,17 +261,17 @@ class Eviction:
                 usage.write(change[2])
 
     def keep_up(self, engine: Engine) -> None:
-        """Time went on, keys came and went: to be called now and then."""
+        """Adapt to the time and to the number of keys. Call this now and then."""
         if self.max_bytes or self._exceeded_since_ms:
             self._missing(engine, 0)
         keys = sum([space.about() for space in engine.spaces])
         self._spare_bytes = self.max_bytes >> _SPARE_SHIFT if keys > FEW else 0
         if self.usage is not None:
-            self.usage.tell_time(self._now_ms())
+            self.usage.set_time(self._now_ms())
             self.usage.fit(keys)
 
     def _plan(self, writer: Writer, batch: Batch, size_bytes: int) -> None:
-        """admit(), where the bytes have to be counted."""
+        """Count the store's size, and plan evictions if the batch does not fit."""
         engine, limit = writer.engine, self.max_bytes
         self._granted = 0
         self.keep_up(engine)
@@ -280,7 +284,7 @@ class Eviction:
             missing = self._missing(engine, size_bytes)
         if missing > 0:
             own = {change[2] for change in changes}
-            for _ in range(KEYS_MAX // _DUE):  # V5
+            for _ in range(KEYS_MAX // _DUE):  # expired keys first
                 if missing <= 0 or not writer.expiry.delete_due(writer, _DUE, 0, own):
                     break
                 missing = self._missing(engine, size_bytes)
@@ -294,20 +298,20 @@ class Eviction:
         self._granted = max(0, min(-missing, limit >> _GRANT_SHIFT))
 
     def _delete(self, writer: Writer, changes: list[Change]) -> bool:
-        """Delete them, if there are any and the log has room; whether it did."""
+        """Write the deletions, if there are any and the log has room; return whether it did."""
         if not changes:
             return False
         if self.tell is not None:
             self.tell(changes)
         try:
             writer.write(Batch(None, changes))
-        except StoreFull:  # the disk is: the next write tries again, if it can be written
+        except StoreFull:  # the disk is full; the next write that gets through tries again
             return False
         self.count += len(changes)
         return True
 
     def _missing(self, engine: Engine, size_bytes: int) -> int:
-        """By how much the store would pass the bound; less than 0: how much room there is."""
+        """Return by how much `size_bytes` more would exceed the limit; negative if they fit."""
         used_bytes = engine.bounded_bytes()
         is_over = 0 < self.max_bytes < used_bytes
         if is_over and not self._exceeded_since_ms:
@@ -326,7 +330,7 @@ class Eviction:
     # -- figures ---------------------------------------------------------------------------------
 
     def stats(self, engine: Engine) -> dict[str, Any]:
-        """What a store tells of its bound; plain values. Without one nothing is counted."""
+        """Return the figures for Store.stats(). Without a limit the bytes are not counted."""
         return {
             "policy": self.rules.eviction,
             "max_bytes": self.max_bytes,
@@ -335,41 +339,42 @@ class Eviction:
         }
 
     def exceeded_ms(self) -> tuple[int, int]:
-        """How long the store held more than it may: (in all, since when it does now)."""
+        """Return how long the store was over its limit: in total, and since it last went over."""
         since_ms = self._exceeded_since_ms
         current_ms = self._now_ms() - since_ms if since_ms else 0
         return self._exceeded_ms + current_ms, current_ms
 
     def reset(self) -> None:
-        """Count from zero."""
+        """Reset the figures."""
         self.count = self._exceeded_ms = 0
         if self._exceeded_since_ms:
             self._exceeded_since_ms = self._now_ms()
 
-    # -- whose turn it is ------------------------------------------------------------------------
+    # -- choosing victims ------------------------------------------------------------------------
 
     def _choose(
         self, engine: Engine, size_bytes: int, most: int, own: Collection[bytes] = ()
     ) -> tuple[list[Change], int]:
-        """(the deletions of keys of so many bytes, `most` at most; how many bytes are missing).
+        """Choose at most `most` keys that free `size_bytes`; return (deletions, bytes missing).
 
-        own: keys that stay.
+        own: the keys of the current write, which are not evicted.
         """
         chosen: dict[tuple[int, bytes], Change] = {}
         policy = self._policy
         tries = _TRIES if policy is not None else 0
         if policy is not None and policy.by_deadline:
-            self._pool.clear()  # what came since may be sooner
+            self._pool.clear()  # a key that was written since may have an earlier deadline
             size_bytes = self._take_next(engine, chosen, size_bytes, most, own)
         while tries > 0 and size_bytes > 0 and len(chosen) < most:
+            # A fruitless round costs one try; if the keyspaces have no candidates at all, two.
             tries -= 1 if self._fill(engine, chosen, own, _TRIES - tries) else _TRIES // 5
             while self._pool:
-                worth, _, keyspace, key = self._pool.pop()
+                score, _, keyspace, key = self._pool.pop()
                 place = keyspace, key
                 found = engine.spaces[keyspace].weigh(key)
-                if found is None or place in chosen or key in own or not self._may_go(key):
+                if found is None or place in chosen or key in own or not self._may_evict(key):
                     continue
-                if self._worth(key, found[1]) > worth:  # it was used since
+                if self._score(key, found[1]) > score:  # it was used since
                     continue
                 if policy and policy.among != ANY and not found[1]:  # it lost its deadline
                     continue
@@ -383,9 +388,9 @@ class Eviction:
         self, engine: Engine, chosen: dict[tuple[int, bytes], Change], size_bytes: int, most: int,
         own: Collection[bytes],
     ) -> int:  # fmt: skip
-        """Choose those that are due next, if the engine knows them; returns what is missing then.
+        """Choose the keys with the earliest deadlines; return the bytes that are still missing.
 
-        If it does not, or many of them have to stay, the others are found by chance.
+        If the engine does not know them, or many may not be evicted, sampling finds the rest.
         """
         asked = min(_POOL, most)
         spaces = engine.spaces[:DATABASES]
@@ -395,14 +400,14 @@ class Eviction:
                 for keyspace, space in enumerate(spaces)
                 for key, deadline_ms in space.soonest(asked)
             ]
-            # What one keyspace has beyond them may come before what another one has.
+            # Only the first `asked` are certain: a keyspace's next key may precede the later ones.
             for _, keyspace, key in sorted(found)[:asked]:
                 if size_bytes <= 0 or len(chosen) == most:
                     break
                 weight = spaces[keyspace].weigh(key)
                 if weight is None or (keyspace, key) in chosen or key in own:
                     continue
-                if self._may_go(key):
+                if self._may_evict(key):
                     chosen[keyspace, key] = delete(keyspace, key)
                     size_bytes -= weight[0]
             if len(found) < asked:
@@ -414,10 +419,10 @@ class Eviction:
         self, engine: Engine, chosen: Collection[tuple[int, bytes]], own: Collection[bytes],
         tried: int,
     ) -> bool:  # fmt: skip
-        """Draw keys, and keep the best of them and of those before; the last one is the best.
+        """Sample keys, and keep the best candidates of these and the pool's in the pool.
 
-        chosen, own: keys that are not kept. tried: draws before this one that found nothing.
-        Returns whether another draw may find what this one did not.
+        chosen, own: keys that are no candidates. tried: how many samples before it found no victim.
+        Returns whether the pool has a candidate, or another sample may find one.
         """
         policy, pool = self._policy, self._pool
         assert policy is not None
@@ -434,29 +439,29 @@ class Eviction:
             found = space.some(count, draw, policy.among)
             is_sample = is_sample or (size > FEW and bool(found))
             for key, deadline_ms in found:
-                if (keyspace, key) not in known and key not in own and self._may_go(key):
+                if (keyspace, key) not in known and key not in own and self._may_evict(key):
                     order = draw(1 << 30)
-                    drawn.append((self._worth(key, deadline_ms), order, keyspace, key))
+                    drawn.append((self._score(key, deadline_ms), order, keyspace, key))
         if drawn:
             pool += drawn
             pool.sort(reverse=True)
             del pool[:-_POOL]
         return is_sample or bool(pool)
 
-    def _worth(self, key: bytes, deadline_ms: int) -> int:
-        """What is evicted first has least of it."""
+    def _score(self, key: bytes, deadline_ms: int) -> int:
+        """Return a key's score under the policy. The lowest is evicted first."""
         assert self._policy is not None
         if self._policy.by_uses and self.usage is not None:
-            return self.usage.worth(key)
+            return self.usage.score(key)
         return deadline_ms if self._policy.by_deadline else 0
 
-    def _may_go(self, key: bytes) -> bool:
+    def _may_evict(self, key: bytes) -> bool:
         served = self.served
         return (served is None or bool(served[slot_of(key)])) and not key.startswith(_KEPT)
 
 
 def _most_added(batch: Batch, key_bytes: int) -> int:
-    """How much larger a batch may make a store, if nothing was there of what it writes."""
+    """Return the most that a batch can add to a store's size: as if all its keys were new."""
     if type(batch) is Put:
         put: Put = batch
         return len(put.key) + len(put.value) + key_bytes
@@ -465,12 +470,12 @@ def _most_added(batch: Batch, key_bytes: int) -> int:
         if kind in (PUT, PATCH) or (kind == EDIT and not number):
             total += len(key) + len(value or b"") + key_bytes
             if kind == PATCH:
-                total += number  # a gap before it is zeros
+                total += number  # the gap before the patch is filled with zeros
     return total
 
 
 def _added(changes: Sequence[Change], engine: Engine) -> int:
-    """How much larger changes make a store, about; less than 0: smaller."""
+    """Return about how much these changes add to a store's size; negative if it shrinks."""
     total = 0
     sizes: dict[tuple[int, bytes], int] = {}  # of the keys, after the changes so far
     for kind, keyspace, key, value, number, _ in changes:

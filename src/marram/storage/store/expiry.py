@@ -1,15 +1,15 @@
-"""Deleting what is past its deadline though nobody reads it.
+"""Deletes expired keys that no client reads. (A command that finds one deletes it by itself.)
 
-Owns when that is done, and how much at a time; which keys are due is known to the engine
-(engine.Space.due). What somebody finds past its deadline is removed by whoever found it.
+An expired key is removed by a deletion in the log, so recovery and replicas see that too. No thread
+searches for expired keys, yet they don't pile up: each deadline that a batch sets pays for deleting
+two, and each checkpoint first deletes all.
 
-Y1  a key goes by a deletion in the log, as everywhere: replays and replicas find it gone as well.
-Y2  dead keys do not pile up, and no thread looks for them: each deadline that a batch sets pays for
-    the deletion of two keys that are due, and each checkpoint for all of them.
-Y3  no key goes from under a command that still sees it: a server's run at the time at which their
-    turn, or script, began, and read without the lock.
-Y4  all that holds for keys holds for the fields of hashes, too; the last one takes its key along.
+A server's commands read without the lock, at the time at which their turn or script began. A key
+that such a command can still see is not deleted.
 
+All this holds for the fields of hashes, too. The key is deleted with its last field.
+
+Not here: which keys are due (the engine's contract.Space.due()).
 Threading: under the store's lock.
 """
 
@@ -28,16 +28,17 @@ if TYPE_CHECKING:
     from marram.storage.store.writer import Writer
 
 PAID_KEYS: Final = 64
-"""How many keys, at least, a batch deletes that writers paid for: one alone costs far more."""
+"""How many deletions writers pay for before a batch makes them: one by one they cost far more."""
 
 
 class Expiry:
-    """Deletes keys of one store.
+    """Deletes the expired keys of one store.
 
-    is_active: whether keys that nobody reads are deleted; reads hide them all the same. until_ms:
-    keys with later deadlines stay (Store.serve()). count: keys deleted past their deadlines,
-    whoever found them; field_count: fields of hashes. began_ms: the time of the commands that run
-    without the lock (Y3).
+    is_active: whether keys that no client reads are deleted. Reads hide them either way.
+    until_ms: keys with later deadlines are kept (Store.serve()).
+    count, field_count: how many expired keys and hash fields were deleted, here or by commands.
+    on_expire, on_expire_fields: called under the lock with what is about to be deleted.
+    began_ms: returns the time of the commands that are running without the lock.
     """
 
     __slots__ = (
@@ -53,24 +54,23 @@ class Expiry:
         self.field_count: int = 0
         self.is_active: bool = True
         self.until_ms: int = NEVER_MS
-        self.tell: Callable[[list[tuple[int, bytes]]], None] | None = None  # what goes; locked
-        self.tell_fields: Callable[[list[Change]], None] | None = None  # likewise, of hashes
+        self.tell: Callable[[list[tuple[int, bytes]]], None] | None = None
+        self.tell_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
         self.began_ms: Callable[[], int] = now_ms
         self._now_ms = now_ms
 
     def passed_ms(self) -> int:
-        """The deadline up to which keys are gone for everybody (Y3)."""
+        """Return the time up to which deadlines have passed for every running command."""
         return min(self._now_ms(), self.began_ms())
 
     def delete_due(
         self, writer: Writer, limit: int, now_ms: int = 0, but: Collection[bytes] = ()
     ) -> int:
-        """Delete up to `limit` keys and fields whose deadlines passed, in one batch; returns how
-        many.
+        """Delete up to `limit` expired keys and fields in one batch; return how many.
 
-        now_ms: of those that had passed by then; 0: by now. but: keys that stay as they are. Raises
-        StoreFull.
+        now_ms: only those that had expired by then; 0 for now. but: keys to leave alone.
+        Raises StoreFull.
         """
         if writer.group_commit.closed is not None or writer.group_commit.failure is not None:
             return 0
@@ -80,7 +80,7 @@ class Expiry:
             self.watch_clocks()
         now_ms = min(now_ms or self.passed_ms(), self.until_ms)
         keys, hashes = self._due(writer.engine.spaces, limit, now_ms, but)
-        changes = self._told(keys, hashes)
+        changes = self._announced(keys, hashes)
         if not changes:
             return 0
         writer.write(Batch(None, changes))
@@ -89,32 +89,28 @@ class Expiry:
     def expire_deletes(
         self, spaces: Sequence[Space], found: Iterable[tuple[int, bytes]], now_ms: int
     ) -> list[Change]:
-        """The changes that remove what a command found: keys past their deadlines, or hashes with
-        such fields.
+        """Return the changes that delete the expired keys and hash fields which a command found.
 
-        Not all fields have to go: the time of the batch is in the log, and keeps the others hidden
-        over any restart (clock.py T1).
+        Not all of a hash's expired fields need be deleted. The batch's time is in the log, and
+        keeps the others hidden after a restart (rule clock-never-goes-back).
         """
         keys: list[Change] = []
         hashes: list[tuple[int, DueFields]] = []
         for keyspace, key in found:
-            held = spaces[keyspace].get(key)
-            if type(held) is Entry and held.type == HASH and not is_expired(held, now_ms):
-                due = DueFields.of(key, held, now_ms, PAID_KEYS)
+            value = spaces[keyspace].get(key)
+            if type(value) is Entry and value.type == HASH and not is_expired(value, now_ms):
+                due = DueFields.of(key, value, now_ms, PAID_KEYS)
                 if due is not None:
                     hashes.append((keyspace, due))
             else:
                 keys.append(expire_delete(keyspace, key))
         self._count(keys, hashes)
-        return self._told(keys, hashes)
+        return self._announced(keys, hashes)
 
     def _due(
         self, spaces: Sequence[Space], limit: int, now_ms: int, but: Collection[bytes]
     ) -> tuple[list[Change], list[tuple[int, DueFields]]]:
-        """The deletions of keys that had passed by then; and fields that had, of other keys.
-
-        Up to `limit` in all.
-        """
+        """Return deletions of expired keys, and the expired fields of others, up to `limit`."""
         keys: dict[Change, None] = {}
         for keyspace, space in enumerate(spaces):
             if len(keys) < limit:
@@ -131,11 +127,11 @@ class Expiry:
                     hashes.append((keyspace, found))
         return [change for change in keys if change[2] not in but], hashes
 
-    def _told(self, keys: list[Change], hashes: list[tuple[int, DueFields]]) -> list[Change]:
-        """The changes that remove them all; who listens is told."""
+    def _announced(self, keys: list[Change], hashes: list[tuple[int, DueFields]]) -> list[Change]:
+        """Return the changes that delete these keys and fields, after calling the callbacks."""
         removals = [
             edit(keyspace, key, HASH, step(REMOVE, fields), takes_away=True)
-            if fields else expire_delete(keyspace, key)  # Y4
+            if fields else expire_delete(keyspace, key)  # no field is left
             for keyspace, (key, fields, _) in hashes
         ]  # fmt: skip
         if keys and self.tell is not None:
@@ -145,7 +141,7 @@ class Expiry:
         return keys + removals
 
     def _count(self, keys: list[Change], hashes: list[tuple[int, DueFields]]) -> int:
-        """Note that they are removed; returns how many keys and fields."""
+        """Add these deletions to the figures; return how many keys and fields they are."""
         field_count = sum(it.gone for _, it in hashes)
         self.count += len(keys)
         self.field_count += field_count

@@ -1,16 +1,17 @@
-"""The change feed: every committed change of a keyspace after a position, in order, once.
+"""The change feed: every committed change of a keyspace after a position, in order, exactly once.
 
-Owns reading on, and the first copy; not what a batch's events are (coding/event.py), nor who waits
-for more (api/handles/watch.py, server/node/feeds.py).
+Changes are read from the log, and only once they are committed. If the log no longer reaches back
+to a position, or the batch there was rolled back, reading raises LogGone; or, if the reader allows
+it, the feed starts over with an initial copy.
 
-F1  nothing is told before it is committed.
-F2  where the log does not go on from a position any more, or what the position names was undone,
-    reading raises LogGone; or a first copy begins, if that is allowed.
-F3  a first copy begins with the deletion of all that there may be, and shows one moment, from which
-    the changes go on: that in which the feed was made.
-F4  between two calls a feed holds one piece of the log at most, and a snapshot while it copies.
+An initial copy is a deletion of the whole range, and then a put for each key of one snapshot. The
+changes continue from that snapshot's position. The first snapshot is taken when the feed is made.
 
-Threading: one reader's.
+Between two calls a feed holds at most one piece of the log, and during a copy the snapshot.
+
+Not here: the events of a batch (coding/event.py), and waiting for more (api/handles/watch.py,
+server/node/feeds.py).
+Threading: a feed belongs to one reader.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ from marram.storage.store.store import Store
 
 _PIECE_BYTES: Final = 256 * 1024
 _ANSWER_BYTES: Final = 16 << 20
-"""Where read() ends early, values together."""
+"""read() returns early once its values have this size in all."""
 
 
 class Feed:
-    """One reader's way through the changes."""
+    """One reader's position in the changes of a store."""
 
     def __init__(
         self,
@@ -48,34 +49,33 @@ class Feed:
         may_copy: bool = False,
         holds: bool = False,
     ) -> None:
-        """after: where to begin; None for a first copy if that is allowed, else for now.
+        """after: where to begin. None: with an initial copy if `may_copy`, or else from now on.
 
-        holds: have the log keep what was not told yet, while the disk has room.
+        holds: keep the log that was not read yet, as long as the disk has room.
         """
         if after is None and not may_copy:
             after = FeedPosition(*store.position)
         self.scope = scope
         self._store = store
-        self._way = _Way(store, scope, after, holds=holds)
-        self._told = self._way.tell(after, may_copy=may_copy)
-        next(self._told)  # F3
-        self._error: Error | None = None  # that ended it
+        self._cursor = _Cursor(store, scope, after, holds=holds)
+        self._generator = self._cursor.generate(after, may_copy=may_copy)
+        next(self._generator)  # takes the snapshot now
+        self._error: Error | None = None  # the one that ended the feed
 
     @property
     def position(self) -> str:
-        """Up to where it has read; "" while it copies, and nothing can go on from there."""
-        return self._way.position
+        """How far it has read; "" during an initial copy, which cannot be resumed."""
+        return self._cursor.position
 
     @property
     def sequence(self) -> int:
-        """The batch up to which it has read; 0 while it copies."""
+        """The batch up to which it has read; 0 during an initial copy."""
         return int(self.position.partition("-")[2].partition(".")[0] or 0)
 
     def read(self, limit: int) -> list[Event]:
-        """The next events, `limit` at most; [] where there is none yet.
+        """Return up to `limit` next events; [] if there are none yet. Waits only for the disk.
 
-        Blocks for nothing but the disk. Raises LogGone (F2), StoreFailed: none will come any more;
-        Closed, Corruption.
+        Raises LogGone; StoreFailed if no more events will come; Closed, Corruption.
         """
         self._store.check_open()
         if self._error is not None:
@@ -84,10 +84,10 @@ class Feed:
         size = 0
         try:
             while len(events) < limit and size < _ANSWER_BYTES:
-                event = next(self._told)
+                event = next(self._generator)
                 if event is None:
                     break
-                self._way.position = event.position
+                self._cursor.position = event.position
                 events.append(event)
                 size += len(event.value or b"")
         except Error as error:
@@ -100,17 +100,20 @@ class Feed:
         return events
 
     def close(self) -> None:
-        """Let go of what it holds; idempotent."""
-        self._told.close()
+        """Release its snapshot and its hold on the log; idempotent."""
+        self._generator.close()
 
 
-Telling = Generator[Event | None, None, None]
-"""Gives None where there is nothing to tell yet."""
+Events = Generator[Event | None, None, None]
+"""Yields None while there is no event."""
 
 
-class _Way:
-    """Where a feed is, and what comes next. A feed has it and not the other way round: so a feed
-    that is dropped lets go of all at once."""
+class _Cursor:
+    """Generates a Feed's events.
+
+    It does not refer to the Feed, so a feed that is dropped releases everything at once, without
+    waiting for the garbage collector.
+    """
 
     def __init__(
         self, store: Store, scope: Scope, after: FeedPosition | None, *, holds: bool
@@ -122,11 +125,11 @@ class _Way:
         self._name = f"feed-{id(self):x}"  # of its hold on the log
         self._pinned_ms = 0
 
-    def tell(self, after: FeedPosition | None, *, may_copy: bool) -> Telling:
-        """All there is to tell, for ever. Raises as Feed.read()."""
+    def generate(self, after: FeedPosition | None, *, may_copy: bool) -> Events:
+        """Generate all events, without end. Raises what Feed.read() raises."""
         pin = self._pin() if after is None else None
         try:
-            yield None  # to whoever made the feed
+            yield None  # for Feed's constructor
             while True:
                 if after is None:
                     pin = pin or self._pin()
@@ -146,8 +149,8 @@ class _Way:
                 self._store.release(pin)
             self._store.history.unhold(self._name)
 
-    def _changes(self, after: FeedPosition) -> Telling:
-        """What the log has behind a place. Ends by LogGone alone."""
+    def _changes(self, after: FeedPosition) -> Events:
+        """Generate the events in the log after a position. Only LogGone ends this."""
         store, history = self._store, self._store.history
         epoch, sequence, part = after
         if sequence > store.committed or epoch > store.epoch:
@@ -156,14 +159,14 @@ class _Way:
             history.hold(self._name, sequence - 1 if part else sequence)
         tail = history.tail(sequence - 1 if part else sequence)
         try:
-            # After the log was opened: another history may take the place of this one in between.
+            # Checked after the log was opened, because the history may be replaced in between.
             mark = history.mark(sequence)
             if mark is None or mark.epoch > epoch:
                 raise LogGone(f"{after} is of a history that was not gone on with")
             while True:
-                frames = tail.read(_PIECE_BYTES, store.committed)  # F1
+                frames = tail.read(_PIECE_BYTES, store.committed)
                 if not frames:
-                    if not self._holds:  # the copy's hold: from here on it may be late
+                    if not self._holds:  # it has caught up, so the copy's hold ends
                         history.unhold(self._name)
                     yield None
                 for frame in frames:
@@ -184,18 +187,18 @@ class _Way:
             at = end
 
     def _pin(self) -> Pin:
-        """What a copy shows; the log keeps what is behind it until that was told, too."""
-        # Before the state: so what has expired by then is not given more time by a later change.
+        """Take the snapshot for a copy, and keep the log after it until that was read, too."""
+        # The time first: a key that had expired by then cannot get a later deadline afterwards.
         self._pinned_ms = self._store.now_ms()
         pin = self._store.snapshot()
         self._store.history.hold(self._name, pin.position)
         return pin
 
     def _copy(self, pin: Pin) -> Generator[Event | None, None, FeedPosition]:
-        """What there is (F3); returns the place from which the log goes on."""
+        """Generate the initial copy; return the position at which the changes continue."""
         store, (keyspace, prefix, slots, _) = self._store, self._scope
         slots = slots or store.served
-        while store.committed < pin.position:  # F1
+        while store.committed < pin.position:
             yield None
         now_ms, ahead_ms = self._pinned_ms, store.clock.ahead_ms
         stop = after_prefix(prefix)
@@ -205,11 +208,11 @@ class _Way:
             with store.lock:
                 store.check_open()
                 rows, onward = pin.chunk(keyspace, onward, stop, SLICE_KEYS, now_ms)
-            for key, held in rows:
+            for key, stored in rows:
                 if slots is not None and not slots[slot_of(key)]:
                     continue
                 yield before
-                value, deadline_ms, type_ = flat(entry_of(held))
+                value, deadline_ms, type_ = flat(entry_of(stored))
                 until_ms = wall_time(deadline_ms, ahead_ms)
                 value = by_clock(type_, value, -ahead_ms)
                 before = Event("put", key, value, until_ms, "", TYPE_NAMES[type_])

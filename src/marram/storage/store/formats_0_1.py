@@ -1,22 +1,21 @@
-"""What marram 0.1 wrote, read as today's formats: its logs, manifests, tables and blobs.
+"""Reads the logs, manifests, tables and blobs of marram 0.1 as if they had the current formats.
 
-Owns all that is known of those formats; not which files are read through it (upgrade.py). They
-differ from today's (docs/formats/) in these points:
+They differ from the current ones (docs/formats/) in these points:
 
-* Every checksum that depends on the place of its bytes has the offset as decimal text in its seed.
-  Tables and blobs differ in nothing else, so each byte stays where it was.
-* Headers of logs and manifests have 64 bytes. What a log of format 2 continues from stands in a
-  frame behind the header (kind 5), which it also has where there are marks today. Format 1 has
-  neither, and its history checksum begins with 0. A manifest's header has its history checksum
-  where a log's has the length of the previous log.
-* A frame's checksum is that of its payload alone, and not of all payloads up to there.
+* Every checksum that depends on the offset of its bytes has that offset in its seed as decimal
+  text. Tables and blobs differ in nothing else, so each of their bytes stays where it was.
+* Headers of logs and manifests have 64 bytes. A log of format 2 records what it continues from in a
+  frame of kind 5 after the header; such frames also stand where the current format has marks.
+  Format 1 has neither, and its history checksum begins with 0. A manifest's header has its history
+  checksum where a log's has the length of the previous log.
+* A frame's checksum covers its own payload, and not all payloads up to there.
 
-X1  damage is Corruption with the file, and the offset in that file.
-X2  what follows the last whole frame is a torn tail or damage by the rules of log/reader.py. A torn
-    tail is passed on as it is, so that recovery finds and reports it.
-X3  memory is bounded by the largest frame or record, whatever the file's size.
+Damage raises Corruption with the offset in the old file. What follows the last whole frame is a
+torn tail or damage, by the rules of log/reader.py; a torn tail is passed on unchanged, so that
+recovery finds and reports it. Memory is bounded by the largest frame or record.
 
-Threading: one reader of each file.
+Not here: which files are read through this module (upgrade.py).
+Threading: one reader for each file.
 """
 
 from __future__ import annotations
@@ -55,14 +54,14 @@ _HISTORY: Final = struct.Struct("<QI")  # epoch of the last batch before, histor
 _TABLE_HEADER: Final = struct.Struct("<8sHBB16sQI")
 _FOOTER_BYTES: Final = {b"marramST": 60, b"marramBL": 72}
 _BLOCK_HEADER_BYTES: Final = 10
-_STORED: Final = slice(2, 6)  # in it: how many bytes follow it, before the block's checksum
+_STORED: Final = slice(2, 6)  # the header's field for the bytes between it and the checksum
 _CHECKSUM_BYTES: Final = 4
 
 _READ_BYTES: Final = 1024 * 1024
 
 
 class _Header(NamedTuple):
-    """The start of a log or manifest. previous_end: of a manifest, its history checksum."""
+    """The header of a log or manifest. A manifest's `previous_end` is its history checksum."""
 
     version: int
     store_id: bytes
@@ -73,7 +72,7 @@ class _Header(NamedTuple):
 
 
 class _Frame(NamedTuple):
-    """A whole frame, at `offset` of the file, with so many batches."""
+    """A whole frame, which lies at `offset` in the file."""
 
     offset: int
     kind: int
@@ -86,7 +85,7 @@ class _Frame(NamedTuple):
 
 
 def previous_end(file: File) -> int | None:
-    """What a log's header says of the log before it; None where 0.1 did not write that file.
+    """Return the previous log's length from a log's header; None if 0.1 did not write the file.
 
     Raises Corruption, OSError.
     """
@@ -95,19 +94,19 @@ def previous_end(file: File) -> int | None:
 
 
 def translated(file: File, kind: FileKind, promised: int = 0, previous: int = 0) -> Frames | None:
-    """A log or manifest as it would be written today; None where 0.1 did not write the file.
+    """Return a log or manifest in the current format; None if 0.1 did not write the file.
 
-    promised: up to where something else says that it was synced, bytes. previous: the length of the
-    log before it, translated. Raises Corruption, OSError.
+    promised: the offset up to which another file says that it was synced.
+    previous: the length of the previous log, after translation. Raises Corruption, OSError.
     """
     header = _header_of(file, kind)
     return None if header is None else Frames(file, kind, header, promised, previous)
 
 
 def resealed(file: File) -> File | None:
-    """A table or blob with today's checksums; None where a later release wrote it.
+    """Return a table or blob with the current checksums; None if a later release wrote it.
 
-    Raises Corruption: it is neither, or its header, footer or the size of a block is damaged;
+    Raises Corruption if it is neither, or if its header, its footer or a block's size is damaged;
     OSError.
     """
     data = file.read(_TABLE_HEADER.size, 0)
@@ -143,7 +142,7 @@ def _header_of(file: File, kind: FileKind) -> _Header | None:
 
 
 def _seed(offset: int, place: int) -> int:
-    """checksum.number_seed(), as it was."""
+    """checksum.number_seed(), as 0.1 computed it."""
     seed: int = crc32(b"%d" % offset, place)
     return seed
 
@@ -153,7 +152,7 @@ def _u32(data: bytes) -> int:
 
 
 class _Translated:
-    """An open file that is read as another one; all but reading it is the file's own."""
+    """Wraps an open file and changes what is read from it; everything else is the file's own."""
 
     def __init__(self, file: File) -> None:
         self._file = file
@@ -168,7 +167,7 @@ class _Translated:
 
 
 class Frames(_Translated):
-    """A log or manifest, translated as far as it is read; again where a read goes back."""
+    """A log or manifest that is translated as it is read. A read that goes back starts over."""
 
     def __init__(
         self, file: File, kind: FileKind, header: _Header, promised: int, previous: int
@@ -185,7 +184,7 @@ class Frames(_Translated):
         self._start = 0  # where that begins in the result
 
     def size(self) -> int:
-        """At least that of all there is; zeros follow it."""
+        """Return at least the translated size; reads return zeros after the real end."""
         return self._file.size() + FILE_HEADER_SIZE - _HEADER.size
 
     def read(self, size: int, offset: int) -> bytes:
@@ -210,7 +209,7 @@ class Frames(_Translated):
         return found.ljust(size, b"\0")
 
     def end(self) -> int:
-        """Where its last whole frame ends, translated, bytes. Raises Corruption, OSError."""
+        """Return the end of the last whole frame, after translation. Raises Corruption, OSError."""
         return sum(map(len, self._translate(with_tail=False)))
 
     def _translate(self, *, with_tail: bool = True) -> Iterator[bytes]:
@@ -242,11 +241,14 @@ class Frames(_Translated):
             yield b"".join((head, checksum.to_bytes(_CHECKSUM_BYTES, "little"), payload))
             at += FRAME_HEADER_SIZE + len(payload)
         while with_tail and (piece := self._file.read(_READ_BYTES, stop)):
-            yield piece  # X2
+            yield piece  # the torn tail
             stop += len(piece)
 
     def _new_header(self, first: _Frame | None) -> LogHeader | None:
-        """first: frame. None: a crash came before the file was used. Raises Corruption."""
+        """Return the header in the current format; None if a crash came before the file was used.
+
+        first: the file's first frame. Raises Corruption.
+        """
         version, store_id, number, end, sequence, epoch = self._header
         if self._kind is not LOG:
             time_ms = 0 if first is None else first.time_ms
@@ -264,7 +266,7 @@ class Frames(_Translated):
         return None
 
     def _whole_frames(self) -> Iterator[_Frame]:
-        """The frames up to the first that is not whole. Raises Corruption: that one was synced."""
+        """Yield the frames up to the first incomplete one. Raises Corruption if that was synced."""
         offset = base = _HEADER.size
         window = b""
         while True:
@@ -287,7 +289,7 @@ class Frames(_Translated):
         self._judge_tail(offset)
 
     def _fields(self, data: bytes, at: int, offset: int) -> tuple[Any, ...] | None:
-        """Of the frame header at data[at:], which lies at `offset`; None where none is intact."""
+        """Return the fields of the frame header data[at:], from `offset`; None if not intact."""
         if len(data) - at < FRAME_HEADER_SIZE or not data.startswith(FRAME_MAGIC, at):
             return None
         checksum = crc32(data[at : at + FRAME_CHECKED], _seed(offset, self._place))
@@ -295,7 +297,7 @@ class Frames(_Translated):
         return fields if checksum == fields[11] and fields[9] <= offset else None
 
     def _judge_tail(self, end: int) -> None:
-        """Decide what follows the last whole frame (X2). Raises Corruption."""
+        """Raise Corruption if what follows the last whole frame is damage, and no torn tail."""
         promised, at = self._promised, end
         while promised <= end and (data := self._file.read(_READ_BYTES + FRAME_HEADER_SIZE, at)):
             found = data.find(FRAME_MAGIC)
@@ -312,7 +314,7 @@ class Frames(_Translated):
 
 
 class _Blocks(_Translated):
-    """A table or blob: blocks and a footer that touch each other, each with its checksum."""
+    """A table or blob: adjacent blocks and a footer, each with its checksum."""
 
     def __init__(self, file: File, place: int, footer_at: int) -> None:
         """Use resealed()."""
@@ -352,7 +354,7 @@ class _Blocks(_Translated):
         return b"".join(parts)
 
     def _checksum(self, start: int, stop: int, body: bytes) -> bytes:
-        """Today's, of the block in [start, stop); body: its bytes, or b"" to read them."""
+        """Return the current checksum of the block [start, stop). body: its bytes; b"" to read."""
         body = body or self._file.read(stop - start, start)
         if crc32(body, _seed(start, self._place)) != _u32(self._file.read(_CHECKSUM_BYTES, stop)):
             raise Corruption("wrong checksum of a block", self._file.path, start)
@@ -360,7 +362,7 @@ class _Blocks(_Translated):
         return checksum.to_bytes(_CHECKSUM_BYTES, "little")
 
     def _find_damage(self) -> None:
-        """Raises Corruption: a block's size is wrong, so they do not end at the footer."""
+        """Raise Corruption for a block of a wrong size: the blocks don't end at the footer."""
         for start, stop in pairwise(self._starts):
             self._checksum(start, stop - _CHECKSUM_BYTES, b"")
         raise Corruption("a block of a wrong size", self._file.path, self._starts[-1])

@@ -1,6 +1,6 @@
-"""Frames from a primary: what they hold, checked before anything is changed.
+"""Decodes and checks a frame from a primary, before anything is changed.
 
-Owns the checks of what comes from another machine; writing it is commit.py's.
+Not here: writing it (writer.py).
 
 Threading: pure functions.
 """
@@ -22,13 +22,13 @@ from marram.foundation.coding.batch import (
 )
 from marram.storage.log.tail import Frame
 
-# No value is longer: what is patched beyond would take as much memory, for a few bytes.
+# No value is longer. Without this limit a patch of a few bytes could allocate any amount of memory.
 _VALUE_LIMIT: Final = 2**32
 _NUMBER_LIMIT: Final = 2**63
 
 
 def check_follows(frame: Frame, last: int, epoch: int) -> None:
-    """Raises ValueError: a frame does not go on from batch `last`, the newest, of that epoch."""
+    """Raise ValueError unless the frame follows the newest batch, `last`, which has this epoch."""
     if frame.first_sequence != last + 1:
         raise ValueError(f"batch {frame.first_sequence} does not follow {last}")
     if frame.epoch < epoch:
@@ -36,11 +36,11 @@ def check_follows(frame: Frame, last: int, epoch: int) -> None:
 
 
 def batches_of(frame: Frame, as_objects: bool = False) -> list[Batch]:
-    """What a frame does, in few batches. Raises ValueError: it is no frame, or not whole.
+    """Return a frame's changes, gathered into few batches. Raises ValueError if it is malformed.
 
-    as_objects: no FramedPuts, but keys and values.
-    Changes that build on what a key held are in one batch with all others: an engine prepares for
-    one batch at a time.
+    as_objects: return keys and values as objects, and no FramedPuts.
+    If any change depends on a key's old value, all are returned as one batch, because an engine
+    prepares for one batch at a time.
     """
     first, count, epoch, time_ms, payload, _ = frame
     if first < 1 or count < 1 or not 0 <= epoch < _NUMBER_LIMIT or not 0 <= time_ms < _NUMBER_LIMIT:

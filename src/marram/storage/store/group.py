@@ -1,8 +1,8 @@
-"""A commit group: batches that share a sync, as the frames they will be, and the keys they change.
+"""A commit group: the batches that share a sync, laid out as frames, and the keys they change.
 
-Owns what is in a group; commit.py fills it, and says when it is written.
+A frame holds batches of one epoch. The batches of a primary keep its epoch and time.
 
-U1  a frame holds batches of one epoch. Those of a primary keep its epoch and time.
+Not here: filling a group, and its stages (positions.py).
 
 Threading: filled under the store's lock. `keys` and `everything` are read without it.
 """
@@ -21,30 +21,30 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else it is inlined
+if not cython.compiled:  # compiled, it is inlined
     from marram.foundation.coding.raw import first_of
 
 Point = tuple[int, int, int, int, int]
-"""(number of a log, offset in it, last batch before that, its epoch, history checksum there)."""
+"""A point in the log: (log number, offset, last batch before it, its epoch, history checksum)."""
 
 OWN_TIME: Final = -1
-"""Of a frame: the time when it is written."""
+"""As a frame's time: the time at which it is written."""
 
 SHARED_BYTES: Final = 16 * 1024 * 1024
-"""How much of a primary's frames shares one of a replica."""
+"""A replica joins its primary's frames into one until that has this size."""
 
-_SHARED_BYTES = SHARED_BYTES  # again, which compiled code has without a look-up by name
+_SHARED_BYTES = SHARED_BYTES  # a C constant when compiled: no look-up by name
 
 BATCH_BYTES_MAX: Final = 2**32 - 1 - SHARED_BYTES
-"""Of a batch in the log: a frame is less than 4 GiB, with what else is in it."""
+"""The largest batch: its frame, with the batches before it, must stay below 4 GiB."""
 
-_MANY_KEYS = 16 * 1024  # of a group: who reads beside it waits, whatever the key
+_MANY_KEYS = 16 * 1024  # beyond this many, a group of a primary's frames marks all keys at once
 
 _WIDE = frozenset((DELETE_RANGE, SWAP))  # changes of more than one key
 
 
 def check_size(size_bytes: int) -> None:
-    """Raises InvalidArgument: no frame has room for a batch of that size."""
+    """Raise InvalidArgument if a batch of this size fits no frame."""
     if size_bytes > BATCH_BYTES_MAX:
         raise InvalidArgument(
             f"a batch of {size_bytes} bytes is too large, the limit is {BATCH_BYTES_MAX}: "
@@ -53,10 +53,10 @@ def check_size(size_bytes: int) -> None:
 
 
 class Pending:
-    """What will be one frame: `count` batches of one epoch, from number `first` on (U1).
+    """A frame that is not written yet: `count` batches of one epoch, from number `first` on.
 
-    time_ms: OWN_TIME, or a primary's. chain: the history checksum behind the batches, -1 where
-    nobody has it yet.
+    time_ms: OWN_TIME, or a primary's time.
+    chain: the history checksum after the batches; -1 if it is still to be computed.
     """
 
     __slots__ = ("chain", "count", "epoch", "first", "pieces", "size_bytes", "time_ms")
@@ -71,10 +71,12 @@ class Pending:
 
 
 class Group:
-    """Batches [first, last] that share a sync. written: how many of its frames are in the log.
+    """The batches [first, last], which share a sync. It is empty while last < first.
 
-    keys: that it changes, whichever keyspace; everything: a range, a whole keyspace, or very many
-    keys of a primary's frames.
+    written: how many of its frames are in the log.
+    keys: the keys that it changes, in any keyspace.
+    everything: any key may be changed: by a range deletion, a swap of keyspaces, or one of very
+    many rows from a primary.
     """
 
     __slots__ = ("everything", "first", "frames", "keys", "last", "size_bytes", "written")
@@ -88,8 +90,8 @@ class Group:
     everything: bool
 
     def frame_for(self, first: int, epoch: int, time_ms: int) -> Pending:
-        """The frame that batch `first`, the next one, goes to (U1). time_ms: as Pending's."""
-        if len(self.frames) > self.written:  # else an interrupted writer wrote them
+        """Return the frame for the next batch, number `first`; start a new one if needed."""
+        if len(self.frames) > self.written:  # an interrupted writer may have written them all
             frame = self.frames[-1]
             if (
                 frame.epoch == epoch
@@ -105,7 +107,7 @@ class Group:
         return frame
 
     def join(self, later: Group) -> None:
-        """Have what the next group has, too."""
+        """Append the batches and the keys of the following group."""
         self.frames += later.frames
         self.keys.join(later.keys)
         self.everything = self.everything or later.everything
@@ -113,22 +115,20 @@ class Group:
         self.last = later.last
 
     def mark(self, batch: Batch, is_part: bool) -> bool:
-        """Note which keys a batch unsettles, before the map changes; whether it does so in steps.
+        """Add a batch's keys; return whether a lock-free reader may see it half applied.
 
-        is_part: other changes of the same step come before or after it.
+        is_part: other batches are applied under the same sequence number.
         """
         keys, before = self.keys, len(self.keys)
         if type(batch) is Puts:
             puts: Puts = batch
-            # A key that the group had already counts as changed more than once: to find out which
-            # of the two it is would cost more than those who then read again.
+            # A key that the group had already counts as changed twice by this batch. Finding out
+            # would cost more than the few readers that needlessly read again.
             keys.add_all(puts.keys)
             return len(keys) - before < len(puts.keys) or is_part
         if type(batch) is FramedPuts:
             rows: FramedPuts = batch
-            if (
-                before > _MANY_KEYS
-            ):  # each would be a place in memory that nobody has touched lately
+            if before > _MANY_KEYS:  # marking each would be a cache miss
                 self.everything = True
                 return True
             keys.add_rows(first_of(rows.data), rows.places, rows.count)
@@ -159,7 +159,7 @@ class Unit:
 
 
 def new_group(last: int) -> Group:
-    """An empty one, for what comes after batch `last`."""
+    """Return an empty group for the batches after `last`."""
     group = Group.__new__(Group)
     group.first, group.last = last + 1, last
     group.written, group.size_bytes, group.everything = 0, 0, False

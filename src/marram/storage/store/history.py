@@ -1,23 +1,24 @@
-"""The history at hand: which batches the logs still have, what they come to, and reading them.
+"""A store's history: which batches its logs still have, their checksums, and reading them.
 
-Owns which logs are kept though recovery does not need them (for replicas that are behind), the
-history checksum at any position they reach, and reading on from one; not the files' bytes (log/),
-nor removing them (generations.py).
+The history is all batches of a store, in order. Two histories agree up to a position exactly if the
+epoch of that batch and the history checksum after it are equal (Mark).
 
-The history of a store is its batches in order. Two histories agree up to a position exactly where
-the epoch of that batch and the history checksum after it are the same (Mark).
+The kept logs follow one another without a gap, up to the current one. Only durable batches are read
+from them, and each is checked: damage raises Corruption with file and offset, and nothing after it
+is returned.
 
-Q1  the kept logs are those that follow one another without a gap, up to the present one.
-Q2  what is read is durable, as the store's durability asks, and checked: damage is Corruption with
-    file and offset, and nothing from there on is given out.
-Q3  a log that recovery needs is never let go; of the others the oldest go first. Those that no
-    follower needs go when they have more than replica_log_bytes, or are older than
-    replica_log_age_s. One that a follower goes on from, or a copy of the store was begun at, stays
-    while they have no more than that, or than the disk has left: a copy that takes long would else
-    find the log behind it gone, and begin again.
+Old logs are dropped, the oldest first. "Kept logs" are those that recovery does not need:
 
-Threading: any thread; `_lock` guards which logs there are, and is taken after the commit lock. A
-LogTail is one reader's.
+    the oldest log is needed by       it is dropped
+    recovery                          never
+    a replica, a copy, or a feed      when the kept logs exceed both replica_log_bytes and the free
+                                      disk space; a slow copy would otherwise start over for ever
+    nothing                           when the kept logs exceed replica_log_bytes, or it is older
+                                      than replica_log_age_s
+
+Not here: the bytes of a log (log/), and removing the files (retention.py).
+Threading: any thread. `_lock` guards the list of logs, and is taken after the store's lock. A
+LogTail belongs to one reader.
 """
 
 from __future__ import annotations
@@ -44,12 +45,12 @@ from marram.storage.store.positions import LogPositions
 _logger = logging.getLogger("marram.store")
 
 _NO_END = 2**62
-_NOTED_EVERY = 64 * 1024  # bytes of a log between places that are remembered
+_NOTED_EVERY = 64 * 1024  # bytes of log between two offsets that are remembered for seeking
 _COPIED_BYTES = 1024 * 1024  # at a time
 
 
 class Mark(NamedTuple):
-    """A position, and what the history up to it comes to.
+    """A position, and the checksum of the history up to it.
 
     epoch: of the batch `sequence`; chain: the history checksum after it. All 0 before the first.
     """
@@ -59,9 +60,9 @@ class Mark(NamedTuple):
     chain: int
 
 
-def mark_of(unwritten: tuple[Point, list[bytes], int], sequence: int) -> Mark:
+def mark_of(not_durable: tuple[Point, list[bytes], int], sequence: int) -> Mark:
     """Return the newest batch's mark, from LogPositions.not_durable() and its position."""
-    point, pieces, epoch = unwritten
+    point, pieces, epoch = not_durable
     chain = point[-1]
     for piece in pieces:
         chain = crc32(piece, chain)
@@ -69,20 +70,20 @@ def mark_of(unwritten: tuple[Point, list[bytes], int], sequence: int) -> Mark:
 
 
 class KeptLog:
-    """A log of the history."""
+    """One log file of the history."""
 
     __slots__ = ("end", "ended_ms", "header", "is_trimmed", "places")
 
     def __init__(self, header: LogHeader) -> None:
         self.header: LogHeader = header
         self.end: int | None = None  # bytes; None for the one being written
-        self.ended_ms: int = 0  # by the store's clock, where it ended
-        self.is_trimmed: bool = False  # its file is known to be no longer than that
-        self.places: list[LogOffset] = []  # some of those that were passed, ascending
+        self.ended_ms: int = 0  # when it ended, by the store's clock
+        self.is_trimmed: bool = False  # its file is known to be no longer than `end`
+        self.places: list[LogOffset] = []  # a sparse index, filled by readers; ascending
 
     @property
     def base(self) -> Mark:
-        """The position it goes on from."""
+        """The position that it continues from."""
         header = self.header
         return Mark(header.batch_epoch, header.base_sequence, header.chain)
 
@@ -98,17 +99,17 @@ class History:
         positions: LogPositions,
         headers: Sequence[LogHeader],
     ) -> None:
-        """headers: of the kept logs, ascending, the present one last (Q1)."""
+        """headers: those of all logs, ascending and without a gap; the current one is last."""
         self._env = env
         self._directory = directory
         self._limit_bytes = options.replica_log_bytes
         self._limit_ms = options.replica_log_age_s * 1000
         self._positions = positions
         self._lock = threading.Lock()
-        self._logs: list[KeptLog] = []  # guarded by _lock, as all below
+        self._logs: list[KeptLog] = []  # guarded by _lock, like all that follows
         self._holds: dict[str, int] = {}
         self._tails: WeakSet[LogTail] = WeakSet()
-        self._spoiled: list[int] = []  # damaged, to be removed, with all before them
+        self._damaged: list[int] = []  # to be removed: damaged logs, and all before them
         self._first_live = 0  # the log that recovery begins with
         self._dropped = 0
         self._dropped_needed = 0
@@ -119,19 +120,19 @@ class History:
 
     @property
     def oldest(self) -> int:
-        """The position before which the log is gone: all batches after it can be read."""
+        """The oldest position after which all batches can still be read."""
         with self._lock:
             return self._logs[0].header.base_sequence
 
     def newest(self) -> Mark:
-        """Of the newest batch that is as durable as the options ask."""
+        """Return the mark of the newest durable batch."""
         _, _, sequence, epoch, chain = self._positions.point
         return Mark(epoch, sequence, chain)
 
     def mark(self, sequence: int) -> Mark | None:
-        """Of a batch; None where the log at hand does not reach there.
+        """Return the mark of a batch; None if the logs don't have it.
 
-        It may have to read a log up to there. Raises Corruption, OSError.
+        This may read a log up to that batch. Raises Corruption, OSError.
         """
         if sequence == self.newest().sequence:
             return self.newest()
@@ -158,7 +159,7 @@ class History:
     def tail(self, after: int) -> LogTail:
         """Read the batches after position `after`, as they become durable.
 
-        Raises LogGone: they are not there any more; InvalidArgument: that is beyond the newest;
+        Raises LogGone if they were dropped; InvalidArgument if `after` is beyond the newest batch;
         Corruption, OSError.
         """
         log, limit = self._log_of(after)
@@ -174,10 +175,10 @@ class History:
         return tail
 
     def copy(self, after: int, last: int, log: LogWriter) -> None:
-        """Write the batches (after, last] to a log of somebody else's, with their epochs and times.
+        """Write the batches (after, last] to another log, with their epochs and times.
 
-        last: of a frame, as newest() gives it. Raises what tail() and LogTail.read() do; StoreFull
-        is for the caller to make of an OSError of the log.
+        last: the end of a frame, as newest() returns it. Raises what tail() and LogTail.read()
+        raise; a full disk is an OSError, which the caller may turn into StoreFull.
         """
         with contextlib.closing(self.tail(after)) as tail:
             while tail.position < last:
@@ -187,20 +188,20 @@ class History:
                         frame.payload, frame.count, frame.first_sequence, frame.epoch, frame.time_ms
                     )
 
-    # -- who needs it ------------------------------------------------------------------------------
+    # -- readers that need the log kept ------------------------------------------------------------
 
     def hold(self, name: str, after: int) -> None:
-        """A follower needs the batches after that position; again whenever it got further."""
+        """Keep the batches after this position for a reader. Call it again as the reader moves."""
         with self._lock:
             self._holds[name] = after
 
     def unhold(self, name: str) -> None:
-        """A follower is gone, or needs nothing."""
+        """Keep nothing more for this reader."""
         with self._lock:
             self._holds.pop(name, None)
 
     def stats(self) -> dict[str, Any]:
-        """Figures: bytes and logs are those kept beyond what recovery needs."""
+        """Return the figures for Store.stats(). "kept" counts what recovery does not need."""
         with self._lock:
             older = [log for log in self._logs if log.header.number < self._first_live]
             return {
@@ -214,29 +215,31 @@ class History:
                 "dropped_while_needed": self._dropped_needed,
             }
 
-    # -- for generations.py ------------------------------------------------------------------------
+    # -- when logs begin and are removed -----------------------------------------------------------
 
     def switched(self, header: LogHeader) -> None:
-        """Writers go on in another log. Under the commit lock, before they do."""
+        """Add a new log. Called under the store's lock, before anything is written to it."""
         with self._lock:
             self._follow(header)
 
     @contextlib.contextmanager
     def restarting(self, header: LogHeader) -> Iterator[list[int]]:
-        """Around the moment from which another history, that begins with that log, is the one here.
+        """Replace the whole history by one that begins with this log, when the block ends.
 
-        Under the commit lock. Gives the numbers of all logs there were.
+        Readers wait during the block. Yields the numbers of the old logs. Under the store's lock.
         """
         with self._lock:
-            yield [*self._spoiled, *(log.header.number for log in self._logs)]
+            yield [*self._damaged, *(log.header.number for log in self._logs)]
             self._logs = []
-            self._spoiled = []
+            self._damaged = []
             self._first_live = header.number
             self._follow(header)
 
     def place_of(self, sequence: int) -> tuple[LogHeader, LogOffset, Frame | None]:
-        """Where a position is: (the log, the last place between frames up to it, the frame after
-        that place where the position is within one). Raises LogGone, Corruption, OSError.
+        """Find a position: return its log, the last frame border up to it, and maybe a frame.
+
+        The frame is the one that the position lies within; None if the position is at the border.
+        Raises LogGone, Corruption, OSError.
         """
         log, limit = self._log_of(sequence)
         file = self._opened(log)
@@ -247,59 +250,59 @@ class History:
         return log.header, scan.place, frame
 
     def cut(self, header: LogHeader) -> list[int]:
-        """Go on in that log, in place of all that was after the place it names.
+        """Continue in this log after a rollback, from the offset that its header names.
 
-        Under the commit lock. Returns the numbers of the logs that it takes the place of.
+        Returns the numbers of the logs that it replaces. Under the store's lock.
         """
         with self._lock:
             gone = [log.header.number for log in self._logs if log.header.number >= header.number]
             kept = self._logs[: len(self._logs) - len(gone)]
-            # A new one for the log that has the place: whoever reads the old one is told that it
-            # is gone, for it may be beyond.
+            # A new object for the log that is cut, so that its readers get LogGone: they may be
+            # past the cut.
             self._logs = [*kept[:-1], KeptLog(kept[-1].header)]
             self._follow(header)
         return gone
 
     def has_excess(self, now_ms: int) -> bool:
-        """Whether release() would let go of a log, were the disk full."""
+        """Whether release() would drop a log if the disk were full."""
         with self._lock:
             return self._is_excess(now_ms, 0)
 
     def release(self, first_live: int, now_ms: int, free_bytes: int) -> list[int]:
-        """Let go of what is not to be kept (Q3); returns the numbers of logs to remove.
+        """Drop the logs that need not be kept; return the numbers of the files to remove.
 
         first_live: the log that recovery begins with. free_bytes: what the disk has left.
         """
         with self._lock:
             self._first_live = first_live
-            removed, self._spoiled = self._spoiled, []
+            removed, self._damaged = self._damaged, []
             while self._is_excess(now_ms, free_bytes):
                 removed.append(self._drop_oldest())
         return removed
 
     def release_for_space(self) -> list[int]:
-        """Let go of kept logs, for the disk is full; returns the numbers of those to remove.
+        """Drop kept logs because the disk is full; return the numbers of the files to remove.
 
-        Of those that no follower needs; where there is none, of all.
+        These are the oldest ones that no reader needs; if there are none, all.
         """
         with self._lock:
-            is_needed = self._has_kept() and bool(self._needing())
+            is_needed = self._has_kept() and bool(self._readers_of_oldest())
             removed: list[int] = []
-            while self._has_kept() and (is_needed or not self._needing()):
+            while self._has_kept() and (is_needed or not self._readers_of_oldest()):
                 removed.append(self._drop_oldest())
         return removed
 
     def close_removed(self, numbers: Sequence[int]) -> None:
-        """These logs were removed: nobody keeps their space."""
+        """Close the readers' files of logs that were removed, so that their space is freed."""
         with self._lock:
             tails = [tail for tail in self._tails if tail._log.header.number in numbers]
         for tail in tails:
             with tail._lock:
                 if tail._log.header.number in numbers:
-                    tail._let_file_go()
+                    tail._close_file()
 
     def untrimmed(self) -> list[tuple[int, int]]:
-        """(number, end) of logs that ended and whose files may be longer; each is told once."""
+        """Return (number, end) of the ended logs whose files may be longer; each only once."""
         with self._lock:
             found = [log for log in self._logs[:-1] if not log.is_trimmed]
             for log in found:
@@ -309,7 +312,7 @@ class History:
     # -- for LogTail -------------------------------------------------------------------------------
 
     def _limit_of(self, log: KeptLog) -> int:
-        """Up to where a log may be read, bytes. Under _lock. Raises LogGone."""
+        """Return the offset up to which a log may be read. Under _lock. Raises LogGone."""
         if log not in self._logs:
             raise _gone(log.header.base_sequence)
         if log.end is not None:
@@ -318,14 +321,14 @@ class History:
         return end if number == log.header.number else 0
 
     def _following(self, log: KeptLog) -> tuple[int, KeptLog | None]:
-        """(up to where a log may be read, the next one if it ended). Raises LogGone."""
+        """Return _limit_of() a log, and the next log if this one has ended. Raises LogGone."""
         with self._lock:
             limit = self._limit_of(log)
             ended = log.end is not None
             return limit, self._logs[self._logs.index(log) + 1] if ended else None
 
     def _passed(self, log: KeptLog, scan: LogScan) -> None:
-        """Remember a place now and then, so that the next who looks for one near it finds it."""
+        """Add a scan's offset to the log's index now and then, to make later seeks short."""
         last = log.places[-1].offset if log.places else 0
         if scan.offset - last >= _NOTED_EVERY:
             place = scan.place
@@ -333,25 +336,25 @@ class History:
                 if not log.places or log.places[-1].offset < place.offset:
                     log.places.append(place)
 
-    def _spoil(self, log: KeptLog, error: Corruption) -> None:
-        """A kept log is damaged: it, and those before it, are of no use to anybody (Q1)."""
+    def _drop_damaged(self, log: KeptLog, error: Corruption) -> None:
+        """Drop a damaged log, and all before it, because the history has no gaps."""
         with self._lock:
             if log not in self._logs or log.header.number >= self._first_live:
-                return  # recovery needs it: it is for the next opening, or verify, to say
+                return  # recovery needs it: the next opening, or verify, reports the damage
             at = self._logs.index(log) + 1
-            self._spoiled += [gone.header.number for gone in self._logs[:at]]
+            self._damaged += [gone.header.number for gone in self._logs[:at]]
             del self._logs[:at]
         _logger.error("a log that was kept for replicas is dropped: %s", error)
 
     def _opened(self, log: KeptLog) -> File:
-        """A log's file. Raises LogGone: it was removed meanwhile."""
+        """Open a log's file. Raises LogGone if it was removed meanwhile."""
         file = self._open(log)
         if file is None:
             raise _gone(log.header.base_sequence)
         return file
 
     def _open(self, log: KeptLog) -> File | None:
-        """A log's file; None where it was removed meanwhile."""
+        """Open a log's file; return None if it was removed meanwhile."""
         try:
             return self._env.open(layout.log_path(self._directory, log.header.number))
         except FileNotFoundError:
@@ -360,7 +363,7 @@ class History:
     # -- private -----------------------------------------------------------------------------------
 
     def _follow(self, header: LogHeader) -> None:
-        """Add a log behind those there are."""
+        """Append a log to the list, which ends the one before it."""
         if self._logs:
             last = self._logs[-1]
             last.end = header.previous_end
@@ -368,9 +371,9 @@ class History:
         self._logs.append(KeptLog(header))
 
     def _log_of(self, sequence: int) -> tuple[KeptLog, int]:
-        """(the log that goes on from a position, up to where it may be read).
+        """Return the log that has the batches after a position, and _limit_of() it.
 
-        Raises LogGone; InvalidArgument: the position is beyond the newest.
+        Raises LogGone; InvalidArgument if the position is beyond the newest batch.
         """
         with self._lock:
             if sequence > self.newest().sequence:
@@ -384,13 +387,15 @@ class History:
     def _scan_to(
         self, log: KeptLog, file: File, sequence: int, limit: int
     ) -> tuple[LogScan, Frame | None]:
-        """Find a position: (a scan that is there, None), or, where it is within a frame, (a scan
-        whose place is before that frame, the frame)."""
+        """Return a scan that is at a position, and None.
+
+        If the position lies within a frame, return a scan that is before it, and that frame.
+        """
         with self._lock:
             at = bisect_right(log.places, sequence, key=lambda place: place.sequence)
             place = log.places[at - 1] if at else None
         number, end, newest, epoch, chain = self._positions.point
-        if number == log.header.number and newest <= sequence:  # as whoever follows begins
+        if number == log.header.number and newest <= sequence:  # most readers begin at the end
             place = LogOffset(end, newest, epoch, chain)
         scan = LogScan(file, log.header, place)
         try:
@@ -405,32 +410,32 @@ class History:
                     return LogScan(file, log.header, before), frame
                 self._passed(log, scan)
         except Corruption as error:
-            self._spoil(log, error)
+            self._drop_damaged(log, error)
             raise
         return scan, None
 
     def _has_kept(self) -> bool:
-        """Whether the oldest log is there for followers alone."""
+        """Whether the oldest log is one that recovery does not need."""
         return self._logs[0].header.number < self._first_live
 
     def _is_excess(self, now_ms: int, free_bytes: int) -> bool:
-        """Whether the oldest log is not to be kept (Q3)."""
+        """Whether the oldest log is to be dropped, by the table at the top of this file."""
         if not self._has_kept():
             return False
         kept = [log.end or 0 for log in self._logs if log.header.number < self._first_live]
-        if self._needing():
+        if self._readers_of_oldest():
             return sum(kept) > max(self._limit_bytes, free_bytes)
         is_old = 0 < self._limit_ms <= now_ms - self._logs[0].ended_ms
         return is_old or sum(kept) > self._limit_bytes
 
-    def _needing(self) -> list[str]:
-        """Who goes on from within the oldest log, which is not the only one."""
+    def _readers_of_oldest(self) -> list[str]:
+        """Return the readers whose positions lie in the oldest log, which is not the only one."""
         start, stop = (log.header.base_sequence for log in self._logs[:2])
         return [name for name, position in self._holds.items() if start <= position < stop]
 
     def _drop_oldest(self) -> int:
         """Forget the oldest log; returns its number."""
-        needed_by = self._needing()
+        needed_by = self._readers_of_oldest()
         number = self._logs.pop(0).header.number
         self._dropped += 1
         if needed_by:
@@ -443,32 +448,32 @@ class History:
 
 
 class LogTail:
-    """The batches after a position, a frame at a time; History.tail() makes it.
+    """Reads the batches after a position, frame by frame, across logs. See History.tail().
 
-    One reader's; close() it. It goes on over switches of the log and of generations.
+    It belongs to one reader, who must close() it.
     """
 
     def __init__(self, history: History, log: KeptLog, scan: LogScan, after: int) -> None:
-        """scan: at the frame that `after` is within, or behind it."""
+        """scan: at `after`, or before the frame that `after` lies within."""
         self._history = history
-        self._lock = threading.Lock()  # guards all below: a log may be taken away meanwhile
+        self._lock = threading.Lock()  # guards all below: a log may be removed meanwhile
         self._log = log
         self._scan = scan
         self._file: File | None = scan.file
         self._after = after
-        self._error: Corruption | LogGone | None = None  # what the next read() is told
+        self._error: Corruption | LogGone | None = None  # what the next read() raises
 
     @property
     def position(self) -> int:
-        """The last batch that was given out, or the one it began after."""
+        """The last batch that was returned, or the one that reading began after."""
         return max(self._after, self._scan.sequence)
 
     def read(self, max_bytes: int, last: int = _NO_END) -> list[Frame]:
-        """The next frames, in order: of max_bytes together at most, or one that has more.
+        """Return the next frames: up to `max_bytes` in all, or a single larger one; [] at the end.
 
-        last: none that goes beyond that batch. [] at the present end. The first may be a part of
-        the one that was written, where reading began within it. Raises LogGone: retention took
-        what comes next; Corruption: what comes next is damaged; OSError.
+        last: return no frame that goes beyond this batch. If reading began within a frame, the
+        first one is the rest of it. Raises LogGone if the next batches were dropped; Corruption if
+        they are damaged; OSError.
         """
         frames: list[Frame] = []
         with self._lock:
@@ -479,30 +484,30 @@ class LogTail:
             except (Corruption, LogGone, OSError) as error:
                 if not frames:
                     raise
-                # What came before it is good. An OSError comes again by itself.
+                # The frames before the error are good. An OSError will recur by itself.
                 self._error = None if isinstance(error, OSError) else error
         return frames
 
     def close(self) -> None:
-        """Let go of the file; idempotent."""
+        """Close the file; idempotent."""
         with self._lock:
-            self._let_file_go()
+            self._close_file()
         self._history._tails.discard(self)
 
     def _fill(self, frames: list[Frame], left: int, last: int) -> None:
-        """Take frames until there is no room, or none is left. Under _lock."""
+        """Add frames until `left` bytes are used, or there are no more. Under _lock."""
         while True:
             limit, following = self._history._following(self._log)
             left = self._read_log(limit, left, frames, last)
             if following is None:
                 return
             if self._scan.offset < limit:
-                self._let_file_go()  # nobody holds the space of a log that may be removed
+                self._close_file()  # an open file would keep its space if the log is removed
                 return
-            self._go_on(following)
+            self._next_log(following)
 
     def _read_log(self, limit: int, left: int, frames: list[Frame], last: int) -> int:
-        """Take frames of the present log; returns how much room is left."""
+        """Add frames of the current log, up to offset `limit`; return what remains of `left`."""
         scan = self._scan
         if scan.offset < limit and self._file is None:
             self._file = scan.file = self._history._opened(self._log)
@@ -517,19 +522,19 @@ class LogTail:
                 left -= len(frame.payload)
                 self._history._passed(self._log, scan)
         except Corruption as error:
-            self._history._spoil(self._log, error)
+            self._history._drop_damaged(self._log, error)
             raise
         return left
 
     def _rest(self, frame: Frame) -> Frame:
-        """What of the first frame was asked for. Raises Corruption."""
+        """Return the part of the first frame that was asked for. Raises Corruption."""
         try:
             return rest_of(frame, self._after)
         except ValueError as error:
             raise Corruption(str(error), self._scan.file.path, self._scan.offset) from None
 
-    def _go_on(self, following: KeptLog) -> None:
-        """The present log is at its end: begin with the next one. Raises Corruption, LogGone."""
+    def _next_log(self, following: KeptLog) -> None:
+        """Move from the end of the current log to the next one. Raises Corruption, LogGone."""
         base = following.base
         scan = self._scan
         if (scan.epoch, scan.sequence, scan.chain) != base:
@@ -537,15 +542,15 @@ class LogTail:
                 f"the log ends at batch {scan.sequence}, and the next one goes on from elsewhere",
                 scan.file.path, scan.offset,
             )  # fmt: skip
-            self._history._spoil(self._log, error)
+            self._history._drop_damaged(self._log, error)
             raise error
         file = self._history._opened(following)
-        self._let_file_go()
+        self._close_file()
         self._log = following
         self._file = file
         self._scan = LogScan(file, following.header)
 
-    def _let_file_go(self) -> None:
+    def _close_file(self) -> None:
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -1,18 +1,17 @@
-"""Taking over the state of another store: what a replica does that is too far behind, or astray.
+"""Installs a full copy of another store: for a replica that is too far behind, or has diverged.
 
-Owns the course of it and its end; not the files (the engine's Replacement), nor the switch
-(generations.py).
+The rows arrive in table order, in pieces of any size. They become the files of a new generation,
+whose number is far above the current one. Until finish() the store goes on unchanged, also after
+an error, abort() or a crash. finish() creates a log that continues from the new state, switches
+`version`, and then the map. A crash at any point leaves the old state or the new one.
 
-The rows come in table order, as many at a time as one likes, and become the files of a generation
-of a number far above the present one. Until finish() the store goes on as it is, and whatever cuts
-it short, an error, abort(), a crash, leaves that. finish() makes a log which goes on from the new
-state, switches `version`, and then the map. A crash at any point leaves the old state or the new.
+The new log's header says that it follows no other (previous length 0). By that, recovery recognizes
+the log of an installation that never took effect, and does not replay it.
 
-I1  the log of the new generation says that it follows none (previous length 0): so recovery knows
-    a log that was made for an installation whose switch never came, and does not replay it.
-I2  only a store that holds nothing takes over another store's id.
+Only a store without any batch takes over another store's id.
 
-Threading: one thread uses an Installation; the store's readers go on beside it. abort() from any.
+Not here: writing the rows to files (the engine's contract.Replacement).
+Threading: one thread uses an Installation, while the store's readers go on. abort() from any.
 """
 
 from __future__ import annotations
@@ -31,22 +30,22 @@ from marram.storage.store.store import Store
 
 _NUMBER_LIMIT = 2**63
 
-# How many generations the store may go through by itself while the rows arrive.
+# How many checkpoints the store may make by itself while the rows arrive.
 _ROOM = 1000
 
 
 class Installation:
-    """The state of another store being taken over; a store.Arrival."""
+    """One installation of a copy; the store sees it as a store.Arrival."""
 
     def __init__(
         self, store: Store, origin: Origin, epoch: int = 0, *, is_committed: bool = True
     ) -> None:
-        """Begin to take over the state of another store, as of `origin`.
+        """Begin to install the state of another store, as of `origin`.
 
-        epoch: of that store, where it is above that of its last batch. is_committed: False where
-        readers wait until commit.set_bound() says that replicas have all of it.
-        Raises InvalidArgument: another one is under way, or the origin is not to be taken;
-        OSError; StoreFailed, Closed.
+        epoch: that store's, if it is higher than that of its last batch.
+        is_committed: as for GroupCommit.restart().
+        Raises InvalidArgument if another installation is running, or the origin is not acceptable;
+        OSError, StoreFailed, Closed.
         """
         store.check_open()
         self._store = store
@@ -68,8 +67,8 @@ class Installation:
     def add(self, rows: list[Row]) -> None:
         """Take the next rows, which come in table order: by keyspace, then by key.
 
-        Raises InvalidArgument: not rows of a store, or out of order; StoreFull; OSError: whichever
-        it is, the installation is over. Closed: the store was closed.
+        Raises InvalidArgument if they are invalid or out of order; StoreFull, OSError. Each of
+        these ends the installation. Raises Closed.
         """
         with self._lock:
             self._check()
@@ -86,11 +85,11 @@ class Installation:
                 raise
 
     def finish(self) -> None:
-        """All rows are there: make them the store's state, durably. Blocks.
+        """Make the rows the store's state, durably. This blocks.
 
-        The store's position is the origin's then. What waits for later ones gets OutcomeUnknown.
-        Raises StoreFull, Corruption, OSError: the old state goes on; StoreFailed: which of them a
-        reopening finds is not known; Closed.
+        The store is then at the origin's position; waits for later ones get OutcomeUnknown.
+        Raises StoreFull, Corruption, OSError: the old state goes on. Raises StoreFailed: it is
+        unknown which state a reopening finds. Raises Closed.
         """
         store, origin = self._store, self._origin
         with self._lock:
@@ -151,12 +150,12 @@ class Installation:
             raise
 
     def abort(self) -> None:
-        """Give it up: the files go, the store goes on as it is. Idempotent, also after finish()."""
+        """Remove the new files, and leave the store as it is. Idempotent, also after finish()."""
         with self._lock:
             self._end()
 
     def files(self) -> frozenset[str]:
-        """Names, in the folder of the tables, of what was written so far."""
+        """Return the names of the table files that were written so far."""
         return self._replacement.files()
 
     def _check(self) -> None:
@@ -172,7 +171,7 @@ class Installation:
 
 
 def _check_origin(store: Store, origin: Origin) -> None:
-    """Raises InvalidArgument: no state of a store that this one may become."""
+    """Raise InvalidArgument unless this store may take over a state of that origin."""
     store_id, epoch, sequence, time_ms, chain = origin
     if len(store_id) != 16:
         raise InvalidArgument(f"a store id of {len(store_id)} bytes")
@@ -181,15 +180,14 @@ def _check_origin(store: Store, origin: Origin) -> None:
         and 0 <= chain < 2**32
     ):
         raise InvalidArgument(f"the origin {tuple(origin[1:])} is out of range")
-    if store_id != store.store_id and store.last:  # I2
+    if store_id != store.store_id and store.last:
         raise InvalidArgument(
             f"the rows are of store {store_id.hex()}, and this is {store.store_id.hex()}"
         )
 
 
 def _check_rows(rows: list[Row]) -> None:
-    """What the writer of tables takes on trust; it checks order and ranges. Raises
-    InvalidArgument."""
+    """Raise InvalidArgument for what the table writer does not check; it checks the order."""
     for keyspace, key, _, _, type_ in rows:
         if not 0 <= keyspace < KEYSPACES:
             raise InvalidArgument(f"keyspace {keyspace} out of range")

@@ -1,15 +1,14 @@
-"""What a batch means to the processes that share the directory: which keys to ask for anew.
+"""Invalidates the keys of a batch in the caches of the processes that share the directory.
 
-Owns the reading of batches alone; the counters are foundation/env/key_versions.py's. Every change
-comes here before it is applied, since nothing else changes a store: commands, transactions,
-scripts, evictions and the batches of a primary.
+Every change passes through here before it is applied: commands, transactions, scripts, evictions,
+and a primary's batches. One thread both applies batches and reads for clients, so no client can
+read between invalidate() and the change. Where that does not hold, invalidating_all() invalidates
+before and after.
 
-A key that expires changes without a batch. So whoever remembers a value has to know its deadline,
-and asks for it only if there are deadlines at all.
+A key expires without a batch. So a process that caches a value must know its deadline; it asks for
+deadlines only once the store has any.
 
-U1  one thread applies batches and reads for clients, so nobody reads between invalidate() and the
-    change. Where that is not so, invalidating_all() counts on both sides of it.
-
+Not here: the version counters themselves (foundation/env/key_versions.py).
 Threading: under the store's lock.
 """
 
@@ -26,9 +25,9 @@ from marram.storage.engines.contract import Engine
 
 
 def version_writer_for(env: Env, directory: str, engine: Engine) -> KeyVersionWriter | None:
-    """The counters of a store that was just opened; None if there is no room for them.
+    """Set up the version counters of a store that was just opened; None if there is no room.
 
-    Then there is no such file, and nobody remembers anything. Raises OSError.
+    Without room their file is removed, and no process caches anything. Raises OSError.
     """
     try:
         version_writer = KeyVersionWriter(directory)
@@ -44,7 +43,7 @@ def version_writer_for(env: Env, directory: str, engine: Engine) -> KeyVersionWr
 
 @contextmanager
 def invalidating_all(version_writer: KeyVersionWriter | None) -> Iterator[None]:
-    """Touch all keys before and after what happens within: others may read meanwhile."""
+    """Invalidate all keys before and after a block, during which clients may read."""
     if version_writer is not None:
         version_writer.invalidate_all()
     yield
@@ -54,16 +53,16 @@ def invalidating_all(version_writer: KeyVersionWriter | None) -> Iterator[None]:
 
 
 def invalidate(version_writer: KeyVersionWriter, batch: Batch) -> None:
-    """Touch the keys that a batch is about to change."""
+    """Invalidate the keys that a batch is about to change."""
     if isinstance(batch, Single):
         version_writer.invalidate(batch.key)
         if type(batch) is Put and batch.deadline_ms:
             version_writer.note_deadline()
         return
     if type(batch) is Puts:
-        for key, held in zip(batch.keys, batch.values, strict=True):
+        for key, value in zip(batch.keys, batch.values, strict=True):
             version_writer.invalidate(key)
-            if type(held) is not bytes:
+            if type(value) is not bytes:
                 version_writer.note_deadline()
         return
     for kind, _, key, _, number, _ in batch.changes:

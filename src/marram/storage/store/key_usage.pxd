@@ -1,4 +1,4 @@
-# The types of uses.py.
+# The types of key_usage.py.
 
 cimport cython
 
@@ -22,16 +22,16 @@ cdef class KeyUsage:
     cpdef fit(self, Py_ssize_t keys)
 
     @cython.locals(passed_ms="long long", now="unsigned long long")
-    cpdef tell_time(self, long long now_ms)
+    cpdef set_time(self, long long now_ms)
 
-    @cython.locals(place=Py_ssize_t, worth="unsigned long long")
+    @cython.locals(place=Py_ssize_t, score="unsigned long long")
     cpdef touch(self, bytes key)
 
     @cython.locals(place=Py_ssize_t)
     cpdef write(self, bytes key)
 
-    @cython.locals(place=Py_ssize_t, worth="unsigned long long")
-    cpdef unsigned long long worth(self, bytes key) except? 1
+    @cython.locals(place=Py_ssize_t, score="unsigned long long")
+    cpdef unsigned long long score(self, bytes key) except? 1
 
     @cython.locals(
         slots="unsigned long long*", first=Py_ssize_t, place=Py_ssize_t, least=Py_ssize_t,
@@ -40,10 +40,10 @@ cdef class KeyUsage:
     cdef Py_ssize_t _find(self, bytes key) noexcept
 
     @cython.locals(counter="unsigned long long", lost="unsigned long long")
-    cdef unsigned long long _decayed(self, unsigned long long worth) noexcept
+    cdef unsigned long long _decayed(self, unsigned long long score) noexcept
 
     @cython.locals(counter="unsigned long long", above="unsigned long long")
-    cdef unsigned long long _counted(self, unsigned long long worth) noexcept
+    cdef unsigned long long _counted(self, unsigned long long score) noexcept
 
 
 cdef unsigned long long _tag(bytes key) noexcept

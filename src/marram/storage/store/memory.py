@@ -1,6 +1,6 @@
-"""Whether there is memory for what is about to be written, asked before it has a number.
+"""Checks that there is memory for a write, before the write gets its sequence number.
 
-Owns what is asked for; not when (commit.py C10), nor what a change allocates (the engine).
+Not here: when that is checked (writer.py), and how much a change allocates (the engine).
 
 Threading: under the store's lock.
 """
@@ -18,10 +18,10 @@ from marram.storage.engines.engine import LARGE_BYTES
 def check_memory(
     has_memory: Callable[[int], bool], engine: Engine, batch: Batch | None, size_bytes: int
 ) -> None:
-    """Raises OutOfMemory: there is not so much for a batch, and a reserve behind it.
+    """Raise OutOfMemory unless `size_bytes` and a reserve can be allocated.
 
-    What adds data leaves what the engine's indexes may need, so that others can delete data.
-    batch: None for one that adds data.
+    A batch that adds data must leave what the engine's indexes may need to grow, so that deletions
+    still work afterwards. batch: None stands for one that adds data.
     """
     adds = batch is None or adds_data(batch)
     reserve = engine.growth_bytes() if adds else LARGE_BYTES

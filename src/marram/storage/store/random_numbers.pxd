@@ -1,4 +1,4 @@
-# The types of chance.py. The constants too: beyond 63 bits they are Python's integers else.
+# The types of random_numbers.py. Its constants need one too, or above 63 bits they are Python ints.
 
 cimport cython
 

@@ -1,4 +1,4 @@
-"""Chance: numbers that look random, quickly; whoever sees some may guess the next.
+"""Fast pseudo-random numbers. They are predictable, so they must not be used for secrets.
 
 Source: Steele, Lea, Flood, Fast Splittable Pseudorandom Number Generators (SplitMix64).
 

@@ -1,15 +1,19 @@
-"""From files to a store: create a directory's first generation, or recover what is there.
+"""Opening: recovers a store from its files, or creates the first generation of a new one.
 
-Owns the order of recovery and what it removes; not the formats it reads (log/, sstable/).
+Recovery loads the checkpoint that `version` names, and replays the logs after it. The result is a
+prefix of the commit order that has every synced batch (P1, P2).
 
-V1  recovery yields a prefix of the commit order that holds every synced batch (P1, P2).
-V2  a torn tail is cut, durably, before anything new is written, and the cut is reported.
-V3  any damage stops recovery with file and offset, and nothing has been changed by then (P3).
-V4  recovery interrupted anywhere and started again gives the same store.
-V5  a directory with anything in it that is not ours is never made into a store.
-V6  logs from before the generation are kept where they are of one history with its own, without a
-    gap; they never decide what is recovered, nor whether.
+It reads everything before it changes anything, so damage stops it, with file and offset, while the
+directory is still untouched (P3). Then a torn tail is cut off, durably, and reported, and the files
+that a crash left behind are removed. A recovery that is interrupted anywhere and started again
+gives the same store.
 
+Logs from before the generation are kept for replicas if they lead up to its first log without a
+gap. They have no influence on what is recovered, or on whether recovery succeeds.
+
+A directory that has foreign files is never made into a store.
+
+Not here: the formats (log/, engines/sstable/).
 Threading: runs alone, under the directory's lock.
 """
 
@@ -44,7 +48,7 @@ class Recovered:
     engine: Engine
     store_id: bytes
     generation: int
-    position: int  # of the state that it begins with
+    position: int  # the last batch in the generation's checkpoint
     logs: list[int]  # numbers of the live logs, ascending; the last one is written to
     kept: list[LogHeader]  # of the logs kept for replicas, and of the live ones, ascending
     log: LogWriter
@@ -67,7 +71,7 @@ def create_store(env: Env, directory: str, options: Options) -> None:
             name in (layout.LOCK, layout.TABLES) or layout.is_diverged(name)
         ):
             env.remove(f"{directory}/{name}")  # left by a creation that a crash cut short
-    # At no time: a replica's goes on at its primary's, whatever the clock here says (clock.py T3).
+    # Time 0: a replica's clock must continue from its primary's, whatever the wall clock says here.
     origin = Origin(env.random_bytes(16), epoch=1, sequence=0, time_ms=0)
     write_first_generation(env, directory, options, origin, [])
 
@@ -83,8 +87,8 @@ def write_first_generation(
 ) -> None:
     """Make generation 0 of a store from rows in order: durable when this returns.
 
-    options.engine: of the store; None for the memory engine. epoch, closed_ms: as start_first_log()
-    has them.
+    options.engine: the new store's; None for the memory engine.
+    epoch, closed_ms: as for start_first_log().
     """
     engines.write_first(env, directory, options, origin, slices)
     start_first_log(env, directory, origin, epoch, closed_ms)
@@ -93,10 +97,10 @@ def write_first_generation(
 def start_first_log(
     env: Env, directory: str, origin: Origin, epoch: int = 0, closed_ms: int = 0
 ) -> None:
-    """Make logfile.0 and then `version`: what has a checkpoint.0 becomes a store. Durable.
+    """Write logfile.0 and then `version`, durably. That makes a store of a checkpoint.0.
 
-    epoch: of the store, where it is above that of its last batch. closed_ms: for a backup, the time
-    by which all that the state has was written: the log begins then, and is closed.
+    epoch: the store's, if it is higher than that of its last batch.
+    closed_ms: for a backup, a time after its last batch. The log begins and is closed at that time.
     """
     header = header_at(origin, 0, max(epoch, origin.epoch))
     if closed_ms:
@@ -111,7 +115,7 @@ def start_first_log(
 
 
 def header_at(origin: Origin, number: int, epoch: int) -> LogHeader:
-    """Of a log that goes on from there, and follows no other. epoch: of the store."""
+    """Return the header of a log that starts at `origin` and follows no other log."""
     return LogHeader(
         origin.store_id, number, 0, origin.sequence, epoch, origin.epoch if origin.sequence else 0,
         origin.time_ms, origin.chain,
@@ -119,7 +123,10 @@ def header_at(origin: Origin, number: int, epoch: int) -> LogHeader:
 
 
 def is_store(env: Env, directory: str) -> bool:
-    """Whether the directory holds a store. Raises NotAStore where neither yes nor no is safe."""
+    """Whether the directory holds a store.
+
+    Raises NotAStore or Corruption if it has none, and it is not safe to create one there.
+    """
     names = env.list_dir(directory)
     if layout.VERSION in names:
         return True
@@ -142,11 +149,11 @@ def is_store(env: Env, directory: str) -> bool:
 
 
 def recover(env: Env, directory: str, note: CloseNote | None, options: Options) -> Recovered:
-    """Bring the store in `directory` back.
+    """Recover the store in `directory`.
 
-    note: what the last clean close promised. With options.read_only no file is changed, and the log
-    is not one to write to. Raises Corruption, UnsupportedFormat, OSError; InvalidArgument:
-    options.engine is another one than the store's.
+    note: how far the last clean close synced the log. With options.read_only no file is changed,
+    and the log must not be written. Raises Corruption, UnsupportedFormat, OSError; InvalidArgument
+    if options.engine is not the store's engine.
     """
     generation = layout.read_version(env, directory)
     found = layout.numbered(env.list_dir(directory))
@@ -168,7 +175,7 @@ def recover(env: Env, directory: str, note: CloseNote | None, options: Options) 
         file = env.open(layout.log_path(directory, headers[-1].number))
         log = LogWriter(file, headers[-1], state.end, state.end, state.batch_epoch, state.chain)
     else:
-        # Everything was read and found good: from here on the directory is changed (V3).
+        # Everything was read and found good: only from here on is the directory changed.
         log = continue_log(env, directory, headers[-1], state)
         removed = engine.resume()
         removed += _remove_strays(env, directory, generation, [*kept, *headers])
@@ -194,7 +201,7 @@ def recover(env: Env, directory: str, note: CloseNote | None, options: Options) 
 def _remove_strays(
     env: Env, directory: str, generation: int, headers: list[LogHeader]
 ) -> list[str]:
-    """Remove what a crash left behind; returns its names. headers: of the logs that stay."""
+    """Remove what a crash left behind; return the names. headers: those of the logs to keep."""
     names = env.list_dir(directory)
     found = layout.numbered(names)
     wanted = {header.number for header in headers}
@@ -208,10 +215,10 @@ def _remove_strays(
 
 
 def log_headers(env: Env, directory: str, numbers: list[int]) -> tuple[list[LogHeader], list[int]]:
-    """Headers of the live logs, and the number of one that a crash left unfinished.
+    """Return the headers of the live logs, and the number of a last one that a crash left unused.
 
-    That is one whose own creation was cut short, or one of another history, which follows none of
-    these, and was to take their place (install.py).
+    Either its creation was cut short, or it was made for an installation that never took effect
+    (install.py).
     """
     headers: list[LogHeader] = []
     for number in numbers:
@@ -236,10 +243,10 @@ def log_headers(env: Env, directory: str, numbers: list[int]) -> tuple[list[LogH
 
 
 def kept_headers(env: Env, directory: str, first: LogHeader, numbers: list[int]) -> list[LogHeader]:
-    """Headers of the logs before a generation's `first` that lead up to it, ascending (V6).
+    """Return the headers of the older logs that lead up to `first`, ascending.
 
-    Only their ends are read. Logs of another history, or from before a gap, are left by crashes;
-    others that do not lead there are warned of. Raises UnsupportedFormat.
+    Only their ends are read. Crashes leave logs of another history, or from before a gap; these are
+    skipped silently, and others that don't fit with a warning. Raises UnsupportedFormat.
     """
     found: list[LogHeader] = []
     following = first
@@ -272,10 +279,10 @@ def kept_headers(env: Env, directory: str, first: LogHeader, numbers: list[int])
 
 @contextlib.contextmanager
 def uncollected() -> Iterator[None]:
-    """Keep the garbage collector from running, for as long as a store is loaded.
+    """Disable the garbage collector while a store is loaded.
 
-    Loading makes no garbage, but may make many objects that the collector looks at, time and again.
-    Hot: 200,000 keys with deadlines out of a log, 0.35 M/s rather than 0.22.
+    Loading makes no garbage, but may make many objects, which the collector would scan again and
+    again. HOT: a log of 200,000 keys with deadlines loads at 0.35 million keys a second, not 0.22.
     """
     was_enabled = gc.isenabled()
     gc.disable()
@@ -294,9 +301,9 @@ def replay_logs(
     headers: list[LogHeader],
     note: CloseNote | None,
 ) -> Replay:
-    """Bring an engine that starts from `origin` to the end of the logs; changes no file.
+    """Apply the logs to an engine that is at `origin`. No file is changed.
 
-    note: what the last clean close promised. Raises Corruption, OSError.
+    note: how far the last clean close synced the log. Raises Corruption, OSError.
     """
     check_last(directory, headers[-1], note)
     state = Replay(env, directory, engine, origin)
@@ -310,14 +317,14 @@ def replay_logs(
 
 
 def check_last(directory: str, last: LogHeader, note: CloseNote | None) -> None:
-    """Check that the last log is not older than what a clean close left. Raises Corruption."""
+    """Raise Corruption if the store was closed with a later log than `last`."""
     if note is not None and note.log_number > last.number:
         path = layout.log_path(directory, note.log_number)
         raise Corruption("the store was closed with this log, which is missing or empty", path)
 
 
 class Replay:
-    """Applies logs to an engine, in order; replay_logs() makes one, and these are its results."""
+    """Applies logs to an engine, in order. Its attributes are the results of replay_logs()."""
 
     def __init__(self, env: Env, directory: str, engine: Engine, origin: Origin) -> None:
         self._env = env
@@ -333,8 +340,8 @@ class Replay:
         self.cut_bytes: int = 0
         self.earlier_log_bytes: int = 0
         self._origin = origin
-        self._has_origin = False  # a log that went over its position was read
-        self._reached: int | None = None  # the last batch of the log before
+        self._has_origin = False  # the log that passes the origin's position was read
+        self._reached: int | None = None  # the last batch of the previous log
 
     def replay(self, header: LogHeader, promised: int, *, is_last: bool) -> None:
         """Apply one log. Raises Corruption."""
@@ -356,7 +363,7 @@ class Replay:
             raise Corruption("the log goes on from another history than the one before", path, 0)
         file: File = self._env.open(path)
         try:
-            # One that is not the last counts up to where the next one says it ends (cut.py).
+            # An earlier log counts only up to the end that the next one names (rollback.py).
             limit = None if is_last else promised
             reader = LogReader(file, header, promised, limit, chain_at=self._origin.sequence)
             # The log may begin a little before the checkpoint's position: skip what it has.
@@ -382,7 +389,7 @@ class Replay:
 
 
 def check_origin(reader: LogReader, origin: Origin, path: str) -> None:
-    """Check that a generation's first log, which was read, goes over the state it starts from.
+    """Check that a log which was read passes through the checkpoint's position, with its checksum.
 
     reader: made with chain_at=origin.sequence. Raises Corruption.
     """
@@ -398,7 +405,7 @@ def check_origin(reader: LogReader, origin: Origin, path: str) -> None:
 
 
 def continue_log(env: Env, directory: str, header: LogHeader, state: Replay) -> LogWriter:
-    """Open the last log for appending, its torn tail cut (V2)."""
+    """Open the last log for appending, after cutting off its torn tail."""
     path = layout.log_path(directory, header.number)
     file = env.open(path, write=True)
     if state.cut_bytes:

@@ -1,13 +1,14 @@
 """The store: one directory, one owner, one order of batches.
 
-Owns opening, snapshots and closing; everything above (db.py, the node) changes and reads data
-through it only. Writing is commit.py's, checkpoints are generations.py's.
+Store opens a directory, puts the parts together, takes snapshots, and closes. Everything above it,
+the embedded DB and the server's node, reads and changes data through it alone.
 
-O1  after close() every use of the store, or of anything it gave out, raises Closed.
-O2  a store that nobody refers to any more is closed, with a ResourceWarning.
+After close(), every use of the store, or of anything that it returned, raises Closed. A store that
+is garbage-collected while open is closed, with a ResourceWarning.
 
-Threading: every public method may be called from any thread; `lock` guards the engine and the
-writing side. write_frame(), follow() and lead() by one thread at a time: who follows the primary.
+Not here: the write path (writer.py, group_commit.py), and checkpoints (checkpointer.py).
+Threading: any thread; `lock` guards the engine and the write path. write_frame(), follow() and
+lead() are called by one thread at a time, the one that follows the primary.
 """
 
 from __future__ import annotations
@@ -56,16 +57,16 @@ from marram.storage.store.view import View
 from marram.storage.store.writer import Writer
 
 ARRIVES_KEY: Final = b"arrives"
-"""The row of the own keyspace that says since when keys of others arrive: see Store.serve()."""
+"""The row of the store's own keyspace that says since when slots are imported: Store.serve()."""
 
 _logger = logging.getLogger("marram.store")
 
 
 class Arrival(Protocol):
-    """The state of another store that is being taken over (install.py)."""
+    """A full copy of another store that is being installed (install.py)."""
 
     def files(self) -> frozenset[str]:
-        """Names, in the folder of the tables, of what was written so far."""
+        """Return the names of the table files that were written so far."""
         ...
 
     def abort(self) -> None:
@@ -122,15 +123,15 @@ class Store:
         self.limit(rules_of(options, recovered.engine.name))
         self.installation: Arrival | None = None
         self.served: bytes | None = None
-        """The slots whose keys are shown (Slots.flags); None: there are no others."""
+        """The slots whose keys are shown (Slots.flags); None if the store is not a shard's."""
         self._directory_lock = lock
 
     def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
-        """Show the keys of these slots alone; None: all.
+        """Show only the keys of these slots; None shows all.
 
-        arrives_since_ms: when the keys of others began to come here, or 0. What expires after that
-        stays: a later change may be under way that takes its deadline away. The row of ARRIVES_KEY
-        says so from the opening on.
+        arrives_since_ms: when the import of another shard's slots began; 0 if there is none. Keys
+        that expire after that time are kept, because a change that removes their deadline may still
+        be in flight. After a restart the row ARRIVES_KEY has this time.
         """
         with self.lock:
             self.served = self.eviction.served = slots
@@ -141,7 +142,7 @@ class Store:
 
     @classmethod
     def open(cls, directory: str, env: Env, options: Options) -> Store:
-        """Open the store in `directory`, an absolute path, making it where options say so.
+        """Open the store in `directory`, an absolute path; create it if the options say so.
 
         Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError.
         """
@@ -154,7 +155,7 @@ class Store:
                 invalidate_all(env, directory)
             note = lock.read_note()
             if not recovery.is_store(env, directory):
-                if note is not None:  # of a store that somebody removed
+                if note is not None:  # left from a store whose files were removed
                     lock.forget_note()
                     note = None
                 recovery.create_store(env, directory, options)
@@ -188,20 +189,20 @@ class Store:
         return store
 
     def set_address(self, address: str) -> None:
-        """Note in LOCK where this store is served, for those who find it locked."""
+        """Record in LOCK where this store is served, for processes that find it locked."""
         with contextlib.suppress(OSError):  # a courtesy: the lock itself does not depend on it
             self._directory_lock.write_owner(address)
 
     def tell_touches(self) -> None:
-        """Let processes that share the directory see which keys change, from now on.
+        """From now on, invalidate changed keys for the processes that share the directory.
 
-        For a store that one thread reads and writes (touching.py). Raises OSError.
+        Only for a store that one thread reads and writes (invalidation.py). Raises OSError.
         """
         self.writer.version_writer = version_writer_for(self.env, self.directory, self.engine)
 
     @property
     def engine(self) -> Engine:
-        """Where the map lives; after close() something that raises Closed."""
+        """The engine, which has the map. After close(), a stand-in that raises Closed."""
         return self.writer.engine
 
     @property
@@ -211,7 +212,7 @@ class Store:
 
     @property
     def read_only(self) -> str:
-        """Why only write_frame() and an installation change it; "" where it takes writes."""
+        """Why writes are refused; "" if they are not. A primary's frames are taken either way."""
         return self.writer.read_only
 
     # -- positions -------------------------------------------------------------------------------
@@ -223,7 +224,7 @@ class Store:
 
     @property
     def committed(self) -> int:
-        """The sequence number up to which batches are as durable as the options ask."""
+        """The sequence number of the newest batch that is committed."""
         return self.positions.committed
 
     @property
@@ -237,10 +238,10 @@ class Store:
         return self.position_at(self.positions.committed)
 
     def position_at(self, sequence: int) -> Position:
-        """The position of a batch that is here.
+        """Return the position of a batch of this store.
 
-        Its epoch is that of the newest batch, not the store's: that one may have been heard of
-        before anything of its history came.
+        Its epoch is the newest batch's. The store's own epoch may be higher: a replica can learn of
+        an epoch before any of its batches arrive.
         """
         return Position(self.positions.newest_epoch, sequence)
 
@@ -251,11 +252,11 @@ class Store:
 
     @property
     def unsettled(self) -> bool:
-        """Whether any position is not committed yet."""
+        """Whether any batch is not committed yet."""
         return self.positions.committed != self.positions.last
 
     def committed_at(self, key: bytes) -> int:
-        """The position that settles the key's newest value, or 0 where it is settled."""
+        """Return the position that commits the key's newest value; 0 if that is committed."""
         return self.positions.committed_at(key)
 
     @shielded_if_plain
@@ -273,13 +274,13 @@ class Store:
     # -- reading ---------------------------------------------------------------------------------
 
     def view(self, keyspace: int) -> View:
-        """A view of a keyspace's newest state; begin() it for every command."""
+        """Return a view of a keyspace's newest state. Call its begin() for every command."""
         random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
         return View(self.engine, self.writer, keyspace, random)
 
     @shielded_if_plain
     def snapshot(self) -> Pin:
-        """Pin the newest state. What it shows may be told once its position is committed.
+        """Pin the newest state. It may be shown to a client once its position is committed.
 
         Raises Reentered.
         """
@@ -291,7 +292,7 @@ class Store:
             return pin
 
     def marked_snapshot(self) -> tuple[Pin, Mark]:
-        """snapshot(), and what the history up to it comes to; returns once that is durable here.
+        """Return a snapshot() and its mark in the history, once its position is durable here.
 
         Raises OutcomeUnknown.
         """
@@ -299,16 +300,16 @@ class Store:
             self.check_open()
             self.writer.release_dropped()
             pin: Pin = self.engine.snapshot(self.positions.last)
-            unwritten = self.positions.not_durable()
+            not_durable = self.positions.not_durable()
         try:
             self.group_commit.wait(pin.position, None, True)
-            return pin, mark_of(unwritten, pin.position)
+            return pin, mark_of(not_durable, pin.position)
         except BaseException:
             self.release(pin)
             raise
 
     def rows(self, pin: Pin, now_ms: int, progress: Progress | None = None) -> Iterator[list[Row]]:
-        """A snapshot's rows not expired at now_ms, in table order, some at a time.
+        """Yield a snapshot's rows that are not expired at `now_ms`, in table order, in slices.
 
         Raises Closed.
         """
@@ -316,10 +317,10 @@ class Store:
 
     @shielded_if_plain
     def release(self, snapshot: Pin) -> None:
-        """Unpin a snapshot; never blocks, also in the middle of what holds the lock.
+        """Unpin a snapshot. This never blocks.
 
-        The garbage collector may do that in the middle of anything, even of a section that holds
-        the lock. So where the lock is taken, the next writer unpins it.
+        The garbage collector may call it anywhere, even in a section that has the lock. So if the
+        lock is taken, the next write unpins the snapshot.
         """
         if self.closed is not None:
             return  # everything it pinned is gone
@@ -342,36 +343,37 @@ class Store:
     ) -> bool:
         """Whether any of the keys, or any key in the ranges, was written after the snapshot.
 
-        That a key is gone whose deadline has passed is no change: whoever was shown the key knows
-        the deadline. Under the lock, or on the one thread that writes.
+        The deletion of an expired key is no change, because a reader of the key knew its deadline.
+        Call this under the lock, or on the one thread that writes.
         """
         has_expired = partial(self._has_expired, snapshot)
         return self.engine.changed_since(snapshot, keys, ranges, has_expired)
 
     def _has_expired(self, snapshot: Pin, keyspace: int, key: bytes) -> bool:
-        """Whether a key is gone that was past its deadline without being deleted."""
+        """Whether a key of the snapshot has expired by now, and is no longer in the map."""
         now_ms = self.now_ms()
-        then, held = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
-        return then is not None and is_expired(then, now_ms) and held is None
+        then, value = snapshot.get(keyspace, key), self.engine.spaces[keyspace].get(key)
+        return then is not None and is_expired(then, now_ms) and value is None
 
     # -- writing ---------------------------------------------------------------------------------
 
     def limit(self, rules: Rules) -> None:
-        """Hold so much at most from now on, and evict by these rules."""
+        """Use this memory limit and these eviction rules from now on."""
         with self.lock:
             self.eviction.follow(rules)
             self.writer.refuse(self.read_only)
 
     def evict(self) -> bool:
-        """Delete some keys if the store holds more than it may; whether it still does, and there
-        are others to go. Raises StoreFull, StoreFailed.
+        """Evict some keys if the store is over its limit; return whether more should follow.
+
+        Raises StoreFull, StoreFailed.
         """
         with self.lock:
             self.eviction.keep_up(self.engine)
             return not self.read_only and self.eviction.shrink(self.writer)
 
     def why_full(self, size_bytes: int) -> str:
-        """Why a batch of that size would find no room in the log now; "" if it would find some."""
+        """Return why the log has no room for a batch of this size; "" if it has."""
         with self.lock:
             try:
                 if self.closed is None and self.failure is None:
@@ -381,7 +383,7 @@ class Store:
         return ""
 
     def expire_due(self, limit: int) -> int:
-        """Delete up to `limit` keys whose deadlines passed, in one batch; returns how many.
+        """Delete up to `limit` expired keys in one batch; return how many.
 
         Raises StoreFull, StoreFailed.
         """
@@ -390,14 +392,14 @@ class Store:
 
     @shielded_if_plain
     def expire_key(self, keyspace: int, key: bytes) -> int:
-        """Delete a key found past its deadline; returns the position to wait for, or 0.
+        """Delete a key if it has expired; return the position to wait for, or 0.
 
         Raises Reentered.
         """
         self.group_commit.check_outermost()
         with self.lock:
-            held = self.engine.spaces[keyspace].get(key)
-            if held is None or not is_gone(held, self.now_ms()) or self.read_only:
+            value = self.engine.spaces[keyspace].get(key)
+            if value is None or not is_gone(value, self.now_ms()) or self.read_only:
                 return 0
             sequence = self.write(Batch(None, [expire_delete(keyspace, key)]))
             self.expiry.count += 1
@@ -406,16 +408,16 @@ class Store:
     # -- replication -------------------------------------------------------------------------------
 
     def follow(self) -> None:
-        """Be a replica from now on: write_frame() and installations alone change it (ReadOnly).
+        """Become a replica: only write_frame() and installations change the store from now on.
 
-        Its clock stands still, but for what it hears of the primary's. A store that failed is none
-        that writes, either. Raises Closed.
+        Writes raise ReadOnly, and the clock advances only with the primary's. This works on a store
+        that has failed, too. Raises Closed.
         """
         with self.lock:
             if self.failure is None:
                 self.check_open()
             if not self.read_only:
-                # What a replica was told before counts, not what the clock here says.
+                # A replica that restarts continues from its log's time, not from this machine's.
                 is_untouched = self.positions.last == self.recovered.last_sequence
                 now_ms = self.now_ms()
                 self.clock.follow(self.recovered.time_ms if is_untouched else now_ms)
@@ -424,11 +426,11 @@ class Store:
                 self.writer.refuse("the store follows another one, whose writes alone change it")
 
     def lead(self) -> None:
-        """Take writes from now on; the clock runs. Raise the epoch first.
+        """Become a primary: take writes, and let the clock run. Raise the epoch first.
 
-        The first batch of the new epoch is appended here, and changes nothing: by it this history
-        is preferred to what others have of earlier epochs, whoever writes next. An empty store has
-        no history, and begins none. Raises OutcomeUnknown, StoreFull.
+        This appends an empty batch in the new epoch, Raft's no-op entry. By it this history wins
+        against those that other nodes have of earlier epochs. An empty store has no history, and
+        begins none. Raises OutcomeUnknown, StoreFull.
         """
         self.wait_durable(self.last)
         with self.lock:
@@ -441,13 +443,13 @@ class Store:
                 self.write(Batch(None, []))
 
     def hear_clock(self, time_ms: int, ahead_ms: int) -> None:
-        """The primary's clock says that, and is so far ahead of its wall clock."""
+        """Take the primary's current time, and how far that is ahead of its wall clock."""
         self.clock.hear_now(time_ms)
         self.clock.ahead_ms = ahead_ms
         self.watch_clocks()
 
     def write_frame(self, frame: Frame) -> int:
-        """Write batches as a primary wrote them (commit.py); the clock hears of their time."""
+        """Write a primary's frame (Writer.write_frame()), and advance the clock to its time."""
         sequence = self.writer.write_frame(frame)
         self.clock.hear(frame.time_ms)
         return sequence
@@ -455,14 +457,14 @@ class Store:
     def raise_epoch(self, epoch: int) -> None:
         """Write in a higher epoch from now on; durable when this returns.
 
-        Raises InvalidArgument: it is not higher; StoreFull, StoreFailed, Closed.
+        Raises InvalidArgument if it is not higher; StoreFull, StoreFailed, Closed.
         """
         self.check_open()
         self.logs.raise_epoch(epoch)
 
     @contextlib.contextmanager
     def refusing(self, reason: str) -> Iterator[None]:
-        """Refuse all writes for a while (ReadOnly); for an installation."""
+        """Refuse all writes with ReadOnly during the block; for an installation or a rollback."""
         with self.lock:
             before = self.read_only
             self.writer.refuse(reason)
@@ -473,40 +475,40 @@ class Store:
                 self.writer.refuse(before)
 
     def taken_over(self, origin: Origin) -> None:
-        """An installation switched the store to the state of `origin`."""
+        """Record that an installation has switched the store to the state of `origin`."""
         self.store_id = origin.store_id
         self.recovered.last_sequence = origin.sequence
         if self.clock.is_led:
-            self.clock.follow(origin.time_ms)  # also back: what was told before is of no account
+            self.clock.follow(origin.time_ms)  # backwards, too: the old time was another history's
         else:
             self.clock.hear(origin.time_ms)
 
     def arriving_files(self) -> frozenset[str]:
-        """Names of tables that an installation has written so far."""
+        """Return the names of the tables that an installation has written so far."""
         installation = self.installation
         return frozenset() if installation is None else installation.files()
 
-    # -- generations -------------------------------------------------------------------------------
+    # -- checkpoints -------------------------------------------------------------------------------
 
     def checkpoint_due(self) -> bool:
-        """Whether the log has outgrown both the option's bytes and its ratio to the data."""
+        """Whether a checkpoint should start now (Checkpointer.is_due())."""
         return self.checkpointer.is_due()
 
     def start_checkpoint(self) -> bool:
-        """Checkpoint in the background; False where one is under way already."""
+        """Start a checkpoint in the background; return False if one is running already."""
         if self.closed is not None:
             return False
         return self.checkpointer.start()
 
     def checkpoint(self, progress: Progress | None = None) -> None:
-        """Start a new generation from the present state. Blocks the caller, not the writers.
+        """Make a checkpoint. This blocks the caller, but not the writers.
 
-        Raises StoreFull: no room for it, the old generation goes on; StoreFailed; Closed.
+        Raises StoreFull if there is no room, and the old generation goes on; StoreFailed, Closed.
         """
         self.checkpointer.run(progress, self.check_open)
 
     def compact(self, where: Range | None = None, progress: Progress | None = None) -> None:
-        """Flush, and take out of the files what is of no use any more; where: only in that range.
+        """Flush, and drop deleted and overwritten data from the files; only in `where`, if given.
 
         Blocks the caller, not the writers. Raises StoreFull, StoreFailed, Corruption, Closed.
         """
@@ -525,7 +527,7 @@ class Store:
             self.group_commit.check_not_failed()
 
     def close(self) -> None:
-        """Sync, leave a closing note, give the directory up; idempotent."""
+        """Sync, leave a closing note, and unlock the directory; idempotent."""
         with self.lock:
             if self.closed is not None:
                 return
@@ -562,7 +564,7 @@ class Store:
                 self.group_commit.log.close()
 
     def forget_note(self) -> None:
-        """Remove what the last clean close promised, for the log gets shorter. Raises OSError."""
+        """Remove the last clean close's note, before the log is made shorter. Raises OSError."""
         self._directory_lock.forget_note()
 
     def _leave_note(self, note: CloseNote) -> None:
@@ -580,16 +582,16 @@ class Store:
         )
         self.group_commit.after_fork(error)
         self.writer.engine = _ClosedEngine(error)
-        # These have locks of their own, which threads may have held that are not in this process.
+        # These have locks of their own, which a thread of the parent may have held at the fork.
         absent: Any = _Absent(error)
         self.history = self.logs = self.generations = self.checkpointer = absent
 
     def __del__(self) -> None:
-        # Nothing that runs in the background refers to the store itself, so a handle that nobody
-        # has any more ends here, also in the middle of a checkpoint.
+        # No background work refers to the Store itself. So a store without a handle gets here,
+        # even in the middle of a checkpoint.
         if not hasattr(self, "group_commit") or self.closed is not None:
             return
-        if not sys.is_finalizing():  # else the process gives it up in a moment
+        if not sys.is_finalizing():  # otherwise the process is about to unlock it by ending
             self._directory_lock.leave(self.close)
         message = f"{self.directory} was not closed"
         warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
@@ -597,7 +599,7 @@ class Store:
     # -- figures -----------------------------------------------------------------------------------
 
     def stats(self) -> dict[str, Any]:
-        """Figures about the store, nested, plain values, units in the names."""
+        """Return figures about the store, as nested plain values with units in their names."""
         positions, spaces = self.positions, self.engine.spaces
         with self.lock:
             eviction = self.eviction.stats(self.engine)
@@ -659,7 +661,7 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
 class _Absent:
-    """Stands where a part of the store was, in a forked child: each use raises, before any lock."""
+    """Replaces a part of the store in a forked child: each use raises before it takes a lock."""
 
     def __init__(self, error: Forked) -> None:
         self._error = error
@@ -669,7 +671,7 @@ class _Absent:
 
 
 class _ClosedEngine(MemoryEngine):
-    """Stands where the map was, so that a late reader gets an error and not an answer."""
+    """Replaces the engine of a closed store, so that a late reader gets an error, not an answer."""
 
     def __init__(self, error: Closed) -> None:
         self._error = error

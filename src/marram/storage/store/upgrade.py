@@ -1,16 +1,15 @@
-"""Stores of earlier releases: read as today's, and upgraded when they are first opened.
+"""Stores of earlier releases: read through a translation, and upgraded when first opened.
 
-Owns when that happens and its steps; not what the formats were (formats_0_1.py).
+An upgrade first reads the whole store as recovery does, and changes nothing if that fails. Then it
+translates every file to one of the same name in the folder `upgrade`. Once all are durable there,
+it creates `upgrade/ready`, and moves them over the old files. A crash before `ready` leaves the old
+store: the next opening removes the folder and begins again. A crash after it leaves the new store:
+the next opening moves the files that are still in the folder.
 
-An upgrade translates every file of the store to a file of the same name in the folder `upgrade`.
-Once all are durable there, the file `upgrade/ready` says so, and they take the places of the old
-ones. A crash before `ready` leaves the old store: the next opening removes the folder and begins
-again. A crash after it leaves the new store: the next opening moves the files that are still there.
+What only reads a store (read_only, verify, convert, restore) changes nothing. It reads old files,
+and those of an interrupted upgrade, through readable().
 
-U1  nothing is changed before the whole store was read as recovery reads it, and found good.
-U2  what only reads a store (read_only, verify, convert, restore) changes nothing: it reads earlier
-    files, and what a crash left of an upgrade, through readable().
-U3  the note of the last clean close is about the old log, and is removed before `ready` is there.
+Not here: the old formats (formats_0_1.py).
 
 Threading: runs alone, under the directory's lock.
 """
@@ -41,9 +40,9 @@ _SPARE_BYTES: Final = 1024 * 1024  # for what a file system needs beside the fil
 def readable(
     env: Env, directory: str, note: CloseNote | None = None
 ) -> tuple[Env, CloseNote | None]:
-    """What to read a store's files by, and what its closing note promises of them then (U2).
+    """Return an Env that shows a store's files in the current formats, and the note that applies.
 
-    That is `env` itself, unless an earlier release wrote the store. Raises OSError.
+    These are `env` and `note`, unless an earlier release wrote the store. Raises OSError.
     """
     if not (_is_ready(env, directory) or _is_earlier(env, directory)):
         return env, note
@@ -54,9 +53,9 @@ def readable(
 def upgrade(
     lock: DirectoryLock, directory: str, options: Options, note: CloseNote | None
 ) -> CloseNote | None:
-    """Upgrade a store that an earlier release wrote; returns what its closing note is then.
+    """Upgrade the store if an earlier release wrote it; return the closing note that applies then.
 
-    It takes the time of two openings and a copy, and meanwhile as much of the disk as the store.
+    That takes the time of two openings and a copy, and temporarily the disk space of a copy.
     Raises Corruption, UnsupportedFormat, InvalidArgument, OSError: the store is as it was, or the
     next opening continues.
     """
@@ -69,10 +68,10 @@ def upgrade(
         try:
             _translate(env, directory, options, note)
         except BaseException:
-            with suppress(OSError):  # else the next opening does
+            with suppress(OSError):  # then the next opening removes it
                 layout.remove_folder(env, folder)
             raise
-        lock.forget_note()  # U3
+        lock.forget_note()  # it is about the old log, so it must be gone before `ready` is there
         layout.write_new(env, f"{folder}/{_READY}", lambda file: b"")
         env.sync_dir(folder)
     _put_in_place(env, directory)
@@ -80,7 +79,7 @@ def upgrade(
 
 
 def _is_ready(env: Env, directory: str) -> bool:
-    """Whether all files are translated, and some may not be in their places yet."""
+    """Whether all files are translated, though some may not have been moved yet."""
     return env.exists(f"{directory}/{layout.UPGRADE}/{_READY}")
 
 
@@ -88,13 +87,13 @@ def _is_earlier(env: Env, directory: str) -> bool:
     """Whether an earlier release wrote the log of the present generation. Raises Corruption."""
     try:
         path = layout.log_path(directory, layout.read_version(env, directory))
-    except (FileNotFoundError, Corruption):  # recovery, or verify, says so
+    except (FileNotFoundError, Corruption):  # recovery or verify will report it
         return False
     return env.exists(path) and _length_before(env, path) is not None
 
 
 def _length_before(env: Env, path: str) -> int | None:
-    """How long the log before this one is, by its header; None where 0.1 did not write this one."""
+    """Return the previous log's length from a log's header; None if 0.1 did not write it."""
     file = env.open(path)
     try:
         return formats_0_1.previous_end(file)
@@ -103,10 +102,10 @@ def _length_before(env: Env, path: str) -> int | None:
 
 
 def _translate(env: Env, directory: str, options: Options, note: CloseNote | None) -> None:
-    """Write the whole store in today's formats to the folder, durably but for its name."""
+    """Write the whole store to the folder in the current formats, durably."""
     folder = f"{directory}/{layout.UPGRADE}"
     through, note = readable(env, directory, note)
-    found = recovery.recover(through, directory, note, replace(options, read_only=True))  # U1
+    found = recovery.recover(through, directory, note, replace(options, read_only=True))
     found.log.close()
     found.engine.close()
     generation, logs = found.generation, [header.number for header in found.kept]
@@ -138,7 +137,7 @@ def _translate(env: Env, directory: str, options: Options, note: CloseNote | Non
 
 
 def _put_in_place(env: Env, directory: str) -> None:
-    """Have the translated files take the places of the old ones, durably."""
+    """Move the translated files over the old ones, durably."""
     folder, tables = f"{directory}/{layout.UPGRADE}", layout.tables_path(directory)
     for name in env.list_dir(folder):
         if layout.table_number(name) is not None or layout.blob_number(name) is not None:
@@ -153,7 +152,7 @@ def _put_in_place(env: Env, directory: str) -> None:
             is_earlier = _length_before(env, path) is not None
         except Corruption:
             is_earlier = True
-        if is_earlier:  # recovery left it out, and would remove it
+        if is_earlier:  # a stray log, which recovery skipped and would remove
             env.remove(path)
     env.sync_dir(directory)
     env.remove(f"{folder}/{_READY}")
@@ -162,14 +161,14 @@ def _put_in_place(env: Env, directory: str) -> None:
 
 
 class EarlierFiles:
-    """An env that opens files of earlier releases for reading as if today's had written them."""
+    """An Env that presents files of earlier releases in the current formats, for reading."""
 
     def __init__(self, env: Env, directory: str, note: CloseNote | None = None) -> None:
-        """note: what a clean close promised of the store in `directory`."""
+        """note: how far the last clean close synced the log of the store in `directory`."""
         self._env = env
         self._folder = f"{directory}/{layout.UPGRADE}" if _is_ready(env, directory) else None
         self._note = note
-        self._ends: dict[str, int] = {}  # of logs, translated, by path
+        self._ends: dict[str, int] = {}  # the ends of translated logs, by path
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._env, name)
@@ -204,7 +203,7 @@ class EarlierFiles:
         return formats_0_1.resealed(file)
 
     def _log(self, file: File) -> File | None:
-        """A log, with what its neighbours and the closing note promise of it."""
+        """Translate a log. The next log and the closing note say how far it was synced."""
         before = formats_0_1.previous_end(file)
         directory, _, name = file.path.rpartition("/")
         numbers = layout.numbered([name])["logfile"]
@@ -221,10 +220,10 @@ class EarlierFiles:
         return cast("File | None", formats_0_1.translated(file, LOG, promised, before))
 
     def _end(self, path: str, end: int) -> int:
-        """Where a log ends, translated, that ended at `end`."""
+        """Return the end of a log after translation, given its end before."""
         if path not in self._ends:
             self._ends[path] = end
-            with suppress(FileNotFoundError, Corruption):  # who reads that log is told
+            with suppress(FileNotFoundError, Corruption):  # reading that log will report it
                 file = self._env.open(path)
                 try:
                     log = formats_0_1.translated(file, LOG, end)

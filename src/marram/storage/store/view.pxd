@@ -29,9 +29,9 @@ cdef class View:
     cdef Random _random
 
     cpdef begin(self, long long now_ms)
-    cdef bint _is_unsettled(self) except -1
+    cdef bint _has_uncommitted(self) except -1
     @cython.locals(space=Space)
-    cdef _held(self, bytes key)
+    cdef _lookup(self, bytes key)
     @cython.locals(space=Space)
     cpdef Py_ssize_t expect(self, list requests, Py_ssize_t at) except -1
     @cython.locals(usage=KeyUsage, space=Space)
@@ -39,15 +39,15 @@ cdef class View:
     @cython.locals(usage=KeyUsage)
     cpdef stored(self, key)
     cdef _stored(self, key)
-    cdef bint _is_gone(self, key, held) except -1
+    cdef bint _is_gone(self, key, value) except -1
     @cython.locals(space=Space, memory=MemoryEngine)
-    cdef _live_of(self, key, held)
+    cdef _live_of(self, key, value)
     cpdef peek(self, key)
     cpdef entry(self, key)
     @cython.locals(space=Space, fields=Hash)
     cpdef collection(self, bytes key, int type_)
     @cython.locals(shown=Hash)
-    cdef Hash _remaining(self, bytes key, Hash held)
+    cdef Hash _remaining(self, bytes key, Hash value)
     @cython.locals(space=Space, deadline_ms="long long")
     cpdef bint exists(self, key)
     cpdef View at(self, Py_ssize_t keyspace)

@@ -1,12 +1,12 @@
-"""View: one keyspace at its newest state, at one time; what command handlers read.
+"""View: what a command handler reads. It is the newest state of one keyspace, at one time.
 
-Owns what "exists" means (a key past its deadline does not) and notes what a reply depends on:
-`reads_at`, the position the reply must wait for (design: a reply never reveals what a crash could
-undo), and `expired`, the keys found past their deadline, or with such fields, which the caller
-removes in the log (store/expiry.py) so that no clock can bring them back.
+A view hides keys and hash fields whose deadlines are at or before `now_ms`. And it records two
+things for its caller:
 
-V1  no method shows a key, nor a field of a hash, whose deadline is at or before `now_ms`.
-V2  after any read of an unsettled key, reads_at is at least the position that settles it.
+    reads_at  the position that the reply must wait for, because the command read an uncommitted
+              value (rule read-committed)
+    expired   the expired keys, and the hashes with expired fields, that the command found. The
+              caller deletes them in the log (expiry.py), so that no clock can bring them back
 
 Threading: under the store's lock, or on the one thread that also writes (the server's loop).
 """
@@ -34,15 +34,16 @@ from marram.storage.store.positions import LogPositions
 from marram.storage.store.random_numbers import Random
 from marram.storage.store.writer import Writer
 
-_HASH = HASH  # again, which compiled code has without a look-up by name
-_LIVE_BYTES: Final = 16 << 20  # of the tables' collections that are kept, as they lie there
+_HASH = HASH  # a C constant when compiled: no look-up by name
+_LIVE_BYTES: Final = 16 << 20  # limit of the cache of decoded collections, by their encoded size
 
 
 class View:
-    """One keyspace for the length of a command.
+    """One keyspace, for the duration of a command.
 
-    now_ms: the store's time, which deadlines are of; ahead_ms: how far that is ahead of the wall
-    clock, which clients mean (clock.py T4). served: as of Store; ranges show nothing else.
+    now_ms: the store's time, which deadlines are measured by.
+    ahead_ms: how far that is ahead of the wall clock, which clients use (clock.py).
+    served: as Store.served; ranges show only these slots' keys.
     """
 
     __slots__ = (
@@ -62,12 +63,11 @@ class View:
     )  # fmt: skip
 
     def __init__(self, engine: Engine, writer: Writer, keyspace: int, random: Random) -> None:
-        """chance: what draw() asks."""
         self._engine = engine
         self._writer = writer
         self._positions: LogPositions = writer.positions
-        # HOT: the same again where they are of these types, and None where not: compiled, what is
-        # asked of them takes no look-up by name then.
+        # HOT: the engine again, if it is the memory engine. Compiled, calls through this attribute
+        # are C calls.
         self._memory: MemoryEngine | None = engine if type(engine) is MemoryEngine else None
         self.keyspace: int = keyspace
         self.now_ms: int = 0
@@ -75,21 +75,21 @@ class View:
         self.reads_at: int = 0
         self.served: bytes | None = None
         self.expired: list[tuple[int, bytes]] = []
-        self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}  # collections of tables
+        self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}  # decoded from lsm tables
         self._live_bytes = 0
         self._random = random
 
     def begin(self, now_ms: int) -> None:
-        """Start a command: the time it runs at, nothing read yet."""
+        """Start a command that runs at this time, and has read nothing yet."""
         self.now_ms = now_ms
         self.reads_at = 0
         if self.expired:
             self.expired = []
 
-    # -- points ----------------------------------------------------------------------------------
+    # -- single keys -----------------------------------------------------------------------------
 
     def expect(self, requests: list[list[bytes]], at: int) -> int:
-        """See Packed: requests that are about to be run, whose second word may be a key."""
+        """Prefetch the keys of requests that are about to run; see Packed.expect()."""
         memory = self._memory
         if memory is None:
             return len(requests)
@@ -97,89 +97,87 @@ class View:
         return space.map.expect(requests, at)
 
     def string(self, key: bytes) -> bytes | None:
-        """The string at `key`, or None where there is none. Raises WrongType."""
+        """Return the string at `key`, or None. Raises WrongType."""
         memory = self._memory
-        held: Any
+        value: Any
         if memory is None:
-            held = self._held(key)
+            value = self._lookup(key)
         else:  # HOT: nearly always it is there, and a string
             space: Space = memory.spaces[self.keyspace]
-            held = space.map.text(key, self.now_ms)
-            if held is ...:
-                held = space.map.get(key)
-        if self._is_unsettled():
+            value = space.map.text(key, self.now_ms)
+            if value is ...:
+                value = space.map.get(key)
+        if self._has_uncommitted():
             self._note(key)
         usage = self._writer.usage
-        if usage is not None and held is not None:
+        if usage is not None and value is not None:
             usage.touch(key)
-        if held is None or type(held) is bytes:
-            return held
-        if self._is_gone(key, held):
+        if value is None or type(value) is bytes:
+            return value
+        if self._is_gone(key, value):
             self.expired.append((self.keyspace, key))
             return None
-        if held.type != TYPE_STRING:
+        if value.type != TYPE_STRING:
             raise WrongType
-        return held.value  # type: ignore[no-any-return]
+        return value.value  # type: ignore[no-any-return]
 
     def stored(self, key: bytes) -> Stored | None:
-        """What the map holds at `key`: a string without a deadline as its bytes, or an Entry."""
+        """Return the value as the map has it: bytes for a string without deadline, or an Entry."""
         usage = self._writer.usage
-        held = self._stored(key)
-        if usage is not None and held is not None:
+        value = self._stored(key)
+        if usage is not None and value is not None:
             usage.touch(key)
-        return held
+        return value
 
     def _stored(self, key: bytes) -> Stored | None:
-        """stored(), which is no use of the key."""
-        held = self._held(key)
-        if self._is_unsettled():
+        """stored(), without counting as a use of the key."""
+        value = self._lookup(key)
+        if self._has_uncommitted():
             self._note(key)
-        if held is None or type(held) is bytes:  # HOT: it has no deadline
-            return held
-        if self._is_gone(key, held):
+        if value is None or type(value) is bytes:  # HOT: it has no deadline
+            return value
+        if self._is_gone(key, value):
             self.expired.append((self.keyspace, key))
             return None
-        return held
+        return value
 
-    def _is_gone(self, key: bytes, held: Any) -> bool:
-        """Whether its deadline has come, or those of all fields of a hash: nobody may have looked
-        since.
-        """
-        if is_expired(held, self.now_ms):
+    def _is_gone(self, key: bytes, value: Any) -> bool:
+        """Whether the key has expired, or is a hash all of whose fields have."""
+        if is_expired(value, self.now_ms):
             return True
-        if held.type != _HASH or not 0 < first_due_of(held.value, _HASH) <= self.now_ms:
+        if value.type != _HASH or not 0 < first_due_of(value.value, _HASH) <= self.now_ms:
             return False
-        return not remaining(self._live_of(key, held), self.now_ms).count()
+        return not remaining(self._live_of(key, value), self.now_ms).count()
 
-    def _live_of(self, key: bytes, held: Entry) -> Any:
-        """The collection that a key holds, only to be read."""
-        live: Any = held.value
+    def _live_of(self, key: bytes, value: Entry) -> Any:
+        """Return the key's collection as an object, which must not be changed."""
+        live: Any = value.value
         if type(live) is not bytes:
             return live
         memory = self._memory
         if memory is None:
-            return self._thawed(key, held)
+            return self._decoded(key, value)
         space: Space = memory.spaces[self.keyspace]
         return entry_of(space.thaw(key) or b"")[0]
 
     def entry(self, key: bytes) -> Entry | None:
-        """Value, deadline (ms since 1970, 0 for none) and type at `key`, or None."""
-        held = self.stored(key)
-        return None if held is None else entry_of(held)
+        """Return the value, the deadline (ms since 1970, 0 for none) and the type; or None."""
+        value = self.stored(key)
+        return None if value is None else entry_of(value)
 
     def peek(self, key: bytes) -> Entry | None:
-        """entry(), which is no use of the key: for what tells of keys, and not of values."""
-        held = self._stored(key)
-        return None if held is None else entry_of(held)
+        """entry(), without counting as a use: for commands that ask about keys, not values."""
+        value = self._stored(key)
+        return None if value is None else entry_of(value)
 
     def collection(self, key: bytes, type_: int) -> Any:
-        """The live collection at `key`, only to be read, or None. Raises WrongType."""
+        """Return the collection at `key`, which must not be changed; or None. Raises WrongType."""
         memory = self._memory
-        if memory is not None:  # HOT: nearly always it is there, and live
+        if memory is not None:  # HOT: nearly always it is there, and decoded already
             space: Space = memory.spaces[self.keyspace]
             live = space.map.live(key, type_, self.now_ms)
             if live is not None:
-                if self._is_unsettled():
+                if self._has_uncommitted():
                     self._note(key)
                 if self._writer.usage is not None:
                     self._writer.usage.touch(key)
@@ -188,28 +186,28 @@ class View:
                     if fields.deadlines is not None:
                         return self._remaining(key, fields)
                 return live
-        held = self.stored(key)
-        if held is None:
+        value = self.stored(key)
+        if value is None:
             return None
-        if isinstance(held, bytes) or held.type != type_:
+        if isinstance(value, bytes) or value.type != type_:
             raise WrongType
-        live = self._live_of(key, held)
+        live = self._live_of(key, value)
         return live if type_ != _HASH else self._remaining(key, live)
 
-    def _remaining(self, key: bytes, held: Hash) -> Hash:
-        """A hash without the fields that are past their deadlines."""
-        shown = remaining(held, self.now_ms)
-        if shown is not held:
+    def _remaining(self, key: bytes, value: Hash) -> Hash:
+        """Return a hash without its expired fields."""
+        shown = remaining(value, self.now_ms)
+        if shown is not value:
             self.expired.append((self.keyspace, key))
         return shown
 
-    def _thawed(self, key: bytes, held: Entry) -> Any:
-        """collection(), of what a table holds; the newest of them are kept."""
+    def _decoded(self, key: bytes, value: Entry) -> Any:
+        """Decode a collection from an lsm table. The most recently used ones are cached."""
         place = self.keyspace, key
         known = self._live.pop(place, (b"", None))
-        self._live_bytes += len(held.value) - len(known[0])
-        if known[1] is None or known[0] != held.value:
-            known = (held.value, decoded(held, held.type, 0))
+        self._live_bytes += len(value.value) - len(known[0])
+        if known[1] is None or known[0] != value.value:
+            known = (value.value, decoded(value, value.type, 0))
         self._live[place] = known
         while self._live_bytes > _LIVE_BYTES and len(self._live) > 1:
             oldest = next(iter(self._live))
@@ -217,23 +215,23 @@ class View:
         return known[1]
 
     def usage(self) -> KeyUsage:
-        """When, or how often, keys are used. The first who asks begins it if no policy needs it."""
+        """Return the keys' usage. If no eviction policy records it, the first call starts that."""
         usage: KeyUsage = self._writer.eviction.remember(self._writer)
-        usage.tell_time(self.now_ms)
+        usage.set_time(self.now_ms)
         return usage
 
     def exists(self, key: bytes) -> bool:
-        """Whether the key exists now; no use of it."""
+        """Whether the key exists. This does not count as a use of it."""
         memory = self._memory
         if memory is None:
             return self._stored(key) is not None
-        space: Space = memory.spaces[self.keyspace]  # HOT: without a copy of what it holds
+        space: Space = memory.spaces[self.keyspace]  # HOT: this way the value is not copied
         deadline_ms = space.map.deadline(key)
         is_over = 0 < deadline_ms <= self.now_ms
         if space.hashes is not None and not is_over:
             fields = space.map.live(key, _HASH, self.now_ms)
             is_over = fields is not None and not remaining(fields, self.now_ms).count()
-        if self._is_unsettled():
+        if self._has_uncommitted():
             self._note(key)
         if is_over:
             self.expired.append((self.keyspace, key))
@@ -241,19 +239,19 @@ class View:
         return deadline_ms >= 0
 
     def random_below(self, count: int) -> int:
-        """A number in [0, count), each as likely (chance.py)."""
+        """Return a uniformly distributed number in [0, count)."""
         return self._random.below(count)
 
     # -- ranges: they depend on every write so far -------------------------------------------------
 
     def count(self) -> int:
-        """Keys held; ones past their deadline count until they are deleted, as in Redis."""
+        """Return the number of keys. Expired ones count until they are deleted, as in Redis."""
         self._note_all()
         if self.served is None:
             return len(self._engine.spaces[self.keyspace])
         found = 0
         start: bytes | None = b""
-        while start is not None:  # a walk, and only while keys move between groups
+        while start is not None:  # a full scan, but only while slots move between shards
             keys, start = self.keys(start)
             found += len(keys)
         return found
@@ -266,10 +264,10 @@ class View:
         *,
         reverse: bool = False,
     ) -> tuple[list[bytes], bytes | None]:
-        """One slice of [start, stop) in key order: (existing keys, where the next slice goes on).
+        """Return the keys of one slice of [start, stop), in order, and where the next one begins.
 
-        Examines `limit` keys; fewer come back where some are expired. The second value is None at
-        the end, else the next start (in reverse: the next stop).
+        It examines `limit` keys, and returns fewer if some have expired. The second value is the
+        next `start` (in reverse: the next `stop`), or None at the end.
         """
         self._note_all()
         space = self._engine.spaces[self.keyspace]
@@ -278,11 +276,11 @@ class View:
             onward = _onward(found[-1], reverse) if len(found) == limit else None
             return self._shown(found), onward
         rows = space.rows(start, stop, limit, reverse)
-        found = [key for key, held in rows if not is_expired(held, self.now_ms)]
+        found = [key for key, value in rows if not is_expired(value, self.now_ms)]
         return self._shown(found), _onward(rows[-1][0], reverse) if len(rows) == limit else None
 
     def random_key(self, draw: int) -> bytes | None:
-        """A key picked by `draw`, any non-negative integer; None where no key exists."""
+        """Return a key that `draw`, any non-negative integer, picks; None if there are no keys."""
         self._note_all()
         space = self._engine.spaces[self.keyspace]
         for attempt in range(100):
@@ -291,11 +289,11 @@ class View:
                 return None
             try:
                 key = space.key_at((draw + attempt) % size)
-            except IndexError:  # the last ones were just taken away, having expired
+            except IndexError:  # the last keys have expired, and were just deleted
                 continue
             if self._shown([key]) and not is_expired(space.get(key) or b"", self.now_ms):
                 return key
-        # A hundred expired neighbours: look through the whole range for a live one.
+        # A hundred expired keys in a row: search the whole keyspace for a live one.
         start: bytes | None = b""
         while start is not None:
             found, start = self.keys(start)
@@ -304,23 +302,23 @@ class View:
         return None
 
     def at(self, keyspace: int) -> View:
-        """The same moment in another keyspace; what it reads counts as read here."""
+        """Return a view of another keyspace at the same time. Its reads count as this one's."""
         return self if keyspace == self.keyspace else _Sibling(self, keyspace)
 
     # -- private ---------------------------------------------------------------------------------
 
     def _shown(self, keys: list[bytes]) -> list[bytes]:
-        """Those of slots that are served."""
+        """Return those of the keys whose slots are served here."""
         served = self.served
         return keys if served is None else [key for key in keys if served[slot_of(key)]]
 
-    def _held(self, key: bytes) -> Stored | None:
+    def _lookup(self, key: bytes) -> Stored | None:
         if self._memory is None:
             return self._engine.spaces[self.keyspace].get(key)
         space: Space = self._memory.spaces[self.keyspace]
         return space.map.get(key)  # type: ignore[no-any-return]  # HOT: get(), without a call
 
-    def _is_unsettled(self) -> bool:
+    def _has_uncommitted(self) -> bool:
         return self._positions.committed != self._positions.last
 
     def _note(self, key: bytes) -> None:
@@ -329,7 +327,7 @@ class View:
             self.reads_at = position
 
     def _note_all(self) -> None:
-        if self._is_unsettled():
+        if self._has_uncommitted():
             self.reads_at = self._positions.last
 
 
