@@ -1,9 +1,13 @@
-"""Prometheus: figures in its text format, read from plain counters when somebody asks.
+"""The Prometheus metrics: their names, types and help texts.
 
-Owns names, units and help; the counters belong to whoever counts. Nothing here is touched on the
-way of a command. No name or label carries a key.
+To add a metric for a figure that exists, yield it from one of the _about_*() functions. The table
+in docs/operations.md is generated from them.
 
-Threading: the event loop's.
+* Metrics are read from plain counters at each scrape. No code here runs while a command does.
+* No name or label contains a key.
+
+Not here: the counters, which belong to the parts that count.
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -33,11 +37,11 @@ from marram.storage.store.store import Store
 from marram.storage.tools.machine import files
 from marram.version import __version__
 
-_LONGEST: Final = 25  # 2^24 us, 17 s
+_LONGEST: Final = 25  # the last bucket ends at 2^24 us, which is 17 s
 
 
 class Metrics:
-    """Everything there is to scrape. requests: HTTP answers by (route, status)."""
+    """The collector of a server's metrics. requests: HTTP responses, counted by (route, status)."""
 
     def __init__(
         self,
@@ -53,18 +57,18 @@ class Metrics:
         self._requests = requests
         self._env = env
         self.grpc_requests: Mapping[str, int] = {}
-        """Taken so far, by method."""
+        """gRPC requests so far, by method. The server sets this if gRPC is on."""
         self._started_ns = env.monotonic_ns()
         self._started_s = env.wall_ms() / 1000
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(self)
 
     def text(self) -> bytes:
-        """The exposition."""
+        """Return all metrics in Prometheus's text format."""
         return generate_latest(self._registry)
 
     def collect(self) -> Iterator[Metric]:
-        """prometheus-client's interface."""
+        """Yield all metrics. The registry of prometheus-client calls this."""
         yield from self._about_store()
         yield from self._about_backups()
         yield from self._about_stalls()
@@ -81,7 +85,7 @@ class Metrics:
         store = self._store
         figures = store.stats()
         yield InfoMetricFamily(
-            "marram", "Version and mode.",
+            "marram", "The version, engine and durability of the server.",
             {
                 "version": __version__,
                 "engine": store.engine.name,
@@ -90,12 +94,12 @@ class Metrics:
         )  # fmt: skip
         yield _gauge("failed", "1 once a durable write failed and the store must be reopened.",
                      float(store.failure is not None))  # fmt: skip
-        keys = GaugeMetricFamily("marram_keys", "Keys held, about.", labels=["keyspace"])
+        keys = GaugeMetricFamily("marram_keys", "Estimated number of keys.", labels=["keyspace"])
         volatile = GaugeMetricFamily(
-            "marram_volatile_keys", "Keys that have a deadline.", labels=["keyspace"]
+            "marram_volatile_keys", "Keys with an expiry time.", labels=["keyspace"]
         )
         data = GaugeMetricFamily(
-            "marram_data_bytes", "Keys and values held, without overhead.", labels=["keyspace"]
+            "marram_data_bytes", "Size of keys and values, without overhead.", labels=["keyspace"]
         )
         for number, space in enumerate(store.engine.spaces[:DATABASES]):
             if space.about() or number == 0:
@@ -103,34 +107,37 @@ class Metrics:
                 volatile.add_metric([str(number)], space.volatile)
                 data.add_metric([str(number)], space.data_bytes)
         yield from (keys, volatile, data)
-        yield _counter("expired_keys", "Keys deleted past their deadline.", store.expiry.count)
+        yield _counter("expired_keys", "Keys deleted because they expired.", store.expiry.count)
         yield _gauge("log_bytes", "Bytes a recovery would replay.", figures["log"]["bytes"])
         yield _gauge("generation", "The active generation.", figures["generation"])
         checkpoint = figures["checkpoint"]
         yield _counter("checkpoints", "Checkpoints made.", checkpoint["count"])
-        yield _gauge("checkpoint_running", "1 while one is being made.", checkpoint["running"])
-        yield _gauge("checkpoint_failed", "1 where the last one failed.",
+        yield _gauge(
+            "checkpoint_running", "1 while a checkpoint is being made.", checkpoint["running"]
+        )
+        yield _gauge("checkpoint_failed", "1 if the last checkpoint failed.",
                      float(bool(checkpoint["last_error"])))  # fmt: skip
-        yield _gauge("last_checkpoint_timestamp_seconds", "When the last one ended; 0 for none.",
+        yield _gauge("last_checkpoint_timestamp_seconds",
+                     "When the last checkpoint ended; 0 for none.",
                      checkpoint["last_ms"] / 1000)  # fmt: skip
 
     def _about_backups(self) -> Iterator[Metric]:
         backup = self._node.upkeep.backups.figures()
-        yield _gauge("backup_interval_seconds", "How often one is to be made; 0 for never.",
+        yield _gauge("backup_interval_seconds", "Time between scheduled backups; 0 for none.",
                      backup["every_s"])  # fmt: skip
         yield _counter("backups", "Scheduled backups made.", backup["count"])
         yield _counter("backup_failures", "Scheduled backups that failed.", backup["failures"])
-        yield _gauge("backup_failed", "1 where the last one failed.",
+        yield _gauge("backup_failed", "1 if the last backup failed.",
                      bool(backup["last_error"]))  # fmt: skip
         yield _gauge("last_backup_timestamp_seconds",
-                     "Up to when the newest one has all that was acknowledged; 0 for none.",
+                     "The newest backup has all writes acknowledged before this time; 0 for none.",
                      backup["last_ms"] / 1000)  # fmt: skip
 
     def _about_stalls(self) -> Iterator[Metric]:
         stalls = self._node.upkeep.stalls
-        yield _counter("stalls", "How often writers were held back.", stalls.count)
-        yield _counter("stall_seconds", "How long in all.", stalls.total_ms / 1000)
-        yield _gauge("stalled", "1 while they are held back.", stalls.is_on)
+        yield _counter("stalls", "How often writes were stalled.", stalls.count)
+        yield _counter("stall_seconds", "Total time of write stalls.", stalls.total_ms / 1000)
+        yield _gauge("stalled", "1 while writes are stalled.", stalls.is_on)
 
     def _about_commits(self) -> Iterator[Metric]:
         positions, group_commit = self._store.positions, self._store.group_commit
@@ -141,7 +148,7 @@ class Metrics:
         yield _counter("batches", "Batches committed.", positions.committed - first)
         yield _counter("groups", "Commit groups written; batches per group is their ratio.",
                        positions.group_count)  # fmt: skip
-        yield _gauge("pending_bytes", "Batches applied and not yet being written.",
+        yield _gauge("pending_bytes", "Size of the batches applied and not yet being written.",
                      positions.open_bytes)  # fmt: skip
         log = group_commit.log
         yield _gauge("unsynced_bytes", "Bytes written to the log and not yet synced.",
@@ -150,19 +157,19 @@ class Metrics:
             self._env.monotonic_ns() - group_commit.synced_ns if log.end > log.synced else 0
         )
         yield _gauge("unsynced_age_seconds",
-                     "No write that is not on disk yet is older than this.",
+                     "Upper bound on the age of the oldest unsynced write.",
                      unsynced_ns / 1e9)  # fmt: skip
         yield _sync_histogram(group_commit.figures)
 
     def _about_replication(self) -> Iterator[Metric]:
         part = self._node.replication
         if part.membership is not None:
-            yield from _about_group(part.membership)
+            yield from _about_shard(part.membership)
         figures = replication_stats(part)
-        yield _gauge("is_replica", "1 where the store follows another.", part.is_replica)
+        yield _gauge("is_replica", "1 if the store is a replica.", part.is_replica)
         yield _gauge("writes_refused", "1 while the role, or missing replicas, forbid writes.",
                      bool(part.write_refusal))  # fmt: skip
-        yield _gauge("reads_refused", "1 while it is not known what may be shown.",
+        yield _gauge("reads_refused", "1 while it is unknown what is committed, so reads fail.",
                      bool(part.read_refusal))  # fmt: skip
         yield _gauge("min_acks", "Replicas that every write has to reach.", figures["min_acks"])
         yield _gauge("acknowledging_replicas", "Replicas that are connected and acknowledge.",
@@ -172,7 +179,11 @@ class Metrics:
         yield _counter("full_syncs_given", "Full copies sent.", figures["full_syncs_given"])
         yield _counter("replicated_batches", "Batches that came from upstream.",
                        figures["received_batches"])  # fmt: skip
-        yield _counter("replicated_bytes", "Their bytes.", figures["received_bytes"])
+        yield _counter(
+            "replicated_bytes",
+            "Size of the batches that came from upstream.",
+            figures["received_bytes"],
+        )
         for name, help in _LAGS.items():
             lags = GaugeMetricFamily(f"marram_replica_{name}", help, labels=["replica"])
             for each in figures["replicas"]:
@@ -180,7 +191,7 @@ class Metrics:
             yield lags
         upstream = figures.get("upstream")
         if upstream is not None:
-            yield _gauge("upstream_connected", "1 while its batches come.",
+            yield _gauge("upstream_connected", "1 while connected to the upstream.",
                          upstream["state"] == "connected")  # fmt: skip
             yield _counter("full_syncs_taken", "Full copies taken.", upstream["full_syncs"])
             for name, help in _LAGS.items():
@@ -189,7 +200,7 @@ class Metrics:
     def _about_commands(self) -> Iterator[Metric]:
         calls = CounterMetricFamily("marram_commands", "Commands run.", labels=["command"])
         failed = CounterMetricFamily(
-            "marram_commands_failed", "Commands that answered an error.", labels=["command"]
+            "marram_commands_failed", "Commands that returned an error.", labels=["command"]
         )
         for row in self._node.rows.statistics():
             if row.calls or row.failed or row.rejected:
@@ -197,8 +208,8 @@ class Metrics:
                 failed.add_metric([row.name], row.failed + row.rejected)
         yield from (calls, failed, _duration_histogram(self._node.rows.statistics()))
         hits, misses = self._node.rows.lookups()
-        yield _counter("keyspace_hits", "Look-ups that found their key.", hits)
-        yield _counter("keyspace_misses", "Look-ups that did not.", misses)
+        yield _counter("keyspace_hits", "Lookups that found their key.", hits)
+        yield _counter("keyspace_misses", "Lookups that did not find their key.", misses)
         requests = CounterMetricFamily(
             "marram_http_requests", "HTTP requests answered.", labels=["route", "status"]
         )
@@ -206,7 +217,7 @@ class Metrics:
             requests.add_metric([route, str(status)], count)
         yield requests
         called = CounterMetricFamily(
-            "marram_grpc_requests", "gRPC requests taken.", labels=["method"]
+            "marram_grpc_requests", "gRPC requests received.", labels=["method"]
         )
         for method, count in sorted(self.grpc_requests.items()):
             called.add_metric([method], count)
@@ -218,17 +229,21 @@ class Metrics:
         yield _gauge("connected_clients", "RESP and framed connections.", len(clients.connections))
         yield _counter("connections", "Connections accepted.", clients.accepted)
         yield _counter(
-            "connections_refused", "... of them refused: too many.", traffic.rejected_connections
+            "connections_refused", "Connections refused at the limit.", traffic.rejected_connections
         )
-        yield _counter("connections_timed_out", "... silent too long.", clients.timed_out)
-        yield _counter("connections_cut_off", "... that did not read.", clients.cut_off)
-        yield _counter("protocol_errors", "Connections ended for what they sent.",
+        yield _counter(
+            "connections_timed_out", "Connections closed by a timeout.", clients.timed_out
+        )
+        yield _counter(
+            "connections_cut_off", "Connections closed for unread output.", clients.cut_off
+        )
+        yield _counter("protocol_errors", "Connections closed for a protocol error.",
                        clients.protocol_errors)  # fmt: skip
         yield _counter("received_bytes", "Bytes of requests.", traffic.received_bytes)
         yield _counter("sent_bytes", "Bytes of replies.", traffic.sent_bytes)
 
     def _about_process(self) -> Iterator[Metric]:
-        # Under the names that every Prometheus client has, so that any board finds them.
+        # These have the standard names of Prometheus's clients, so that any dashboard finds them.
         used, (open_files, max_files) = usage(self._env), files(self._env)
         yield CounterMetricFamily("process_cpu_seconds", "Processor time used.",
                                   value=used.user_s + used.system_s)  # fmt: skip
@@ -236,65 +251,66 @@ class Metrics:
             ("resident_memory_bytes", "Memory in use.", used.resident_bytes),
             ("virtual_memory_bytes", "Address space in use.", used.virtual_bytes),
             ("open_fds", "File descriptors in use.", open_files),
-            ("max_fds", "How many there may be.", max_files),
-            ("start_time_seconds", "When it started, since 1970.", self._started_s),
+            ("max_fds", "Limit on file descriptors.", max_files),
+            ("start_time_seconds", "When the server started, since 1970.", self._started_s),
         ):
             yield GaugeMetricFamily(f"process_{name}", help, value=float(value))
-        yield _counter("process_cpu_seconds", "As process_cpu_seconds_total, for older boards.",
+        yield _counter("process_cpu_seconds", "process_cpu_seconds_total, for older dashboards.",
                        used.user_s + used.system_s)  # fmt: skip
-        yield _gauge("process_resident_bytes", "As process_resident_memory_bytes, likewise.",
+        yield _gauge("process_resident_bytes",
+                     "process_resident_memory_bytes, for older dashboards.",
                      used.resident_bytes)  # fmt: skip
         uptime_s = (self._env.monotonic_ns() - self._started_ns) / 1e9
-        yield _gauge("uptime_seconds", "Since the listeners were made.", uptime_s)
+        yield _gauge("uptime_seconds", "Time since the listeners were started.", uptime_s)
 
 
 _LAGS: Final = {
     "lag_positions": "Batches that the replica does not have on disk.",
-    "lag_bytes": "Their bytes in the log, about.",
-    "lag_seconds": "The age of the oldest of them, about.",
+    "lag_bytes": "Estimated size of the batches that the replica does not have on disk.",
+    "lag_seconds": "Estimated age of the oldest batch that is not on the replica's disk.",
 }
 _LEVELS: Final = {
     "tables": "Tables of a level.",
-    "bytes": "Their files.",
-    "rows": "Their rows, tombstones included.",
-    "tombstones": "Rows that say a key is gone.",
+    "bytes": "Size of a level's table files.",
+    "rows": "Rows of a level, including tombstones.",
+    "tombstones": "Tombstones of a level.",
 }
 _LSM_GAUGES: Final = {
-    "table_bytes": "All tables' files.",
-    "obsolete_tables": "Tables kept for those who read an older state.",
-    "space_amplification": "Bytes of all tables by those of the deepest level.",
-    "write_amplification": "Bytes flushed and compacted by those flushed, since the start.",
-    "compaction_debt_bytes": "What compactions owe.",
+    "table_bytes": "Size of all table files.",
+    "obsolete_tables": "Tables kept only for readers of an older state.",
+    "space_amplification": "Size of all tables, divided by that of the deepest level.",
+    "write_amplification": "Bytes flushed and compacted per byte flushed, since the start.",
+    "compaction_debt_bytes": "Estimated bytes that compactions have yet to write.",
     "level0_depth": "Tables of level 0 that a key may be in.",
-    "throttle": "How much writers should be held back, 0 to 1; from 1 on they are.",
+    "throttle": "Pressure to slow writes down, from 0; at 1 or more they are stalled.",
 }
 _COMPACTION_COUNTERS: Final = {
     "read_bytes": "Bytes of tables that compactions read.",
-    "written_bytes": "Bytes of tables that they wrote.",
-    "rows_read": "Rows that they read.",
-    "rows_written": "Rows that they wrote.",
-    "expired_rows": "Expired keys that they dropped.",
+    "written_bytes": "Bytes of tables that compactions wrote.",
+    "rows_read": "Rows that compactions read.",
+    "rows_written": "Rows that compactions wrote.",
+    "expired_rows": "Expired keys that compactions dropped.",
     "failures": "Compactions that failed.",
 }
 _CACHE_COUNTERS: Final = {
-    "hits": "Look-ups that found their block or table.",
-    "misses": "Look-ups that did not.",
-    "evictions": "Entries dropped to make room.",
+    "hits": "Lookups that found their block or table in the cache.",
+    "misses": "Lookups that missed the cache.",
+    "evictions": "Entries evicted from the cache.",
 }
 
 
-def _about_group(membership: Membership) -> Iterator[Metric]:
+def _about_shard(membership: Membership) -> Iterator[Metric]:
     members = membership.members()
-    yield _gauge("group_leads", "1 where this member leads, and serves.", membership.leads)
+    yield _gauge("group_leads", "1 if this node leads its shard, and serves.", membership.leads)
     yield _gauge("group_epoch", "The newest epoch known here.", membership.epoch)
-    yield _gauge("group_members", "Voters and learners.", len(members))
-    yield _gauge("group_connected", "How many of them are there, this one included.",
+    yield _gauge("group_members", "Voters and learners of the shard.", len(members))
+    yield _gauge("group_connected", "Reachable nodes of the shard, including this one.",
                  sum(member.is_heard for member in members))  # fmt: skip
-    yield _counter("elections", "Elections that this member won.", membership.elections)
+    yield _counter("elections", "Elections that this node won.", membership.elections)
 
 
 def _about_lsm(figures: dict[str, Any] | None) -> Iterator[Metric]:
-    """The lsm engine's figures (Store.stats()["lsm"]); nothing for another engine."""
+    """Yield the metrics for Store.stats()["lsm"]; none for another engine."""
     if figures is None:
         return
     for name, help in _LEVELS.items():
@@ -306,26 +322,30 @@ def _about_lsm(figures: dict[str, Any] | None) -> Iterator[Metric]:
         if name in figures:
             yield _gauge(f"lsm_{name}", help, figures[name])
     memtable, memory = figures["memtable"], figures["memory"]
-    yield _gauge("lsm_memtable_bytes", "What waits in memory to be flushed.", memtable["bytes"])
+    yield _gauge("lsm_memtable_bytes", "Size of the unflushed memtables.", memtable["bytes"])
     yield _gauge("lsm_memtables_frozen", "Memtables being flushed.", memtable["frozen"])
-    yield _gauge("lsm_memory_bytes", "Memtables, block cache, open tables.", memory["bytes"])
-    yield _gauge("lsm_memory_limit_bytes", "What they share.", memory["limit_bytes"])
+    yield _gauge(
+        "lsm_memory_bytes", "Memory of memtables, block cache and open tables.", memory["bytes"]
+    )
+    yield _gauge(
+        "lsm_memory_limit_bytes", "The limit on marram_lsm_memory_bytes.", memory["limit_bytes"]
+    )
     blobs = figures["blobs"]
-    yield _gauge("lsm_blobs", "Files of large values.", blobs["files"])
-    yield _gauge("lsm_blob_bytes", "Their size.", blobs["bytes"])
-    yield _gauge("lsm_blob_live_bytes", "What of it is in use.", blobs["live_bytes"])
+    yield _gauge("lsm_blobs", "Blob files, which hold large values.", blobs["files"])
+    yield _gauge("lsm_blob_bytes", "Size of the blob files.", blobs["bytes"])
+    yield _gauge("lsm_blob_live_bytes", "Live data in the blob files.", blobs["live_bytes"])
     yield _counter("lsm_flushed_bytes", "Bytes of tables and blobs that flushes wrote.",
                    figures["flushed_bytes"])  # fmt: skip
     caches = {"block": figures["block_cache"], "table": figures["table_cache"]}
     for name, help in _CACHE_COUNTERS.items():
         counter = CounterMetricFamily(f"marram_lsm_cache_{name}", help, labels=["cache"])
-        for cache, held in caches.items():
-            counter.add_metric([cache], held[name])
+        for cache, stats in caches.items():
+            counter.add_metric([cache], stats[name])
         yield counter
-    held_bytes = GaugeMetricFamily("marram_lsm_cache_bytes", "What it holds.", labels=["cache"])
-    for cache, held in caches.items():
-        held_bytes.add_metric([cache], held["bytes"])
-    yield held_bytes
+    sizes = GaugeMetricFamily("marram_lsm_cache_bytes", "Size of the cache.", labels=["cache"])
+    for cache, stats in caches.items():
+        sizes.add_metric([cache], stats["bytes"])
+    yield sizes
     yield from _about_compactions(figures.get("compaction"))
 
 
@@ -336,9 +356,9 @@ def _about_compactions(figures: dict[str, Any] | None) -> Iterator[Metric]:
     for kind in ("merge", "move", "drop"):
         done.add_metric([kind], figures[f"{kind}s"])
     yield done
-    yield _gauge("lsm_compaction_running", "1 while one runs.", bool(figures["running"]))
+    yield _gauge("lsm_compaction_running", "1 while a compaction runs.", bool(figures["running"]))
     yield _gauge("lsm_compaction_silent_seconds",
-                 "For how long the helper process has told nothing of its job.",
+                 "Time since the compaction process last reported on its job.",
                  figures["silent_s"])  # fmt: skip
     yield _gauge("lsm_compaction_paused", "1 after COMPACT PAUSE.", figures["paused"])
     for name, help in _COMPACTION_COUNTERS.items():
@@ -346,14 +366,14 @@ def _about_compactions(figures: dict[str, Any] | None) -> Iterator[Metric]:
 
 
 def _duration_histogram(rows: Iterable[Row]) -> HistogramMetricFamily:
-    """Of each command that was timed (rows.py R3), in buckets that are four times as wide each."""
+    """Return the durations of the timed calls, by command. Bucket bounds grow by a factor of 4."""
     family = HistogramMetricFamily(
         "marram_command_duration_seconds",
-        "Running a command, without waiting for the disk. Of quick ones a call in 0.1 s is timed.",
+        "Time to run a command, without the wait for the disk. Fast ones are sampled every 0.1 s.",
         labels=["command"],
     )
     for row in rows:
-        counts = row.histogram_us  # the n-th: of those that took less than 2^n microseconds
+        counts = row.histogram_us  # counts[n]: the calls in the bucket just below 2^n us
         if row.timed_calls:
             bounds = range(0, _LONGEST, 2)
             buckets = [(repr((1 << n) / 1e6), float(sum(counts[: n + 1]))) for n in bounds]
@@ -371,7 +391,7 @@ def _sync_histogram(times: Figures) -> HistogramMetricFamily:
     buckets.append(("+Inf", times.syncs))
     return HistogramMetricFamily(
         "marram_log_sync_duration_seconds",
-        "Writing a commit group and syncing it.",
+        "Time to write and sync a commit group.",
         buckets=buckets,
         sum_value=times.sync_sum_ns / 1e9,
     )

@@ -1,12 +1,11 @@
-"""What the server did lately: a sample of its figures every two seconds, for half an hour.
+"""The server's recent activity: a sample of its statistics every two seconds, for half an hour.
 
-Owns the samples, for whoever looks only once something went wrong; not the counters they are made
-of, nor longer histories: those are Prometheus's (metrics.py).
+The samples are always taken, so they are there for an operator who opens the web console only after
+something went wrong. A value in a sample either covers the time since the previous sample (a rate,
+a mean or a maximum), or is the state at the time of the sample.
 
-T1  a sample is about the time since the one before it: a rate, a mean, a maximum; or it is how
-    things stood at its end.
-
-Threading: the event loop's.
+Not here: the counters themselves, and longer histories, which Prometheus keeps (metrics.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -27,24 +26,24 @@ EVERY_S: Final = 2
 KEPT: Final = 900
 
 COLUMNS: Final = {
-    "time_ms": "When it was taken, milliseconds since 1970.",
+    "time_ms": "When the sample was taken, milliseconds since 1970.",
     "commands_per_s": "Commands run.",
-    "errors_per_s": "... that answered an error.",
-    "received_bytes_per_s": "Bytes of requests, but for HTTP's and gRPC's.",
-    "sent_bytes_per_s": "Bytes of their answers.",
-    "sync_mean_ms": "How long a commit group took to be written and synced; null: there was none.",
-    "sync_p99_ms": "... all but the slowest hundredth of them, about.",
-    "loop_delay_ms": "How long a request waited at most before the server looked at it, about.",
+    "errors_per_s": "Commands that returned an error.",
+    "received_bytes_per_s": "Bytes of requests, except over HTTP and gRPC.",
+    "sent_bytes_per_s": "Bytes of replies, except over HTTP and gRPC.",
+    "sync_mean_ms": "Mean time to write and sync a commit group; null if there was none.",
+    "sync_p99_ms": "Estimated 99th percentile of the time to write and sync a commit group.",
+    "loop_delay_ms": "Estimate of the longest time that a request waited for the event loop.",
     "cpu_cores": "Processor time used, in cores.",
-    "clients": "Connections, but for HTTP's and gRPC's.",
-    "keys": "Keys held, about.",
+    "clients": "Connections, except those of HTTP and gRPC.",
+    "keys": "Estimated number of keys.",
     "resident_bytes": "Memory in use.",
-    "disk_bytes": "Logs, the checkpoint, tables and large values on disk.",
+    "disk_bytes": "Size of the logs, the checkpoint, tables and blob files on disk.",
 }
 
 
 class Recent:
-    """The newest samples."""
+    """The last KEPT samples."""
 
     def __init__(self, store: Store, node: Node, clients: Clients, env: Env, tick_s: float) -> None:
         """tick_s: how often tick() is called."""
@@ -60,9 +59,9 @@ class Recent:
         self._syncs = _Syncs(store.group_commit.figures)
 
     def tick(self) -> None:
-        """Note how late the loop is, and take a sample where one is due."""
+        """Measure how late the event loop is, and take a sample if one is due."""
         now_ns = self._env.monotonic_ns()
-        if not self._ticked_ns:  # it begins: what came before was starting
+        if not self._ticked_ns:  # the first tick: leave the startup out of the first sample
             self._ticked_ns = self._sampled_ns = now_ns
             self._totals = self._count()
         self._delay_ns = max(self._delay_ns, now_ns - self._ticked_ns - self._tick_ns)
@@ -72,7 +71,7 @@ class Recent:
             self._sampled_ns, self._delay_ns = now_ns, 0
 
     def since(self, after_ms: int) -> dict[str, Any]:
-        """The samples after a time, the oldest first, as a list for each of COLUMNS."""
+        """Return the samples taken after `after_ms`, oldest first, as a list for each column."""
         samples = [sample for sample in self._samples if (sample[0] or 0) > after_ms]
         columns = zip(*samples, strict=True) if samples else [()] * len(COLUMNS)
         return dict(zip(COLUMNS, map(list, columns), strict=True))
@@ -81,7 +80,7 @@ class Recent:
 
     def _sample(self, elapsed_s: float) -> None:
         before, self._totals = self._totals, self._count()
-        # CONFIG RESETSTAT sets counters back.
+        # A counter can go down: CONFIG RESETSTAT resets it.
         rates = [max(0.0, now - then) / elapsed_s for now, then in zip(self._totals, before)]  # noqa: B905
         before_syncs, self._syncs = self._syncs, _Syncs(self._store.group_commit.figures)
         figures = self._store.stats()
@@ -100,7 +99,7 @@ class Recent:
         )
 
     def _disk_bytes(self, figures: dict[str, Any]) -> int:
-        """What the store's files take, but for small ones."""
+        """Return the size of the store's files, leaving out the small ones."""
         logs: int = figures["log"]["bytes"] + figures["history"]["kept_bytes"]
         if "lsm" in figures:
             lsm = figures["lsm"]
@@ -109,11 +108,11 @@ class Recent:
         try:
             with closing(self._env.open(path)) as checkpoint:
                 return logs + checkpoint.size()
-        except OSError:  # there was none yet, or the next one took its place
+        except OSError:  # there is no checkpoint yet, or a newer one has replaced it
             return logs
 
     def _count(self) -> tuple[float, ...]:
-        """What only grows: commands, errors, bytes in, bytes out, processor time."""
+        """Return the running totals: commands, errors, bytes in, bytes out, processor time."""
         node, used = self._node, usage(self._env)
         return (
             node.rows.total_calls(), sum(node.errors.values()), node.traffic.received_bytes,
@@ -122,14 +121,14 @@ class Recent:
 
 
 class _Syncs:
-    """How long writing and syncing took, up to some moment."""
+    """A copy of the histogram of how long it took to write and sync commit groups."""
 
     def __init__(self, figures: Figures) -> None:
         self._counts = list(figures.sync_counts)
         self._sum_ns = figures.sync_sum_ns
 
     def since(self, before: _Syncs) -> tuple[float | None, float | None]:
-        """(mean, 99th percentile) of those after `before`, ms."""
+        """Return the mean and the 99th percentile in ms of the syncs after `before`, if any."""
         counts = [now - then for now, then in zip(self._counts, before._counts, strict=True)]
         total = sum(counts)
         if not total:
@@ -138,7 +137,7 @@ class _Syncs:
         while counts[at] < rest:
             rest -= counts[at]
             at += 1
-        # Within a bucket they are taken to be spread evenly.
+        # Assume that the times are spread evenly within a bucket.
         bounds = (0, *Figures.BOUNDS_US, 2 * Figures.BOUNDS_US[-1])
         slow_us = bounds[at] + (bounds[at + 1] - bounds[at]) * rest / counts[at]
         return round((self._sum_ns - before._sum_ns) / total / 1e6, 3), round(slow_us / 1e3, 3)
