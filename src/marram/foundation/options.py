@@ -54,8 +54,8 @@ class Declaration:
 
     For CONFIG, which works with the field's value:
     redis: the parameter's name; several are separated by spaces. "" hides it from CONFIG.
-    changeable: whether CONFIG SET can change it. Code that uses such an option must keep no copy
-        of it, but read it from node.settings or store.options each time.
+    changeable: whether CONFIG SET can change it. Code that uses such an option must read it from
+        node.settings or store.options each time, or update its copy in Parameters.on_change.
     redis_bounds: the (minimum, maximum) that CONFIG SET accepts, where Redis's differ from ours.
     """
 
