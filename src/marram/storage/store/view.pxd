@@ -39,15 +39,15 @@ cdef class View:
     @cython.locals(usage=KeyUsage)
     cpdef stored(self, key)
     cdef _stored(self, key)
-    cdef bint _is_gone(self, key, value) except -1
+    cdef bint _is_gone(self, key, stored) except -1
     @cython.locals(space=Space, memory=MemoryEngine)
-    cdef _live_of(self, key, value)
+    cdef _live_of(self, key, stored)
     cpdef peek(self, key)
     cpdef entry(self, key)
     @cython.locals(space=Space, fields=Hash)
     cpdef collection(self, bytes key, int type_)
     @cython.locals(shown=Hash)
-    cdef Hash _remaining(self, bytes key, Hash value)
+    cdef Hash _remaining(self, bytes key, Hash stored)
     @cython.locals(space=Space, deadline_ms="long long")
     cpdef bint exists(self, key)
     cpdef View at(self, Py_ssize_t keyspace)

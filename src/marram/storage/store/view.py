@@ -99,76 +99,76 @@ class View:
     def string(self, key: bytes) -> bytes | None:
         """Return the string at `key`, or None. Raises WrongType."""
         memory = self._memory
-        value: Any
+        stored: Any
         if memory is None:
-            value = self._lookup(key)
+            stored = self._lookup(key)
         else:  # HOT: nearly always it is there, and a string
             space: Space = memory.spaces[self.keyspace]
-            value = space.map.text(key, self.now_ms)
-            if value is ...:
-                value = space.map.get(key)
+            stored = space.map.text(key, self.now_ms)
+            if stored is ...:
+                stored = space.map.get(key)
         if self._has_uncommitted():
             self._note(key)
         usage = self._writer.usage
-        if usage is not None and value is not None:
+        if usage is not None and stored is not None:
             usage.touch(key)
-        if value is None or type(value) is bytes:
-            return value
-        if self._is_gone(key, value):
+        if stored is None or type(stored) is bytes:
+            return stored
+        if self._is_gone(key, stored):
             self.expired.append((self.keyspace, key))
             return None
-        if value.type != TYPE_STRING:
+        if stored.type != TYPE_STRING:
             raise WrongType
-        return value.value  # type: ignore[no-any-return]
+        return stored.value  # type: ignore[no-any-return]
 
     def stored(self, key: bytes) -> Stored | None:
         """Return the value as the map has it: bytes for a string without deadline, or an Entry."""
         usage = self._writer.usage
-        value = self._stored(key)
-        if usage is not None and value is not None:
+        stored = self._stored(key)
+        if usage is not None and stored is not None:
             usage.touch(key)
-        return value
+        return stored
 
     def _stored(self, key: bytes) -> Stored | None:
         """stored(), without counting as a use of the key."""
-        value = self._lookup(key)
+        stored = self._lookup(key)
         if self._has_uncommitted():
             self._note(key)
-        if value is None or type(value) is bytes:  # HOT: it has no deadline
-            return value
-        if self._is_gone(key, value):
+        if stored is None or type(stored) is bytes:  # HOT: it has no deadline
+            return stored
+        if self._is_gone(key, stored):
             self.expired.append((self.keyspace, key))
             return None
-        return value
+        return stored
 
-    def _is_gone(self, key: bytes, value: Any) -> bool:
+    def _is_gone(self, key: bytes, stored: Any) -> bool:
         """Whether the key has expired, or is a hash all of whose fields have."""
-        if is_expired(value, self.now_ms):
+        if is_expired(stored, self.now_ms):
             return True
-        if value.type != _HASH or not 0 < first_due_of(value.value, _HASH) <= self.now_ms:
+        if stored.type != _HASH or not 0 < first_due_of(stored.value, _HASH) <= self.now_ms:
             return False
-        return not remaining(self._live_of(key, value), self.now_ms).count()
+        return not remaining(self._live_of(key, stored), self.now_ms).count()
 
-    def _live_of(self, key: bytes, value: Entry) -> Any:
+    def _live_of(self, key: bytes, stored: Entry) -> Any:
         """Return the key's collection as an object, which must not be changed."""
-        live: Any = value.value
+        live: Any = stored.value
         if type(live) is not bytes:
             return live
         memory = self._memory
         if memory is None:
-            return self._decoded(key, value)
+            return self._decoded(key, stored)
         space: Space = memory.spaces[self.keyspace]
         return entry_of(space.thaw(key) or b"")[0]
 
     def entry(self, key: bytes) -> Entry | None:
         """Return the value, the deadline (ms since 1970, 0 for none) and the type; or None."""
-        value = self.stored(key)
-        return None if value is None else entry_of(value)
+        stored = self.stored(key)
+        return None if stored is None else entry_of(stored)
 
     def peek(self, key: bytes) -> Entry | None:
         """entry(), without counting as a use: for commands that ask about keys, not values."""
-        value = self._stored(key)
-        return None if value is None else entry_of(value)
+        stored = self._stored(key)
+        return None if stored is None else entry_of(stored)
 
     def collection(self, key: bytes, type_: int) -> Any:
         """Return the collection at `key`, which must not be changed; or None. Raises WrongType."""
@@ -186,28 +186,28 @@ class View:
                     if fields.deadlines is not None:
                         return self._remaining(key, fields)
                 return live
-        value = self.stored(key)
-        if value is None:
+        stored = self.stored(key)
+        if stored is None:
             return None
-        if isinstance(value, bytes) or value.type != type_:
+        if isinstance(stored, bytes) or stored.type != type_:
             raise WrongType
-        live = self._live_of(key, value)
+        live = self._live_of(key, stored)
         return live if type_ != _HASH else self._remaining(key, live)
 
-    def _remaining(self, key: bytes, value: Hash) -> Hash:
+    def _remaining(self, key: bytes, stored: Hash) -> Hash:
         """Return a hash without its expired fields."""
-        shown = remaining(value, self.now_ms)
-        if shown is not value:
+        shown = remaining(stored, self.now_ms)
+        if shown is not stored:
             self.expired.append((self.keyspace, key))
         return shown
 
-    def _decoded(self, key: bytes, value: Entry) -> Any:
+    def _decoded(self, key: bytes, stored: Entry) -> Any:
         """Decode a collection from an lsm table. The most recently used ones are cached."""
         place = self.keyspace, key
         known = self._live.pop(place, (b"", None))
-        self._live_bytes += len(value.value) - len(known[0])
-        if known[1] is None or known[0] != value.value:
-            known = (value.value, decoded(value, value.type, 0))
+        self._live_bytes += len(stored.value) - len(known[0])
+        if known[1] is None or known[0] != stored.value:
+            known = (stored.value, decoded(stored, stored.type, 0))
         self._live[place] = known
         while self._live_bytes > _LIVE_BYTES and len(self._live) > 1:
             oldest = next(iter(self._live))
@@ -276,7 +276,7 @@ class View:
             onward = _onward(found[-1], reverse) if len(found) == limit else None
             return self._shown(found), onward
         rows = space.rows(start, stop, limit, reverse)
-        found = [key for key, value in rows if not is_expired(value, self.now_ms)]
+        found = [key for key, stored in rows if not is_expired(stored, self.now_ms)]
         return self._shown(found), _onward(rows[-1][0], reverse) if len(rows) == limit else None
 
     def random_key(self, draw: int) -> bytes | None:
