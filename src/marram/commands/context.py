@@ -51,7 +51,7 @@ class MustWait(Exception):
 
 
 class Session(Protocol):
-    """One client. Plain state; `update()` after changing protocol or reply_mode."""
+    """One client."""
 
     id: int
     address: str
@@ -70,9 +70,9 @@ class Session(Protocol):
     is_readonly: bool
     copy_wishes: frozenset[bytes]  # what REPLCONF said that SYNC should send
     depends_on: int  # the newest position its replies revealed or wrote
-    channels: dict[bytes, None]
-    patterns: dict[bytes, None]
-    shard_channels: dict[bytes, None]
+    channels: Mapping[bytes, None]
+    patterns: Mapping[bytes, None]
+    shard_channels: Mapping[bytes, None]
     snapshots: dict[int, OpenSnapshot]
     close: Callable[[], None]  # once what it was answered, this answer included, is out
 
@@ -91,9 +91,8 @@ class Session(Protocol):
         """RESP2 with a subscription: most commands are refused."""
         ...
 
-    def update(self) -> None:
-        """Recompute what the fast path looks at."""
-        ...
+    def set_protocol(self, protocol: int) -> None: ...
+    def set_reply_mode(self, mode: int) -> None: ...
 
     def describe(self, now_ms: int) -> str:
         """The line that CLIENT LIST and CLIENT INFO print, without its end."""

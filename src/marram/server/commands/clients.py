@@ -94,14 +94,13 @@ def _reply(context: Context, args: Args) -> Reply:
     session = context.session
     mode = args[2].upper()
     if mode == b"ON":
-        session.reply_mode = REPLY_ON
+        session.set_reply_mode(REPLY_ON)
     elif mode == b"OFF":
-        session.reply_mode = REPLY_OFF
+        session.set_reply_mode(REPLY_OFF)
     elif mode != b"SKIP":
         raise CommandError(SYNTAX)
     elif session.reply_mode != REPLY_OFF:
-        session.reply_mode = REPLY_SKIP_NEXT
-    session.update()
+        session.set_reply_mode(REPLY_SKIP_NEXT)
     return OK if mode == b"ON" else NO_REPLY
 
 

@@ -67,8 +67,7 @@ def hello(context: Context, args: Args) -> Reply:
         if name is not None:
             session.name = name
         if protocol:
-            session.protocol = protocol
-            session.update()
+            session.set_protocol(protocol)
         return {
             b"server": b"redis",
             b"version": COMPATIBLE_VERSION.encode(),

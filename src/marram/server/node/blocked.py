@@ -17,7 +17,7 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.context import Awaited
@@ -61,8 +61,11 @@ class _Waiter:
 class Waiting:
     """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
 
-    def __init__(self, node: Node) -> None:
-        self.by_key: dict[KeyId, dict[_Waiter, None]] = {}
+    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+        """on_change: called when a command blocks or is unblocked."""
+        self._on_change = on_change
+        self._by_key: dict[KeyId, dict[_Waiter, None]] = {}
+        self.by_key: Mapping[KeyId, Mapping[_Waiter, None]] = self._by_key
         self._by_session: dict[Session, _Waiter] = {}
         self._fail_on_delete: dict[KeyId, int] = {}  # waiters that get an error on deletion
         self._node = node
@@ -88,7 +91,7 @@ class Waiting:
         waiter = _Waiter(session, awaited, node.notices.command)
         self._by_session[session] = waiter
         for key_id in waiter.key_ids:
-            self.by_key.setdefault(key_id, {})[waiter] = None
+            self._by_key.setdefault(key_id, {})[waiter] = None
             if awaited.gone:
                 self._fail_on_delete[key_id] = self._fail_on_delete.get(key_id, 0) + 1
         if timeout_s:
@@ -96,7 +99,7 @@ class Waiting:
         waiter.deferred.on_cancel = lambda with_error: self._end(
             waiter, ErrorReply(UNBLOCKED) if with_error else NULL_ARRAY
         )
-        node.update_guard()
+        self._on_change()
         return waiter.deferred
 
     def note(self, changes: Iterable[Change]) -> None:
@@ -199,11 +202,11 @@ class Waiting:
                 self._fail_on_delete[key_id] -= 1
                 if not self._fail_on_delete[key_id]:
                     del self._fail_on_delete[key_id]
-            waiters = self.by_key[key_id]
+            waiters = self._by_key[key_id]
             del waiters[waiter]
             if not waiters:
-                del self.by_key[key_id]
-        self._node.update_guard()
+                del self._by_key[key_id]
+        self._on_change()
 
 
 def _is_nothing(reply: Any) -> bool:

@@ -45,19 +45,19 @@ class Clients:
     """The open sessions by id, and their held commands."""
 
     def __init__(
-        self, env: Env, loop: Loop, resume: Resume, settle: Settle, on_pause: Callable[[], None]
+        self, env: Env, loop: Loop, resume: Resume, settle: Settle, on_change: Callable[[], None]
     ) -> None:
-        """on_pause: called when a pause or a stall begins or ends."""
+        """on_change: called when `paused` may have changed."""
         self._env = env
         self._loop = loop
         self._resume = resume
         self._settle = settle
-        self._on_pause = on_pause
+        self._on_change = on_change
         self._sessions: dict[int, Session] = {}
         self._next_id = 1
         self.opened: int = 0
-        self.stalled: bool = False
-        self.is_leaderless: bool = False
+        self._stalled = False
+        self._is_leaderless = False
         self.is_moving: Callable[[Session, Row, list[bytes]], bool] | None = None
         """Whether a command must wait for a slot move to end. None while no slots are moving."""
         self._is_paused = False
@@ -115,7 +115,17 @@ class Clients:
     @property
     def paused(self) -> bool:
         """Whether there is a pause or a write stall, or the shard has no leader."""
-        return self._is_paused or self.stalled or self.is_leaderless
+        return self._is_paused or self._stalled or self._is_leaderless
+
+    @property
+    def stalled(self) -> bool:
+        """Whether there is a write stall."""
+        return self._stalled
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether commands are held until the shard has a leader."""
+        return self._is_leaderless
 
     def pause(self, duration_ms: int, *, writes_only: bool) -> None:
         """Hold commands back for a while. Two pauses merge: the later end, the stricter mode."""
@@ -127,7 +137,7 @@ class Clients:
         self._pause_ends_ns = ends_ns
         self._pause_writes_only = writes_only
         self._arm()
-        self._on_pause()
+        self._on_change()
 
     def unpause(self) -> None:
         """End the pause. Commands that another condition holds keep waiting."""
@@ -137,22 +147,22 @@ class Clients:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._on_pause()
+        self._on_change()
         self.release()
 
     def stall(self, stalled: bool) -> None:
         """Begin or end a write stall. Commands that another condition holds keep waiting."""
-        if stalled != self.stalled:
-            self.stalled = stalled
-            self._on_pause()
+        if stalled != self._stalled:
+            self._stalled = stalled
+            self._on_change()
             if not stalled:
                 self.release()
 
     def await_leader(self, is_leaderless: bool) -> None:
         """Begin or end holding the commands that read or write data, for lack of a leader."""
-        if is_leaderless != self.is_leaderless:
-            self.is_leaderless = is_leaderless
-            self._on_pause()
+        if is_leaderless != self._is_leaderless:
+            self._is_leaderless = is_leaderless
+            self._on_change()
             if not is_leaderless:
                 self.release()
 
@@ -165,11 +175,11 @@ class Clients:
                 return True
             if row.name == "exec" and any(r.may_write for r, _ in session.queue or ()):
                 return True
-        if self.is_leaderless and (
+        if self._is_leaderless and (
             row.name == "exec" or (session.queue is None and (row.reveals or row.may_write))
         ):
             return True
-        if self.stalled:
+        if self._stalled:
             if row.name == "exec":
                 return any(r.writes for r, _ in session.queue or ())
             return row.writes and session.queue is None  # queueing writes nothing

@@ -116,21 +116,22 @@ class NodeContext:
         node.snapshots.close_all(session)
         node.feeds.drop(session)
         node.tracking.set(session, None)
-        node.stop_monitoring(session)
+        node.monitors.drop(session)
         node.select(session, 0)
         session.name = b""
-        session.protocol = 2
-        session.reply_mode = REPLY_ON
-        session.acks = None
+        session.set_protocol(2)
+        session.set_reply_mode(REPLY_ON)
+        session.set_acks(None)
         session.copy_wishes = frozenset()
         session.no_evict = session.no_touch = session.is_readonly = False
-        session.authenticated = not node.logins.required
-        session.user = node.users.default
-        session.update()
+        if node.logins.required:
+            session.log_out(node.users.default)
+        else:
+            session.log_in(node.users.default)
 
     def monitor(self) -> None:
         """Show the session every command from now on."""
-        self._node.monitor(self.session)
+        self._node.monitors.add(self.session)
 
     def push(self, message: Push) -> None:
         """Send the session something beside its replies, in order with them."""

@@ -47,10 +47,8 @@ class Logins:
 
     def accept(self, session: Session, user: User | None = None) -> None:
         """Log a session in as `user`, or as "default" if that is None."""
-        session.authenticated = True
+        session.log_in(user or self._users.default)
         session.failed_logins = 0
-        session.user = user or self._users.default
-        session.update()
         if session.on_authenticated is not None:
             session.on_authenticated()
 

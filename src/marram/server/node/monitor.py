@@ -7,7 +7,7 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from marram.foundation.protocol.replies import Simple
@@ -41,18 +41,24 @@ def quoted(arg: bytes) -> str:
 class Monitors:
     """The sessions that are in MONITOR mode."""
 
-    def __init__(self) -> None:
-        self.sessions: dict[Session, None] = {}
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        """on_change: called when `sessions` changes."""
+        self._on_change = on_change
+        self._sessions: dict[Session, None] = {}
+        self.sessions: Mapping[Session, None] = self._sessions
 
     def add(self, session: Session) -> None:
         """Start sending every command to a session."""
         session.monitoring = True
-        self.sessions[session] = None
+        self._sessions[session] = None
+        self._on_change()
 
     def drop(self, session: Session) -> None:
         """Stop sending commands to a session, if it was monitoring."""
-        session.monitoring = False
-        self.sessions.pop(session, None)
+        if session.monitoring:
+            session.monitoring = False
+            del self._sessions[session]
+            self._on_change()
 
     def show(self, caller: Session, args: Sequence[bytes], time_ms: int) -> None:
         """Send the line for one command to all monitors."""

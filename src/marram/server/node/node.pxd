@@ -21,7 +21,7 @@ cdef class Node(Pipeline):
     cdef public object settings
     cdef public object env
     cdef public object on_shutdown
-    cdef public bint closed
+    cdef readonly bint closed
     cdef readonly object rows
     cdef readonly object clients
     cdef readonly object channels

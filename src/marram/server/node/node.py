@@ -65,6 +65,7 @@ from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
 from marram.server.node.slowlog import SlowLog
 from marram.server.node.snapshots import Snapshots
+from marram.server.node.stalls import Stalls
 from marram.server.node.tracking import Tracking
 from marram.server.node.transactions import Transactions, because
 from marram.server.node.upkeep import Upkeep
@@ -123,7 +124,8 @@ class Node(Pipeline):
         self.now_ms = store.now_ms()
         self.closed: bool = False
         self.rows: Rows = Rows(TABLE.values())
-        self.clients: Clients = Clients(env, loop, self.resume, self.settle, self.update_guard)
+        on_change = self._update_needs_checks
+        self.clients: Clients = Clients(env, loop, self.resume, self.settle, on_change)
         self.channels: Channels = Channels(settings)
         self.shard_channels: Channels = Channels(settings, b"s")
         self.transactions: Transactions = Transactions(self, store)
@@ -133,17 +135,18 @@ class Node(Pipeline):
         self.feeds: Feeds = Feeds(self)
         self.notices: Notices = Notices(self)
         self.removals: Removals = Removals(self)
-        self.scripts: Scripts = Scripts(self)
+        self.scripts: Scripts = Scripts(self, on_change)
         self.libraries: Libraries = Libraries(self)
-        self.waiting: Waiting = Waiting(self)
-        self.tracking: Tracking = Tracking(self)
+        self.waiting: Waiting = Waiting(self, on_change)
+        self.tracking: Tracking = Tracking(self, on_change)
         self.copies: Copies = Copies(self)
         self.parameters: Parameters = Parameters(settings, store, self._kept, self._upstream)
         self.parameters.on_change = self._settings_changed
         self.slowlog: SlowLog = SlowLog(settings.slowlog_entries)
         self.latency: Latency = Latency(settings.latency_ms)
-        self.monitors: Monitors = Monitors()
-        self.upkeep: Upkeep = Upkeep(store, settings, env, loop, self, self.clients)
+        self.monitors: Monitors = Monitors(on_change)
+        stalls = Stalls(store, env, loop, self.clients, on_change)
+        self.upkeep: Upkeep = Upkeep(store, settings, env, loop, self, stalls)
         store.expiry.began_ms = lambda: self.now_ms
         store.writer.may_block = False  # it would block this thread; upkeep.stalls does it instead
         self.traffic: Traffic = Traffic()
@@ -164,7 +167,7 @@ class Node(Pipeline):
         self._time_all = False
         self._long_us = 0  # what takes less is neither slow nor a latency
         self._password: Password | None = None  # as the users know it
-        self.is_guarded = self.is_member = False
+        self.needs_checks = self.is_member = False
         self._served: bytes | None = None  # as of Store
         self._on_clear: Callable[[Batch], Batch] | None = None
         self.replication: Replication = Replication(self)
@@ -201,7 +204,6 @@ class Node(Pipeline):
             if session in self.tracking.by_session:
                 self.tracking.set(session, None)
             self.monitors.drop(session)
-            self.update_guard()
             session.end()
 
     def select(self, session: Session, keyspace: int) -> None:
@@ -220,8 +222,8 @@ class Node(Pipeline):
         """Run one command; args[0] is its name. Sets `waits_for`. Never raises (N2, N4)."""
         # HOT: every request. Through _execute_fully() each costs 1 us more (CPython 3.11).
         row = self._spellings.get(args[0])
-        if row is None or not row.plain or session.guarded or self.is_guarded:
-            if row is None or not row.is_script or session.guarded or self.is_guarded:
+        if row is None or not row.plain or session.needs_checks or self.needs_checks:
+            if row is None or not row.is_script or session.needs_checks or self.needs_checks:
                 return self._execute_fully(session, args)
             return self._execute_script(session, row, args)
         count = len(args)
@@ -277,7 +279,7 @@ class Node(Pipeline):
         self._look_at_clocks()
         self.replication.tick()
         self.latency.record("expire-cycle", int(self.upkeep.tick()), self._clock.wall_ms() // 1000)
-        self.update_guard()
+        self._update_needs_checks()
         self.rows.sample()
         self.snapshots.close_old(self.now_ms)
         self.feeds.tick()
@@ -301,7 +303,7 @@ class Node(Pipeline):
         self.closed = True
         self.upkeep.stalls.end()
         self.clients.unpause()
-        self.update_guard()
+        self._update_needs_checks()
 
     # -- the pipeline ------------------------------------------------------------------------------
 
@@ -354,7 +356,7 @@ class Node(Pipeline):
         if row.name == "debug" and not self.settings.debug_commands:
             return DEBUG_OFF
         # HOT: every script. With no guard up, nothing below refuses a command that does not write.
-        if not (session.guarded or self.is_guarded or row.writes or self.is_member):
+        if not (session.needs_checks or self.needs_checks or row.writes or self.is_member):
             return self.check_keys(row, args)
         if not session.authenticated and not row.no_auth:
             return _NOAUTH
@@ -453,13 +455,13 @@ class Node(Pipeline):
         started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
         reply = self._call(session, row, args)
         session.last_row = row  # EXEC's queue came in between
-        if self.is_guarded and self.tracking.by_session:
+        if self.needs_checks and self.tracking.by_session:
             self.tracking.note_read(session, row, args)
         if type(reply) is Deferred:
             self._block(session, row, args, reply, started_ns)
         elif started_ns:
             self._measure(session, row, args, started_ns)
-        if self.is_guarded and self.monitors.sessions and row.shown:
+        if self.needs_checks and self.monitors.sessions and row.shown:
             self.monitors.show(session, args, self._clock.wall_ms())
         return reply
 
@@ -468,7 +470,7 @@ class Node(Pipeline):
         row.calls += 1
         session.last_row = row
         reply = self._call(session, row, args)
-        if self.is_guarded and self.monitors.sessions and row.shown:
+        if self.needs_checks and self.monitors.sessions and row.shown:
             self.monitors.show(session, args, self._clock.wall_ms())
         return reply
 
@@ -478,7 +480,7 @@ class Node(Pipeline):
         view.begin(self.now_ms)
         reply: Any
         try:
-            if (row.control and not row.is_script) or (self.is_guarded and self.notices.classes):
+            if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
                 self.notices.begin(row, args)
             if row.control:
                 reply = row.run(self._context, args)
@@ -509,12 +511,12 @@ class Node(Pipeline):
         """Write a command's batch, after the deletion of what it found expired."""
         if self._on_clear is not None and clears(batch):
             batch = self._on_clear(batch)
-        if not (self.is_guarded or self._watched or self._check_values or view.expired):
+        if not (self.needs_checks or self._watched or self._check_values or view.expired):
             self.waits_for = max(self.waits_for, self._writer.write(batch))
             return  # HOT: nobody else is to know
-        notices = self.notices.of(batch) if self.is_guarded and self.notices.classes else ()
+        notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
         touched: Iterable[Session] = ()
-        if self.is_guarded and self.waiting.by_key:
+        if self.needs_checks and self.waiting.by_key:
             self.waiting.note(changes_of(batch))
         if self._watched or self._check_values or view.expired:
             changes = changes_of(batch)
@@ -529,7 +531,7 @@ class Node(Pipeline):
         self.depend_on(position)
         if notices:
             self.notices.tell(notices, position)
-        if self.is_guarded and self.tracking.by_session:
+        if self.needs_checks and self.tracking.by_session:
             self.tracking.note_changes(changes_of(batch), self.session, position)
         execution = self.transactions.execution if touched else None
         if execution is not None:
@@ -626,11 +628,10 @@ class Node(Pipeline):
     def _suppress(self, session: Session, reply: Reply | Deferred) -> Reply | Deferred:
         """CLIENT REPLY's modes."""
         if session.reply_mode == REPLY_SKIP_NEXT:
-            session.reply_mode = REPLY_SKIP
+            session.set_reply_mode(REPLY_SKIP)
             return NO_REPLY
         if session.reply_mode == REPLY_SKIP:
-            session.reply_mode = REPLY_ON
-            session.update()
+            session.set_reply_mode(REPLY_ON)
         else:
             assert session.reply_mode == REPLY_OFF
         if type(reply) is not Deferred:
@@ -690,16 +691,6 @@ class Node(Pipeline):
         self.store.eviction.reset()
         self.upkeep.stalls.reset()
 
-    def monitor(self, session: Session) -> None:
-        """Show a session every command from now on."""
-        self.monitors.add(session)
-        self.update_guard()
-
-    def stop_monitoring(self, session: Session) -> None:
-        """Stop that."""
-        self.monitors.drop(session)
-        self.update_guard()
-
     def _measure(self, session: Session, row: Row, args: list[bytes], started_ns: int) -> None:
         elapsed_us = (ask(self._monotonic_ns) - started_ns) // 1000
         row.record(elapsed_us)
@@ -710,9 +701,9 @@ class Node(Pipeline):
             self.slowlog.record(args, elapsed_us, time_s, session.address, session.name)
         self.latency.record("fast-command" if row.fast else "command", elapsed_us // 1000, time_s)
 
-    def update_guard(self) -> None:
+    def _update_needs_checks(self) -> None:
         """See whether every command needs more than the fast path."""
-        self.is_guarded = (
+        self.needs_checks = (
             self.clients.paused
             or bool(self.upkeep.stalls.refusal)
             or bool(self.monitors.sessions)
@@ -727,6 +718,11 @@ class Node(Pipeline):
             or self.store.eviction.is_stuck(self.store.engine)
         )
 
+    @property
+    def is_guarded(self) -> bool:
+        """Another name for `needs_checks`."""
+        return self.needs_checks
+
     # -- for replication/role.py -------------------------------------------------------------------
 
     def roles_changed(self) -> None:
@@ -734,7 +730,7 @@ class Node(Pipeline):
         self.rows.guard_writes(bool(self.replication.write_refusal))
         if self.replication.write_refusal:
             self.waiting.end_writers()
-        self.update_guard()
+        self._update_needs_checks()
 
     def show_slots(self, served: bytes | None, on_clear: Callable[[Batch], Batch] | None) -> None:
         """Answer for these slots alone. on_clear: gives what to write where a range is deleted."""
@@ -789,7 +785,7 @@ class Node(Pipeline):
             for session in self.clients:
                 if not session.authenticated:
                     self.logins.accept(session)
-        self.update_guard()
+        self._update_needs_checks()
 
     def _upstream(self) -> str:
         """Whom this server follows, as CONFIG shows it: "host port", or ""."""

@@ -6,7 +6,7 @@ cdef class Pipeline:
     cdef public Session session
     cdef public long long waits_for
     cdef public long long now_ms
-    cdef public bint is_guarded
+    cdef readonly bint needs_checks
     cdef public bint is_member
 
     cpdef check_keys(self, Row row, list args)

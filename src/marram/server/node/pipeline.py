@@ -26,7 +26,7 @@ class Pipeline:
     now_ms: int
     """The time of this turn, the store's clock; begin_turn() sets it."""
 
-    is_guarded: bool
+    needs_checks: bool
     """Every command needs more than the short way: somebody is to be told of it, or it may be
     refused.
     """

@@ -12,12 +12,12 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
 from marram.foundation.protocol.replies import Push
-from marram.server.node.session import Session
+from marram.server.node.session import CHANNEL, PATTERN, SHARD_CHANNEL, Session
 from marram.server.node.settings import Settings
 
 
@@ -28,6 +28,7 @@ class Channels:
         """prefix: b"s" for sharded channels, which have no patterns."""
         self._settings = settings
         self._prefix = prefix
+        self._kind = SHARD_CHANNEL if prefix else CHANNEL
         self._channels: dict[bytes, dict[Session, None]] = {}
         self._patterns: dict[bytes, tuple[Glob, dict[Session, None]]] = {}
         self.tell_others: Callable[[bytes, bytes, int], None] = _forward_nothing
@@ -37,23 +38,19 @@ class Channels:
 
     def subscribe(self, session: Session, channel: bytes) -> None:
         """Subscribe to a channel. Raises CommandError: too many subscriptions."""
-        own = self._of(session)
-        if channel not in own:
+        if channel not in self._of(session):
             self._check_room(session)
-            own[channel] = None
+            session.add_subscription(self._kind, channel)
             self._channels.setdefault(channel, {})[session] = None
-            session.update()
 
     def unsubscribe(self, session: Session, channel: bytes) -> None:
         """Unsubscribe from a channel, if subscribed."""
-        own = self._of(session)
-        if channel in own:
-            del own[channel]
+        if channel in self._of(session):
+            session.remove_subscription(self._kind, channel)
             listeners = self._channels[channel]
             del listeners[session]
             if not listeners:
                 del self._channels[channel]
-            session.update()
 
     def psubscribe(self, session: Session, pattern: bytes) -> None:
         """Subscribe to a pattern. Raises CommandError: too many subscriptions."""
@@ -61,19 +58,17 @@ class Channels:
             self._check_room(session)
             if pattern not in self._patterns:
                 self._patterns[pattern] = (Glob(pattern), {})
-            session.patterns[pattern] = None
+            session.add_subscription(PATTERN, pattern)
             self._patterns[pattern][1][session] = None
-            session.update()
 
     def punsubscribe(self, session: Session, pattern: bytes) -> None:
         """Unsubscribe from a pattern, if subscribed."""
         if pattern in session.patterns:
-            del session.patterns[pattern]
+            session.remove_subscription(PATTERN, pattern)
             listeners = self._patterns[pattern][1]
             del listeners[session]
             if not listeners:
                 del self._patterns[pattern]
-            session.update()
 
     def drop(self, session: Session) -> None:
         """End all subscriptions of a session."""
@@ -136,7 +131,7 @@ class Channels:
         """Return the number of distinct patterns that have subscribers."""
         return len(self._patterns)
 
-    def _of(self, session: Session) -> dict[bytes, None]:
+    def _of(self, session: Session) -> Mapping[bytes, None]:
         return session.shard_channels if self._prefix else session.channels
 
     def _check_room(self, session: Session) -> None:

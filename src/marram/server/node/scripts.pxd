@@ -28,6 +28,7 @@ cdef class Scripts(Host):
     cdef readonly long long began_ns
     cdef readonly Session caller
     cdef public object shell
+    cdef object _on_change
     cdef Pipeline _node
     cdef Transactions _transactions
     cdef dict _scripts

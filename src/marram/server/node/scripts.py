@@ -17,7 +17,7 @@ Threading: the thread that owns the node. Lua runs on it, and look() comes back 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -102,7 +102,9 @@ class Scripts(Host):
     wait.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+        """on_change: called when `is_busy` changes."""
+        self._on_change = on_change
         self.is_busy: bool = False
         self.running: Running | None = None
         self.began_ns: int = 0
@@ -200,8 +202,10 @@ class Scripts(Host):
         # HOT: every script. What it needs seldom is found out then.
         node, own, transactions = self._node, self._session, self._transactions
         caller = self.caller = node.session
-        own.user, own.keyspace, own.view = caller.user, caller.keyspace, caller.view
-        self._is_free = not caller.guarded or caller.user.is_free
+        own.keyspace, own.view = caller.keyspace, caller.view
+        if own.user is not caller.user:
+            own.set_user(caller.user)
+        self._is_free = not caller.needs_checks or caller.user.is_free
         self._reads_only = reads_only or running.only_reads
         self._has_written = False
         self._ends_for = ""
@@ -309,7 +313,8 @@ class Scripts(Host):
             refusal = self._begin_writing(row)
         if refusal:
             return ErrorReply(refusal)
-        session.protocol = protocol
+        if session.protocol != protocol:
+            session.set_protocol(protocol)
         reply: Any = node.run_called(session, row, words)
         assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
         return reply  # type: ignore[no-any-return]
@@ -332,7 +337,7 @@ class Scripts(Host):
         if not execution.writes:
             if row.guarded and node.replication.write_refusal:
                 return node.replication.write_refusal
-            if row.adds and node.is_guarded and node.upkeep.stalls.refusal:
+            if row.adds and node.needs_checks and node.upkeep.stalls.refusal:
                 return f"MISCONF {node.upkeep.stalls.refusal}"
             try:
                 flags = self.running.flags if self.running is not None else None
@@ -374,7 +379,7 @@ class Scripts(Host):
 
     def _set_busy(self, is_busy: bool) -> None:
         self.is_busy = is_busy
-        self._node.update_guard()
+        self._on_change()
 
 
 def may_interrupt(row: Row, args: list[bytes]) -> bool:

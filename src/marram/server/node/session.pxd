@@ -26,23 +26,28 @@ cdef class Session:
     cdef public bint no_touch
     cdef public bint monitoring
     cdef public object blocked
-    cdef public dict channels
-    cdef public dict patterns
-    cdef public dict shard_channels
+    cdef readonly dict channels
+    cdef readonly dict patterns
+    cdef readonly dict shard_channels
+    cdef tuple _subscribed
     cdef public dict snapshots
     cdef public object next_snapshot
     cdef public set watched
     cdef public long long watched_until_ms
     cdef public bint touched
-    cdef public list queue
+    cdef readonly list queue
     cdef public Py_ssize_t queue_bytes
     cdef public bint queue_refused
     cdef public Py_ssize_t keyspace
     cdef public View view
     cdef public bytes name
     cdef public int protocol
-    cdef public int reply_mode
+    cdef readonly int reply_mode
     cdef public object acks
-    cdef readonly bint guarded
+    cdef readonly bint needs_checks
 
-    cpdef update(self)
+    cpdef set_user(self, user)
+    cpdef begin_multi(self)
+    cpdef end_multi(self)
+    cpdef set_protocol(self, int protocol)
+    cdef _update_needs_checks(self)

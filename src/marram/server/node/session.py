@@ -1,19 +1,28 @@
 """Session: the state of one client, whichever protocol it speaks.
 
-Owns plain state and how it is printed; what changes it is the commands' and the node's business.
+Most fields are plain state that commands and the node's parts assign. The exceptions decide whether
+the session's commands may take the fast path, which skips the login and ACL checks:
 
-N1  `guarded` is true whenever a command of this session needs more than the fast path: it is not
-    logged in, may not do everything, is in MULTI, in RESP2 subscriber mode, its replies are
-    suppressed, or its next write asks for an ack level. Whoever changes one of these calls
-    update().
+    field                                 changed only by
+    authenticated, user                   log_in(), log_out(), set_user()
+    queue                                 begin_multi(), end_multi()
+    protocol                              set_protocol()
+    reply_mode                            set_reply_mode()
+    acks                                  set_acks()
+    channels, patterns, shard_channels    add_subscription(), remove_subscription()
 
-Threading: the thread that owns the node.
+Each of these methods recomputes `needs_checks`, so that flag is never stale. They are methods and
+not property setters because `needs_checks`, `authenticated` and `protocol` are read for every
+request, and must stay plain C fields. A test fails if another module assigns one of these fields.
+
+Not here: running commands (pipeline.py), and the connection (server/listeners/).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.commands.context import REPLY_ON, OpenSnapshot
 from marram.server.node.rights import User
@@ -26,9 +35,14 @@ if TYPE_CHECKING:
 Push = Callable[[Any, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""
 
+# The kinds of subscription.
+CHANNEL: Final = 0
+PATTERN: Final = 1
+SHARD_CHANNEL: Final = 2
+
 
 class AckWish(NamedTuple):
-    """The ack level a session asks for its next write (ACKS). timeout_ms: 0 for the server's."""
+    """The ack level requested for the next write (ACKS). timeout_ms: 0 for the server's default."""
 
     replicas: int
     on_disk: bool
@@ -36,16 +50,23 @@ class AckWish(NamedTuple):
 
 
 class Buffers(NamedTuple):
-    """What a shell holds for a connection, bytes."""
+    """The bytes that a listener has buffered for a connection."""
 
     unparsed: int = 0
     unsent: int = 0
 
 
 class Session:
-    """One client."""
+    """One client.
+
+    needs_checks: its commands can't take the fast path. It is not logged in, its user is
+        restricted, it is in MULTI or in RESP2 subscriber mode, its replies are suppressed, or its
+        next write has an ack level.
+    depends_on: the newest position that its replies have revealed, or that it has written.
+    """
 
     __slots__ = (
+        "_subscribed",
         "acks",
         "address",
         "authenticated",
@@ -57,7 +78,6 @@ class Session:
         "created_ms",
         "depends_on",
         "failed_logins",
-        "guarded",
         "id",
         "is_connected",
         "is_readonly",
@@ -69,6 +89,7 @@ class Session:
         "local_address",
         "monitoring",
         "name",
+        "needs_checks",
         "next_snapshot",
         "no_evict",
         "no_touch",
@@ -100,7 +121,7 @@ class Session:
         now_ms: int,
         user: User,
     ) -> None:
-        """push, close: the shell's, see Push; close() ends it once all replies are out."""
+        """push, close: the listener's callbacks. close() disconnects once all replies are sent."""
         self.id: int = session_id
         self.address: str = address
         self.local_address: str = local_address
@@ -109,63 +130,95 @@ class Session:
         self.created_ms: int = now_ms
         self.last_ms: int = now_ms  # of its last command
         self.last_row: Row | None = None
-        self.buffers: Callable[[], Buffers] = Buffers  # the shell may put its own in
-        self.on_authenticated: Callable[[], None] | None = None  # likewise
-        self.is_connected: Callable[[], bool] = _always  # likewise; it may cost a system call
+        self.buffers: Callable[[], Buffers] = Buffers  # the listener may replace these three
+        self.on_authenticated: Callable[[], None] | None = None
+        self.is_connected: Callable[[], bool] = _always  # may cost a system call
         self.authenticated: bool = False
         self.user: User = user
         self.failed_logins: int = 0
         self.depends_on: int = 0
         self.lib_name: bytes = b""
         self.lib_version: bytes = b""
-        self.copy_wishes: frozenset[bytes] = frozenset()  # for SYNC, as REPLCONF said
-        self.is_readonly: bool = False  # it takes what a follower has: READONLY
+        self.copy_wishes: frozenset[bytes] = frozenset()  # what SYNC sends; set by REPLCONF
+        self.is_readonly: bool = False  # READONLY: it accepts a follower's possibly stale data
         self.no_evict: bool = False
         self.no_touch: bool = False
         self.monitoring: bool = False
         self.blocked: Deferred | None = None
-        self.channels: dict[bytes, None] = {}
-        self.patterns: dict[bytes, None] = {}
-        self.shard_channels: dict[bytes, None] = {}
+        self._subscribed: tuple[dict[bytes, None], ...] = ({}, {}, {})  # by kind; ordered sets
+        self.channels: Mapping[bytes, None] = self._subscribed[CHANNEL]
+        self.patterns: Mapping[bytes, None] = self._subscribed[PATTERN]
+        self.shard_channels: Mapping[bytes, None] = self._subscribed[SHARD_CHANNEL]
         self.snapshots: dict[int, OpenSnapshot] = {}
         self.next_snapshot: int = 1
         self.watched: set[tuple[int, bytes]] = set()
         self.watched_until_ms: int = 0  # the earliest deadline that WATCH saw, or 0
-        self.touched: bool = False  # one of them was written
+        self.touched: bool = False  # a watched key was written
         self.queue: list[tuple[Row, list[bytes]]] | None = None  # None: not in MULTI
         self.queue_bytes: int = 0
-        self.queue_refused: bool = False  # something was, so EXEC will be
+        self.queue_refused: bool = False  # a command was refused in MULTI, so EXEC will fail
         self.keyspace: int = 0
         self.view: View = view
         self.name: bytes = b""
-        self.protocol: int = 2
+        self.protocol: int = 2  # RESP2 or RESP3
         self.reply_mode: int = REPLY_ON
         self.acks: AckWish | None = None
-        self.guarded: bool = True
-        self.update()
+        self.needs_checks: bool = True  # it is not logged in yet
 
-    @property
-    def subscriptions(self) -> int:
-        """Channels and patterns together."""
-        return len(self.channels) + len(self.patterns)
+    # -- changes that affect `needs_checks` --------------------------------------------------------
 
-    @property
-    def in_subscriber_mode(self) -> bool:
-        """RESP2 with a subscription: most commands are refused."""
-        return self.protocol == 2 and self._listens
+    def log_in(self, user: User) -> None:
+        """Mark the session as authenticated as `user`."""
+        self.authenticated = True
+        self.set_user(user)
 
-    @property
-    def kind(self) -> str:
-        """CLIENT LIST's TYPE."""
-        return "pubsub" if self._listens else "normal"
+    def log_out(self, default: User) -> None:
+        """Require a new login. Until then the session is listed under the user `default`."""
+        self.authenticated = False
+        self.set_user(default)
 
-    @property
-    def _listens(self) -> bool:
-        return bool(self.channels or self.patterns or self.shard_channels)
+    def set_user(self, user: User) -> None:
+        """Replace the user, for example with a new version of it after ACL SETUSER."""
+        self.user = user
+        self._update_needs_checks()
 
-    def update(self) -> None:
-        """Keep N1."""
-        self.guarded = (
+    def begin_multi(self) -> None:
+        """Enter MULTI with an empty queue."""
+        self.queue, self.queue_bytes, self.queue_refused = [], 0, False
+        self._update_needs_checks()
+
+    def end_multi(self) -> None:
+        """Leave MULTI, if it is in it, and drop the queue."""
+        self.queue, self.queue_bytes, self.queue_refused = None, 0, False
+        self._update_needs_checks()
+
+    def set_protocol(self, protocol: int) -> None:
+        """Switch to RESP2 or RESP3."""
+        self.protocol = protocol
+        self._update_needs_checks()
+
+    def set_reply_mode(self, mode: int) -> None:
+        """Set the mode of CLIENT REPLY: one of the REPLY_ constants."""
+        self.reply_mode = mode
+        self._update_needs_checks()
+
+    def set_acks(self, acks: AckWish | None) -> None:
+        """Set the ack level of the next write; None for the server's default."""
+        self.acks = acks
+        self._update_needs_checks()
+
+    def add_subscription(self, kind: int, name: bytes) -> None:
+        """Record a subscription; for pubsub.py. kind: CHANNEL, PATTERN or SHARD_CHANNEL."""
+        self._subscribed[kind][name] = None
+        self._update_needs_checks()
+
+    def remove_subscription(self, kind: int, name: bytes) -> None:
+        """Remove a subscription that the session has; for pubsub.py."""
+        del self._subscribed[kind][name]
+        self._update_needs_checks()
+
+    def _update_needs_checks(self) -> None:
+        self.needs_checks = (
             not (self.authenticated and self.user.is_free)
             or self.queue is not None
             or self.reply_mode != REPLY_ON
@@ -173,17 +226,42 @@ class Session:
             or self.in_subscriber_mode
         )
 
+    def update(self) -> None:
+        """Recompute `needs_checks`, for the modules that still assign the fields themselves."""
+        self._update_needs_checks()
+
+    # -- the rest ----------------------------------------------------------------------------------
+
+    @property
+    def subscriptions(self) -> int:
+        """The number of channels and patterns together."""
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def in_subscriber_mode(self) -> bool:
+        """Whether it speaks RESP2 and has a subscription, so that most commands are refused."""
+        return self.protocol == 2 and self._is_subscribed
+
+    @property
+    def kind(self) -> str:
+        """Its TYPE in CLIENT LIST: "normal" or "pubsub"."""
+        return "pubsub" if self._is_subscribed else "normal"
+
+    @property
+    def _is_subscribed(self) -> bool:
+        return bool(self.channels or self.patterns or self.shard_channels)
+
     def end(self) -> None:
-        """Let go of the shell, which holds the session: so no cycle is left to be collected."""
-        self.push = _to_nobody
-        self.close = _already
+        """Drop the listener's callbacks. The listener refers to the session, which is a cycle."""
+        self.push = _discard
+        self.close = _do_nothing
         self.buffers = Buffers
         self.on_authenticated = None
         self.is_connected = _never
         self.blocked = None
 
     def describe(self, now_ms: int) -> str:
-        """CLIENT LIST's line, as Redis 7.2 prints it; figures marram has not are 0."""
+        """Return its line in CLIENT LIST, as in Redis 7.2. Values that marram lacks are 0."""
         unparsed, unsent = self.buffers()
         row = self.last_row
         multi = -1 if self.queue is None else len(self.queue)
@@ -226,7 +304,7 @@ class Session:
         letters = ""
         if self.monitoring:
             letters += "O"
-        if self._listens:
+        if self._is_subscribed:
             letters += "P"
         if self.queue is not None:
             letters += "x"
@@ -241,21 +319,21 @@ class Session:
         return letters or "N"
 
 
-def _to_nobody(message: Any, position: int) -> None:
-    """The push of a session that ended."""
+def _discard(message: Any, position: int) -> None:
+    """push() of a session that has ended."""
 
 
-def _already() -> None:
-    """Its close."""
+def _do_nothing() -> None:
+    """close() of a session that has ended."""
 
 
 def _always() -> bool:
-    """A session without a connection of its own."""
+    """is_connected() of a session without a connection of its own."""
     return True
 
 
 def _never() -> bool:
-    """A session that ended."""
+    """is_connected() of a session that has ended."""
     return False
 
 

@@ -16,6 +16,7 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from marram.foundation.env.api import Env
@@ -40,10 +41,13 @@ class Gate(Protocol):
 class Stalls:
     """Holds writers back."""
 
-    def __init__(self, store: Store, env: Env, loop: Loop, gate: Gate) -> None:
+    def __init__(
+        self, store: Store, env: Env, loop: Loop, gate: Gate, on_change: Callable[[], None]
+    ) -> None:
+        """on_change: called when `refusal` changes."""
         self.count: int = 0
-        self.refusal: str = ""
-        """Why writes are refused and not held (T3); "" where they are not."""
+        self._refusal = ""
+        self._on_change = on_change
         self._store = store
         self._env = env
         self._loop = loop
@@ -51,6 +55,11 @@ class Stalls:
         self._ended_ms = 0
         self._began_ns: int | None = None
         self._looks = False
+
+    @property
+    def refusal(self) -> str:
+        """Why writes are refused instead of held back; "" if they are not."""
+        return self._refusal
 
     @property
     def is_on(self) -> bool:
@@ -71,8 +80,11 @@ class Stalls:
         store = self._store
         # A store that failed, or is closed, refuses writes itself: nothing is worth waiting for.
         full = store.closed is None and store.failure is None and store.engine.throttle() >= 1.0
-        self.refusal = _failure(store) if full else ""
-        if full and not self.refusal:
+        refusal = _failure(store) if full else ""
+        if refusal != self._refusal:
+            self._refusal = refusal
+            self._on_change()
+        if full and not refusal:
             self._begin()
         else:
             self.end()

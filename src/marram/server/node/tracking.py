@@ -13,7 +13,7 @@ Threading: the node's thread; expired() from any thread.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -34,21 +34,24 @@ _CHANNEL: Final = b"__redis__:invalidate"
 class Tracking:
     """The tracking table. by_session: the options of each session that has tracking on."""
 
-    def __init__(self, node: Node) -> None:
-        self.by_session: dict[Session, Cached] = {}
+    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+        """on_change: called when `by_session` changes."""
+        self._on_change = on_change
+        self._by_session: dict[Session, Cached] = {}
+        self.by_session: Mapping[Session, Cached] = self._by_session
         self._node = node
         self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
 
     def set(self, session: Session, options: Cached | None) -> None:
         """Turn tracking on for a session, or off with None."""
         if options is None:
-            self.by_session.pop(session, None)
+            self._by_session.pop(session, None)
         else:
-            self.by_session[session] = options
+            self._by_session[session] = options
         if not self.by_session:
             self._readers.clear()
         self._node.removals.listen()
-        self._node.update_guard()
+        self._on_change()
 
     def of(self, session: Session) -> Cached | None:
         """Return a session's tracking options, or None if tracking is off."""

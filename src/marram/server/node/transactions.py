@@ -61,10 +61,7 @@ class Transactions:
         """MULTI. Raises CommandError: nested."""
         if session.queue is not None:
             raise CommandError("ERR MULTI calls can not be nested")
-        session.queue = []
-        session.queue_bytes = 0
-        session.queue_refused = False
-        session.update()
+        session.begin_multi()
 
     def enqueue(self, session: Session, row: Row, args: list[bytes]) -> Reply:
         """Keep a command for EXEC."""
@@ -87,11 +84,8 @@ class Transactions:
 
     def forget(self, session: Session) -> None:
         """Leave MULTI, if in it, and forget what is watched."""
-        session.queue = None
-        session.queue_bytes = 0
-        session.queue_refused = False
+        session.end_multi()
         self.watches.drop(session)
-        session.update()
 
     # -- watching ----------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ from marram.server.node.compaction import Compaction
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.loop import Loop
 from marram.server.node.settings import Settings
-from marram.server.node.stalls import Gate, Stalls
+from marram.server.node.stalls import Stalls
 from marram.storage.engines.contract import Range
 from marram.storage.store.store import Store
 
@@ -102,9 +102,15 @@ class Upkeep:
     """The store's housekeeper."""
 
     def __init__(
-        self, store: Store, settings: Settings, env: Env, loop: Loop, replies: Replies, gate: Gate
+        self,
+        store: Store,
+        settings: Settings,
+        env: Env,
+        loop: Loop,
+        replies: Replies,
+        stalls: Stalls,
     ) -> None:
-        self.stalls: Stalls = Stalls(store, env, loop, gate)
+        self.stalls: Stalls = stalls
         self.compaction: Compaction = Compaction(store)
         self.backups: Backups = Backups(store, settings, env)
         self._settings = settings

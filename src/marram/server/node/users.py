@@ -201,8 +201,7 @@ class Users:
             if user is None:
                 session.close()
             elif user is not session.user:
-                session.user = user
-                session.update()
+                session.set_user(user)
                 self._node.feeds.hurry(session)
                 if not _may_hear(session):
                     session.close()
