@@ -9,11 +9,18 @@ from pathlib import Path
 import pytest
 
 import marram
-from marram.commands.context import REPLY_OFF, REPLY_ON
 from marram.foundation.protocol.replies import OK
-from marram.server.commands.tracking import Cached
-from marram.server.node.session import CHANNEL, PATTERN, SHARD_CHANNEL, AckWish, Session
+from marram.server.node.session import (
+    CHANNEL,
+    PATTERN,
+    REPLY_OFF,
+    REPLY_ON,
+    SHARD_CHANNEL,
+    AckWish,
+    Session,
+)
 from marram.server.node.settings import Settings
+from marram.server.node.tracking import TrackingOptions
 from tests.server.node.harness import PENDING, Client, World
 from tests.server.node.test_stalls import Pressed
 
@@ -123,7 +130,7 @@ NODE_CHANGES: dict[str, tuple[NodeStep, NodeStep]] = {
         lambda c: c.world.node.monitors.drop(c.session),
     ),
     "tracking": (
-        lambda c: c.world.node.tracking.set(c.session, Cached()),
+        lambda c: c.world.node.tracking.set(c.session, TrackingOptions()),
         lambda c: c.world.node.tracking.set(c.session, None),
     ),
     "blocked": (lambda c: c("BLPOP", "l", 0), lambda c: c.world.node.waiting.drop(c.session)),

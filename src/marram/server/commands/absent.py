@@ -11,8 +11,8 @@ from functools import partial
 from typing import Final
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Context
 from marram.commands.spec import Args, Command, Reply, Support
+from marram.server.node.context import Context
 
 
 def _module_list(context: Context, args: Args) -> Reply:

@@ -11,11 +11,11 @@ from functools import partial
 from typing import Any, Final
 
 from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.context import Context
 from marram.commands.grammar import one_of, optional, word
 from marram.commands.spec import Arg, Args, Command, CommandError, Reply, Support, integer
 from marram.foundation.protocol.replies import OK
 from marram.server.commands.introspection import CATEGORIES, categories
+from marram.server.node.context import Context
 from marram.server.node.rights import Denied, Selector
 
 _PASSWORD_BITS: Final = 256
@@ -40,18 +40,18 @@ def _setuser(context: Context, args: Args) -> Reply:
     name = _text(args[2])
     if not name or any(letter.isspace() or letter == "\0" for letter in name):
         raise CommandError("ERR Usernames can't contain spaces or null characters")
-    context.users.change(name, [_text(rule) for rule in args[3:]])
+    context.node.users.change(name, [_text(rule) for rule in args[3:]])
     return OK
 
 
 def _deluser(context: Context, args: Args) -> Reply:
     """ACL DELUSER name [name ...]: how many there were."""
-    return context.users.remove([_text(name) for name in args[2:]])
+    return context.node.users.remove([_text(name) for name in args[2:]])
 
 
 def _getuser(context: Context, args: Args) -> Reply:
     """ACL GETUSER name."""
-    user = context.users.get(_text(args[2]))
+    user = context.node.users.get(_text(args[2]))
     if user is None:
         return None
     own, *more = user.selectors
@@ -73,12 +73,12 @@ def _described(selector: Selector) -> dict[bytes, Any]:
 
 def _users(context: Context, args: Args) -> Reply:
     """ACL USERS."""
-    return [_raw(user.name) for user in context.users]
+    return [_raw(user.name) for user in context.node.users]
 
 
 def _list(context: Context, args: Args) -> Reply:
     """ACL LIST."""
-    return [_raw(str(user)) for user in context.users]
+    return [_raw(str(user)) for user in context.node.users]
 
 
 def _whoami(context: Context, args: Args) -> Reply:
@@ -95,7 +95,7 @@ def _cat(context: Context, args: Args) -> Reply:
     wanted = _text(args[2]).lower()
     if wanted not in CATEGORIES:
         raise CommandError(f"ERR Unknown category '{wanted}'")
-    rows = [each for row in context.table for each in (row, *row.subcommands)]
+    rows = [each for row in context.node.rows for each in (row, *row.subcommands)]
     return [row.name.encode() for row in rows if wanted in categories(row)]
 
 
@@ -113,11 +113,11 @@ def _genpass(context: Context, args: Args) -> Reply:
 
 def _dryrun(context: Context, args: Args) -> Reply:
     """ACL DRYRUN name command [arg ...]: OK, or why not."""
-    user = context.users.get(_text(args[2]))
+    user = context.node.users.get(_text(args[2]))
     if user is None:
         raise CommandError(f"ERR User '{_text(args[2])}' not found")
     command = args[3:]
-    row = context.table.lookup(command[0])
+    row = context.node.rows.lookup(command[0])
     if row is not None and row.subcommands and len(command) > 1:
         wanted = f"{row.name}|{_text(command[1]).lower()}"
         row = next((sub for sub in row.subcommands if sub.name == wanted), None)
@@ -139,7 +139,7 @@ def why(denied: Denied) -> str:
 
 def _log(context: Context, args: Args) -> Reply:
     """ACL LOG [count | RESET]: what was refused, newest first."""
-    log = context.users.log
+    log = context.node.users.log
     if len(args) > 3:
         raise unfitting(args)
     if len(args) == 3 and args[2].upper() == b"RESET":
@@ -162,13 +162,13 @@ def _log(context: Context, args: Args) -> Reply:
 
 def _load(context: Context, args: Args) -> Reply:
     """ACL LOAD: the users file, whole or not at all."""
-    context.users.reload()
+    context.node.users.reload()
     return OK
 
 
 def _save(context: Context, args: Args) -> Reply:
     """ACL SAVE."""
-    context.users.save()
+    context.node.users.save()
     return OK
 
 

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.commands.context import Context, WantedChanges
 from marram.commands.grammar import optional, word
 from marram.commands.spec import (
     SYNTAX,
@@ -35,6 +34,8 @@ from marram.foundation.coding.prefix import after_prefix
 from marram.foundation.coding.slots import Slots
 from marram.server.commands.cluster import slots_in
 from marram.server.commands.replication import timeout_of
+from marram.server.node.context import Context
+from marram.server.node.feeds import ChangesRequest
 
 DEFAULT_COUNT: Final = 1000
 MAX_COUNT: Final = 100_000
@@ -81,13 +82,13 @@ def _changes(context: Context, args: Args) -> Reply:
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None
-    cluster = context.replication.cluster
+    cluster = context.node.replication.cluster
     if cluster is not None and slots is not None and place is None:
         cluster.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
     scope = Scope(context.session.keyspace, prefix, flags, moves)
-    wanted = WantedChanges(scope, after, place, may_copy, count, wait_ms)
-    return context.feeds.read(context.session, wanted)
+    wanted = ChangesRequest(scope, after, place, may_copy, count, wait_ms)
+    return context.node.feeds.read(context.session, wanted)
 
 
 def _ranges(args: Args) -> list[KeyRange]:

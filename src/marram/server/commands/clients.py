@@ -15,13 +15,6 @@ from functools import partial
 from typing import Final
 
 from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.context import (
-    REPLY_OFF,
-    REPLY_ON,
-    REPLY_SKIP_NEXT,
-    Context,
-    Session,
-)
 from marram.commands.grammar import one_of, optional, repeated, word
 from marram.commands.spec import (
     SYNTAX,
@@ -35,6 +28,8 @@ from marram.commands.spec import (
 )
 from marram.foundation.protocol.replies import NO_REPLY, OK, Verbatim
 from marram.server.commands import tracking
+from marram.server.node.context import Context
+from marram.server.node.session import REPLY_OFF, REPLY_ON, REPLY_SKIP_NEXT, Session
 
 _BAD_ID: Final = "ERR client-id should be greater than 0"
 _BAD_AGE: Final = "ERR maxage is not an integer or out of range"
@@ -125,14 +120,14 @@ def _maint_notifications(context: Context, args: Args) -> Reply:
 
 def _list(context: Context, args: Args) -> Reply:
     if len(args) == 2:
-        return _lines(context, context.clients)
+        return _lines(context, context.node.clients)
     option = args[2].upper()
     if option == b"TYPE" and len(args) == 4:
         kind = _kind(args[3])
-        return _lines(context, [one for one in context.clients if one.kind == kind])
+        return _lines(context, [one for one in context.node.clients if one.kind == kind])
     if option == b"ID" and len(args) > 3:
         ids = [integer(text, "ERR Invalid client ID") for text in args[3:]]
-        found = (context.clients.get(session_id) for session_id in ids)
+        found = (context.node.clients.get(session_id) for session_id in ids)
         return _lines(context, [one for one in found if one is not None])
     raise CommandError(SYNTAX)
 
@@ -163,7 +158,7 @@ class _Filter:
 def _kill(context: Context, args: Args) -> Reply:
     if len(args) == 3:
         address = _shown(args[2])
-        for session in context.clients:
+        for session in context.node.clients:
             if session.address == address:
                 context.disconnect(session)
                 return OK
@@ -171,7 +166,7 @@ def _kill(context: Context, args: Args) -> Reply:
     wanted = _kill_filter(context, args)
     victims = [
         session
-        for session in context.clients
+        for session in context.node.clients
         if wanted.matches(session) and not (wanted.skip_me and session is context.session)
     ]
     for session in victims:
@@ -202,7 +197,7 @@ def _kill_filter(context: Context, args: Args) -> _Filter:
             found.born_by_ms = context.now_ms - 1000 * age_s
         elif name == b"USER":
             found.user = value.decode("utf-8", "surrogateescape")
-            if context.users.get(found.user) is None:
+            if context.node.users.get(found.user) is None:
                 raise CommandError(f"ERR No such user '{_shown(value)}'")
         elif name == b"SKIPME" and value.lower() in (b"yes", b"no"):
             found.skip_me = value.lower() == b"yes"
@@ -220,12 +215,12 @@ def _pause(context: Context, args: Args) -> Reply:
         raise unfitting(args)
     if mode not in (b"ALL", b"WRITE"):
         raise CommandError("ERR CLIENT PAUSE mode must be WRITE or ALL")
-    context.clients.pause(duration_ms, writes_only=mode == b"WRITE")
+    context.node.clients.pause(duration_ms, writes_only=mode == b"WRITE")
     return OK
 
 
 def _unpause(context: Context, args: Args) -> Reply:
-    context.clients.unpause()
+    context.node.clients.unpause()
     return OK
 
 
@@ -238,10 +233,10 @@ def _unblock(context: Context, args: Args) -> Reply:
         if reason not in (b"TIMEOUT", b"ERROR"):
             raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
         with_error = reason == b"ERROR"
-    session = context.clients.get(integer(args[2]))
+    session = context.node.clients.get(integer(args[2]))
     if session is None:
         return 0
-    return int(context.clients.unblock(session, with_error=with_error))
+    return int(context.node.clients.unblock(session, with_error=with_error))
 
 
 # -- private ---------------------------------------------------------------------------------------

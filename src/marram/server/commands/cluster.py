@@ -13,10 +13,10 @@ import json
 from collections.abc import Callable
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Cluster, Context, GroupMember, ShardMembers
+from marram.commands.context import GroupMember, ShardMembers
 from marram.commands.spec import (
     Arg,
     Args,
@@ -29,14 +29,18 @@ from marram.commands.spec import (
 )
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK, wire_to_text
+from marram.server.node.context import Context
+
+if TYPE_CHECKING:
+    from marram.server.cluster.membership import Membership
 
 _SLICE: Final = 1000
 MASTER_NAME: Final = b"mymaster"
 """The name that Sentinel's clients ask for by default; any other one is answered as well."""
 
 
-def _cluster(context: Context) -> Cluster:
-    cluster = context.replication.cluster
+def _cluster(context: Context) -> Membership:
+    cluster = context.node.replication.cluster
     if cluster is None:
         raise CommandError("ERR This instance has cluster support disabled")
     return cluster
@@ -296,7 +300,7 @@ def _asking(context: Context, args: Args) -> Reply:
 
 def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
     """(the leader, the others). Raises CommandError: this server is in no group."""
-    cluster = context.replication.cluster
+    cluster = context.node.replication.cluster
     if cluster is None:
         raise CommandError("ERR this server is in no group that could be watched")
     members = cluster.members()

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.commands.context import Context
 from marram.commands.grammar import block, optional
 from marram.commands.spec import (
     SYNTAX,
@@ -25,9 +24,8 @@ from marram.commands.spec import (
 from marram.foundation.protocol.replies import OK, PONG, RESET
 from marram.server.commands import clients, introspection
 from marram.server.commands.clients import valid_name
-
-COMPATIBLE_VERSION: Final = "7.0.15"
-"""The Redis version announced: clients choose by it what they send. Tests compare with it."""
+from marram.server.node.context import COMPATIBLE_VERSION as COMPATIBLE_VERSION  # noqa: PLC0414
+from marram.server.node.context import Context
 
 _HELLO_NOAUTH: Final = (
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH "
@@ -73,13 +71,13 @@ def hello(context: Context, args: Args) -> Reply:
             b"version": COMPATIBLE_VERSION.encode(),
             b"proto": session.protocol,
             b"id": session.id,
-            b"mode": b"standalone" if context.replication.cluster is None else b"cluster",
-            b"role": b"replica" if context.replication.is_replica else b"master",
+            b"mode": b"standalone" if context.node.replication.cluster is None else b"cluster",
+            b"role": b"replica" if context.node.replication.is_replica else b"master",
             b"modules": [],
         }
 
     if login is not None:
-        return context.logins.check(session, *login, greet)
+        return context.node.logins.check(session, *login, greet)
     if not session.authenticated:
         raise CommandError(_HELLO_NOAUTH)
     return greet()
@@ -90,10 +88,10 @@ def auth(context: Context, args: Args) -> Reply:
     if len(args) > 3:
         raise CommandError(SYNTAX)
     if len(args) == 2:
-        if not context.logins.required:
+        if not context.node.logins.required:
             raise CommandError(_NO_PASSWORD)
-        return context.logins.check(context.session, b"default", args[1], lambda: OK)
-    return context.logins.check(context.session, args[1], args[2], lambda: OK)
+        return context.node.logins.check(context.session, b"default", args[1], lambda: OK)
+    return context.node.logins.check(context.session, args[1], args[2], lambda: OK)
 
 
 def ping(context: Context, args: Args) -> Reply:

@@ -11,7 +11,7 @@ Threading: control handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final
 
 from marram.commands.grammar import syntax
 from marram.commands.spec import (
@@ -26,16 +26,11 @@ from marram.commands.spec import (
     integer,
 )
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple
+from marram.server.node.context import Context
+from marram.server.node.copies import EOF_MARK, FUNCTIONS, NO_KEYS
+from marram.server.node.migration import MigrateRequest
 
-if TYPE_CHECKING:
-    from marram.commands.context import Context, Session
-
-BY_MARK: Final = b"eof"
-"""The client takes a file that ends with a mark instead of beginning with its length."""
-FUNCTIONS: Final = b"functions"
-"""It wants the functions and no keys."""
-NO_KEYS: Final = b"nothing"
-_REPLICA: Final = b"replica"
+_REPLICA: Final = b"replica"  # a sync option: the client is a Redis that wants to be a replica
 
 _KEY_AND_KEYS: Final = (
     "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string"
@@ -48,67 +43,42 @@ _NONE_THERE: Final = Simple("NOKEY")
 _DEFAULT_MS: Final = 1000
 
 
-class Move(NamedTuple):
-    """What MIGRATE is told. login: AUTH's arguments, or none."""
-
-    host: str
-    port: int
-    keys: tuple[bytes, ...]
-    database: int
-    timeout_ms: int
-    copies: bool
-    replaces: bool
-    login: tuple[bytes, ...]
-
-
-class Copies(Protocol):
-    """The node's part."""
-
-    def send_file(self, session: Session, wishes: frozenset[bytes], *, head: bytes) -> Reply:
-        """Send an RDB file behind `head`, then end the connection."""
-        ...
-
-    def migrate(self, session: Session, move: Move) -> Reply:
-        """Move keys to another server."""
-        ...
-
-
 def _replconf(context: Context, args: Args) -> Reply:
     """REPLCONF [option value ...]."""
     if len(args) % 2 == 0:
         raise CommandError(SYNTAX)
-    wishes = set(context.session.copy_wishes)
+    options = set(context.session.sync_options)
     for at in range(1, len(args), 2):
         option, value = args[at].lower(), args[at + 1]
         if option == b"capa":
-            wishes |= {BY_MARK} & {value.lower()}
+            options |= {EOF_MARK} & {value.lower()}
         elif option == b"listening-port":
-            wishes.add(_REPLICA)
+            options.add(_REPLICA)
         elif option == b"rdb-only":
             if integer(value):
-                wishes.discard(_REPLICA)
+                options.discard(_REPLICA)
         elif option == b"rdb-filter-only":
-            wishes -= {FUNCTIONS, NO_KEYS}
+            options -= {FUNCTIONS, NO_KEYS}
             if value.lower() not in (b"", FUNCTIONS):
                 shown = value.decode("utf-8", "surrogateescape")
                 raise CommandError(f"ERR Unsupported rdb-filter-only option: {shown}")
-            wishes.add(value.lower() or NO_KEYS)
+            options.add(value.lower() or NO_KEYS)
         elif option == b"ack":
             return NO_REPLY
         elif option != b"ip-address":
             shown = args[at].decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Unrecognized REPLCONF option: {shown}")
-    context.session.copy_wishes = frozenset(wishes)
+    context.session.sync_options = frozenset(options)
     return OK
 
 
 def _sync(context: Context, args: Args) -> Reply:
     """SYNC; PSYNC replicationid offset: an RDB file."""
-    wishes = context.session.copy_wishes
-    if _REPLICA in wishes:
+    options = context.session.sync_options
+    if _REPLICA in options:
         raise CommandError(_NO_STREAM)
     head = b"" if len(args) == 1 else b"+FULLRESYNC %b 0\r\n" % (b"0" * 40)
-    return context.copies.send_file(context.session, wishes, head=head)
+    return context.node.copies.send_file(context.session, options, head=head)
 
 
 def _migrate(context: Context, args: Args) -> Reply:
@@ -140,11 +110,11 @@ def _migrate(context: Context, args: Args) -> Reply:
         return _NONE_THERE
     if context.in_transaction:
         raise CommandError("ERR MIGRATE takes its time, and nothing waits inside MULTI")
-    move = Move(
+    move = MigrateRequest(
         args[1].decode("utf-8", "replace"), port, found, database,
         timeout_ms if timeout_ms > 0 else _DEFAULT_MS, copies, replaces, login,
     )  # fmt: skip
-    return context.copies.migrate(context.session, move)
+    return context.node.copies.migrate(context.session, move)
 
 
 def _operands(args: Args, words: Iterator[int], count: int) -> Iterator[bytes]:

@@ -13,7 +13,6 @@ from functools import partial
 from typing import Any, Final
 
 from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.context import Context
 from marram.commands.elements import encoding
 from marram.commands.grammar import KEY, one_of, word
 from marram.commands.spec import (
@@ -31,6 +30,8 @@ from marram.commands.spec import (
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.protocol.replies import OK, Push, SetReply, Simple, Verbatim
+from marram.server.node import info
+from marram.server.node.context import Context
 
 # -- SLOWLOG ---------------------------------------------------------------------------------------
 
@@ -52,16 +53,16 @@ def _slowlog_get(context: Context, args: Args) -> Reply:
             entry.address.encode("utf-8", "surrogateescape"),
             entry.name,
         ]
-        for entry in context.slowlog.newest(None if count == -1 else count)
+        for entry in context.node.slowlog.newest(None if count == -1 else count)
     ]
 
 
 def _slowlog_len(context: Context, args: Args) -> Reply:
-    return len(context.slowlog)
+    return len(context.node.slowlog)
 
 
 def _slowlog_reset(context: Context, args: Args) -> Reply:
-    context.slowlog.clear()
+    context.node.slowlog.clear()
     return OK
 
 
@@ -69,7 +70,7 @@ def _slowlog_reset(context: Context, args: Args) -> Reply:
 
 
 def _latency_latest(context: Context, args: Args) -> Reply:
-    latency = context.latency
+    latency = context.node.latency
     return [
         [event.encode(), *samples[-1], latency.worst_ms(event)]
         for event, samples in latency.events().items()
@@ -77,12 +78,12 @@ def _latency_latest(context: Context, args: Args) -> Reply:
 
 
 def _latency_history(context: Context, args: Args) -> Reply:
-    samples = context.latency.events().get(_event(args[2]), ())
+    samples = context.node.latency.events().get(_event(args[2]), ())
     return [list(sample) for sample in samples]
 
 
 def _latency_reset(context: Context, args: Args) -> Reply:
-    latency = context.latency
+    latency = context.node.latency
     events = [_event(name) for name in args[2:]] or list(latency.events())
     return sum(latency.reset(event) for event in events)
 
@@ -90,7 +91,7 @@ def _latency_reset(context: Context, args: Args) -> Reply:
 def _latency_histogram(context: Context, args: Args) -> Reply:
     wanted = {name.lower().decode("latin-1") for name in args[2:]}
     found: dict[bytes, Any] = {}
-    for statistic in context.table.statistics():
+    for statistic in context.node.rows.statistics():
         counts = statistic.histogram_us
         mine = {statistic.name, statistic.name.partition("|")[0]}
         if not any(counts) or (wanted and not mine & wanted):
@@ -107,7 +108,7 @@ def _latency_histogram(context: Context, args: Args) -> Reply:
 
 def _latency_graph(context: Context, args: Args) -> Reply:
     event = _event(args[2])
-    samples = context.latency.events().get(event)
+    samples = context.node.latency.events().get(event)
     if not samples:
         raise CommandError(f"ERR No samples available for event '{event}'")
     values = [latency_ms for _, latency_ms in samples][-_GRAPH_COLUMNS:]
@@ -118,7 +119,7 @@ def _latency_graph(context: Context, args: Args) -> Reply:
         rows.append("".join("#" if value > floor or level == 1 else " " for value in values))
     head = (
         f"{event} - high {high} ms, low {low} ms "
-        f"(all time high {context.latency.worst_ms(event)} ms)"
+        f"(all time high {context.node.latency.worst_ms(event)} ms)"
     )
     return Verbatim("\n".join([head, "-" * 80, *rows, ""]).encode("utf-8", "surrogateescape"))
 
@@ -128,7 +129,7 @@ _GRAPH_COLUMNS: Final = 80
 
 
 def _latency_doctor(context: Context, args: Args) -> Reply:
-    latency = context.latency
+    latency = context.node.latency
     if not latency.threshold_ms:
         lines = [
             "Latency is not being watched. CONFIG SET latency-monitor-threshold <milliseconds> "
@@ -172,11 +173,11 @@ def _memory_usage(context: Context, args: Args) -> Reply:
 
 
 def _memory_stats(context: Context, args: Args) -> Reply:
-    return dict(context.memory())
+    return dict(info.memory(context.node))
 
 
 def _memory_doctor(context: Context, args: Args) -> Reply:
-    figures = context.memory()
+    figures = info.memory(context.node)
     ratio = figures[b"fragmentation"]
     if figures[b"total.allocated"] < _LITTLE_BYTES:
         text = "The store is empty or small; there is nothing to say about its memory."
@@ -205,17 +206,12 @@ def _monitor(context: Context, args: Args) -> Reply:
     """MONITOR."""
     if context.in_transaction:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
-    context.monitor()
+    context.node.monitors.add(context.session)
     return OK
 
 
 # -- DEBUG -----------------------------------------------------------------------------------------
 
-DEBUG_OFF: Final = (
-    'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can '
-    "run it from a local connection, otherwise you need to set this option in the configuration "
-    "file, and then restart the server."
-)
 _SECONDS: Final = re.compile(rb"[0-9]{1,6}(\.[0-9]{1,9})?")
 
 
@@ -235,7 +231,7 @@ def _debug_sleep(context: Context, args: Args) -> Reply:
     if _SECONDS.fullmatch(args[2]) is None:
         raise CommandError("ERR value is not a valid float")
     duration_ms = round(float(args[2]) * 1000)
-    return context.upkeep.sleep(duration_ms, lambda _: OK) if duration_ms else OK
+    return context.node.upkeep.sleep(duration_ms, lambda _: OK) if duration_ms else OK
 
 
 def _debug_object(context: Context, args: Args) -> Reply:
@@ -254,11 +250,11 @@ def _debug_reload(context: Context, args: Args) -> Reply:
     """A checkpoint; what recovery would start from is then on disk."""
     if context.in_transaction:
         raise CommandError("ERR DEBUG RELOAD is not allowed inside a transaction")
-    return context.upkeep.checkpoint(OK)
+    return context.node.upkeep.checkpoint(OK)
 
 
 def _debug_set_active_expire(context: Context, args: Args) -> Reply:
-    context.upkeep.active_expiry = args[2] != b"0"
+    context.node.upkeep.active_expiry = args[2] != b"0"
     return OK
 
 

@@ -8,86 +8,27 @@ Threading: control handlers (spec.py).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.context import Context
 from marram.commands.glob import Glob
 from marram.commands.grammar import one_of, optional, word
 from marram.commands.spec import Arg, Args, Command, CommandError, Reply
 from marram.foundation.protocol.replies import OK, SetReply, Simple
-from marram.server.commands.scripting import count_keys, script_row
+from marram.server.commands.scripting import script_row
+from marram.server.node.context import Context
+from marram.server.node.scripts import count_keys
 
 _ENGINE: Final = b"LUA"
 _POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
 
 
-class Function(Protocol):
-    """A function of a library."""
-
-    @property
-    def name(self) -> bytes: ...
-    @property
-    def description(self) -> bytes | None: ...
-    @property
-    def flags(self) -> Sequence[str]: ...
-
-
-class Library(Protocol):
-    """Functions that came together."""
-
-    @property
-    def name(self) -> bytes: ...
-    @property
-    def text(self) -> bytes: ...
-    @property
-    def functions(self) -> Sequence[Function]: ...
-
-
-class Libraries(Protocol):
-    """Functions that stay; all of these may raise CommandError."""
-
-    def __iter__(self) -> Iterator[Library]: ...
-    def load(self, text: bytes, *, replaces: bool) -> bytes:
-        """Add a library; its name."""
-        ...
-
-    def remove(self, name: bytes) -> None:
-        """Remove one."""
-        ...
-
-    def flush(self) -> None:
-        """Remove them all."""
-        ...
-
-    def dump(self) -> bytes:
-        """All of them, for restore()."""
-        ...
-
-    def restore(self, payload: bytes, policy: bytes) -> None:
-        """Add those of a dump. policy: APPEND, REPLACE or FLUSH."""
-        ...
-
-    def find(self, name: bytes) -> Any:
-        """The function of a name, for call()."""
-        ...
-
-    def call(self, function: Any, command: Args, num_keys: int, *, reads_only: bool) -> Reply:
-        """Run it for an FCALL; what it returns."""
-        ...
-
-    def running(self) -> dict[bytes, Any] | None:
-        """What runs now, as FUNCTION STATS tells of it."""
-        ...
-
-
 def _fcall(context: Context, args: Args, *, reads_only: bool = False) -> Reply:
     """FCALL function numkeys [key ...] [arg ...]."""
-    function = context.libraries.find(args[1])
+    function = context.node.libraries.find(args[1])
     count = count_keys(args, "ERR Bad number of keys provided")
-    return context.libraries.call(function, args, count, reads_only=reads_only)
+    return context.node.libraries.call(function, args, count, reads_only=reads_only)
 
 
 def _load(context: Context, args: Args) -> Reply:
@@ -96,7 +37,7 @@ def _load(context: Context, args: Args) -> Reply:
         if given.upper() != b"REPLACE":
             shown = given.decode("utf-8", "surrogateescape")
             raise CommandError(f"ERR Unknown option given: {shown}")
-    return context.libraries.load(args[-1], replaces=len(args) > 3)
+    return context.node.libraries.load(args[-1], replaces=len(args) > 3)
 
 
 def _list(context: Context, args: Args) -> Reply:
@@ -115,7 +56,7 @@ def _list(context: Context, args: Args) -> Reply:
                 raise CommandError("ERR library name argument was not given")
             pattern = Glob(name.lower())
     found = []
-    for library in context.libraries:
+    for library in context.node.libraries:
         if pattern.matches(library.name.lower()):
             shown_library: dict[bytes, Any] = {
                 b"library_name": library.name,
@@ -136,7 +77,7 @@ def _list(context: Context, args: Args) -> Reply:
 
 
 def _delete(context: Context, args: Args) -> Reply:
-    context.libraries.remove(args[2])
+    context.node.libraries.remove(args[2])
     return OK
 
 
@@ -145,12 +86,12 @@ def _flush(context: Context, args: Args) -> Reply:
         raise unfitting(args)
     if len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC"):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    context.libraries.flush()
+    context.node.libraries.flush()
     return OK
 
 
 def _dump(context: Context, args: Args) -> Reply:
-    return context.libraries.dump()
+    return context.node.libraries.dump()
 
 
 def _restore(context: Context, args: Args) -> Reply:
@@ -162,18 +103,18 @@ def _restore(context: Context, args: Args) -> Reply:
         raise CommandError(
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
         )
-    context.libraries.restore(args[2], policy)
+    context.node.libraries.restore(args[2], policy)
     return OK
 
 
 def _kill(context: Context, args: Args) -> Reply:
-    context.scripts.kill(function=True)
+    context.node.scripts.kill(function=True)
     return OK
 
 
 def _stats(context: Context, args: Args) -> Reply:
-    running = context.libraries.running()
-    libraries = list(context.libraries)
+    running = context.node.libraries.running()
+    libraries = list(context.node.libraries)
     counts = {
         b"libraries_count": len(libraries),
         b"functions_count": sum(len(library.functions) for library in libraries),

@@ -15,43 +15,45 @@ from functools import partial
 from typing import Final
 
 from marram.commands.containers import container, subcommand, unfitting
-from marram.commands.context import Channels, Context, Session
 from marram.commands.glob import Glob
 from marram.commands.spec import Arg, Args, ChannelArgs, Command, Reply, flags
 from marram.foundation.protocol.replies import NO_REPLY, Push
+from marram.server.node.context import Context
+from marram.server.node.pubsub import Channels
+from marram.server.node.session import Session
 
 
 def _subscribe(context: Context, args: Args) -> Reply:
     """SUBSCRIBE channel [channel ...]."""
-    return _change(context, b"subscribe", args[1:], context.channels.subscribe)
+    return _change(context, b"subscribe", args[1:], context.node.channels.subscribe)
 
 
 def _ssubscribe(context: Context, args: Args) -> Reply:
     """SSUBSCRIBE channel [channel ...]."""
-    return _change(context, b"ssubscribe", args[1:], context.shard_channels.subscribe)
+    return _change(context, b"ssubscribe", args[1:], context.node.shard_channels.subscribe)
 
 
 def _sunsubscribe(context: Context, args: Args) -> Reply:
     """SUNSUBSCRIBE [channel ...]: without channels, from all."""
     names = args[1:] or list(context.session.shard_channels)
-    return _change(context, b"sunsubscribe", names, context.shard_channels.unsubscribe)
+    return _change(context, b"sunsubscribe", names, context.node.shard_channels.unsubscribe)
 
 
 def _psubscribe(context: Context, args: Args) -> Reply:
     """PSUBSCRIBE pattern [pattern ...]."""
-    return _change(context, b"psubscribe", args[1:], context.channels.psubscribe)
+    return _change(context, b"psubscribe", args[1:], context.node.channels.psubscribe)
 
 
 def _unsubscribe(context: Context, args: Args) -> Reply:
     """UNSUBSCRIBE [channel ...]: without channels, from all."""
     names = args[1:] or list(context.session.channels)
-    return _change(context, b"unsubscribe", names, context.channels.unsubscribe)
+    return _change(context, b"unsubscribe", names, context.node.channels.unsubscribe)
 
 
 def _punsubscribe(context: Context, args: Args) -> Reply:
     """PUNSUBSCRIBE [pattern ...]: without patterns, from all."""
     names = args[1:] or list(context.session.patterns)
-    return _change(context, b"punsubscribe", names, context.channels.punsubscribe)
+    return _change(context, b"punsubscribe", names, context.node.channels.punsubscribe)
 
 
 def _change(
@@ -87,7 +89,7 @@ def _spublish(context: Context, args: Args) -> Reply:
 
 
 def _channels(context: Context, args: Args) -> Reply:
-    return _named(context.channels, args)
+    return _named(context.node.channels, args)
 
 
 def _named(channels: Channels, args: Args) -> Reply:
@@ -100,7 +102,7 @@ def _named(channels: Channels, args: Args) -> Reply:
 
 
 def _numsub(context: Context, args: Args) -> Reply:
-    return _counted(context.channels, args)
+    return _counted(context.node.channels, args)
 
 
 def _counted(channels: Channels, args: Args) -> Reply:
@@ -111,15 +113,15 @@ def _counted(channels: Channels, args: Args) -> Reply:
 
 
 def _numpat(context: Context, args: Args) -> Reply:
-    return context.channels.num_patterns()
+    return context.node.channels.num_patterns()
 
 
 def _shard_channels(context: Context, args: Args) -> Reply:
-    return _named(context.shard_channels, args)
+    return _named(context.node.shard_channels, args)
 
 
 def _shard_numsub(context: Context, args: Args) -> Reply:
-    return _counted(context.shard_channels, args)
+    return _counted(context.node.shard_channels, args)
 
 
 # -- the table -------------------------------------------------------------------------------------

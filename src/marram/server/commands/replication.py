@@ -14,7 +14,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from marram.commands.context import Context
 from marram.commands.grammar import one_of, optional, word
 from marram.commands.spec import (
     SYNTAX,
@@ -28,6 +27,7 @@ from marram.commands.spec import (
     integer,
 )
 from marram.foundation.protocol.replies import OK
+from marram.server.node.context import Context
 
 _POSITION: Final = re.compile(rb"([0-9]{1,19})-([0-9]{1,19})")
 _REPLICAS_MAX: Final = 1000
@@ -36,7 +36,7 @@ _REPLICAS_MAX: Final = 1000
 def _replicaof(context: Context, args: Args) -> Reply:
     """REPLICAOF host port, REPLICAOF NO ONE: answered once the role is durable."""
     if args[1].lower() == b"no" and args[2].lower() == b"one":
-        return context.replication.promote()
+        return context.node.replication.promote()
     port = integer(args[2], "ERR Invalid master port")
     if not 0 < port < 65536:
         raise CommandError("ERR Invalid master port")
@@ -46,24 +46,24 @@ def _replicaof(context: Context, args: Args) -> Reply:
         host = ""
     if not host or not host.isprintable() or " " in host:
         raise CommandError("ERR Invalid master host")
-    return context.replication.follow(host, port)
+    return context.node.replication.follow(host, port)
 
 
 def _role(context: Context, args: Args) -> Reply:
     """ROLE."""
-    return context.replication.role()
+    return context.node.replication.role()
 
 
 def _wait(context: Context, args: Args) -> Reply:
     """WAIT numreplicas timeout: how many replicas have applied this connection's writes."""
     wanted = integer(args[1])
     timeout_ms = timeout_of(args[2])
-    waits, position = context.replication.waits, context.session.depends_on
+    waits, position = context.node.replication.waits, context.session.depends_on
     if context.in_transaction:
         return waits.count(position, on_disk=False)
     if wanted > 0:
         return waits.wait_replicas(position, wanted, timeout_ms, int, on_disk=False)
-    return context.upkeep.wait_committed(
+    return context.node.upkeep.wait_committed(
         position, timeout_ms, lambda _: waits.count(position, on_disk=False)
     )
 
@@ -75,7 +75,7 @@ def _waitaof(context: Context, args: Args) -> Reply:
     timeout_ms = timeout_of(args[3])
     if not 0 <= num_local <= 1 or num_replicas < 0:
         raise CommandError("ERR value is out of range")
-    upkeep, waits = context.upkeep, context.replication.waits
+    upkeep, waits = context.node.upkeep, context.node.replication.waits
     if context.in_transaction:
         return [0, 0]
     position = context.session.depends_on
@@ -106,7 +106,7 @@ def _waitpos(context: Context, args: Args) -> Reply:
     timeout_ms = timeout_of(args[2])
     if context.in_transaction:
         raise CommandError("ERR WAITPOS may wait, and nothing waits inside MULTI")
-    return context.replication.waits.wait_position(epoch, sequence, timeout_ms, int)
+    return context.node.replication.waits.wait_position(epoch, sequence, timeout_ms, int)
 
 
 def _acks(context: Context, args: Args) -> Reply:
@@ -127,7 +127,7 @@ def _acks(context: Context, args: Args) -> Reply:
             at += 2
         else:
             raise CommandError(SYNTAX)
-    context.replication.waits.ask_level(wanted, timeout_ms, on_disk=on_disk)
+    context.node.replication.waits.ask_level(wanted, timeout_ms, on_disk=on_disk)
     return OK
 
 

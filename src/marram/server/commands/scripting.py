@@ -10,13 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Context
 from marram.commands.grammar import KEY, one_of, optional, repeated, word
 from marram.commands.spec import (
-    NOT_AN_INTEGER,
     Arg,
     Args,
     Command,
@@ -24,63 +22,26 @@ from marram.commands.spec import (
     Reply,
     Support,
     flags,
-    integer,
 )
 from marram.foundation.protocol.replies import OK
-
-
-class Scripts(Protocol):
-    """Scripts in Lua, by the SHA1 of their texts."""
-
-    def load(self, text: bytes) -> bytes:
-        """Keep a text; returns its SHA1. Raises CommandError: it is no script."""
-        ...
-
-    def exists(self, name: bytes) -> bool:
-        """Whether there is a text of that SHA1."""
-        ...
-
-    def flush(self) -> None:
-        """Forget them all."""
-        ...
-
-    def run(self, command: Args, reads_only: bool) -> Reply:
-        """What one returns to EVALSHA. Raises CommandError: there is none, or it failed."""
-        ...
-
-    def run_text(self, command: Args, reads_only: bool) -> Reply:
-        """What one returns to EVAL, which brings it. Raises CommandError: it is none, or failed."""
-        ...
-
-    def kill(self, *, function: bool = False) -> None:
-        """End the one that runs, or the function. Raises CommandError: none does, or it wrote."""
-        ...
+from marram.server.node.context import Context
+from marram.server.node.scripts import count_keys
 
 
 def _eval(context: Context, args: Args) -> Reply:
-    return context.scripts.run_text(args, False)
+    return context.node.scripts.run_text(args, False)
 
 
 def _eval_ro(context: Context, args: Args) -> Reply:
-    return context.scripts.run_text(args, True)
+    return context.node.scripts.run_text(args, True)
 
 
 def _evalsha(context: Context, args: Args) -> Reply:
-    return context.scripts.run(args, False)
+    return context.node.scripts.run(args, False)
 
 
 def _evalsha_ro(context: Context, args: Args) -> Reply:
-    return context.scripts.run(args, True)
-
-
-def count_keys(args: Args, refusal: str = NOT_AN_INTEGER) -> int:
-    """How many keys follow args[2], which says so. Raises CommandError."""
-    count = integer(args[2], refusal)
-    if count > len(args) - 3:
-        raise CommandError("ERR Number of keys can't be greater than number of args")
-    if count < 0:
-        raise CommandError("ERR Number of keys can't be negative")
-    return count
+    return context.node.scripts.run(args, True)
 
 
 def _keys(args: Args) -> list[int]:
@@ -92,22 +53,22 @@ def _keys(args: Args) -> list[int]:
 
 
 def _load(context: Context, args: Args) -> Reply:
-    return context.scripts.load(args[2])
+    return context.node.scripts.load(args[2])
 
 
 def _exists(context: Context, args: Args) -> Reply:
-    return [int(context.scripts.exists(name)) for name in args[2:]]
+    return [int(context.node.scripts.exists(name)) for name in args[2:]]
 
 
 def _flush(context: Context, args: Args) -> Reply:
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    context.scripts.flush()
+    context.node.scripts.flush()
     return OK
 
 
 def _kill(context: Context, args: Args) -> Reply:
-    context.scripts.kill()
+    context.node.scripts.kill()
     return OK
 
 

@@ -15,7 +15,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Context
 from marram.commands.grammar import one_of, optional, word
 from marram.commands.spec import (
     SYNTAX,
@@ -29,6 +28,8 @@ from marram.commands.spec import (
 )
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
 from marram.server.commands import absent, diagnostics
+from marram.server.node import info
+from marram.server.node.context import Context
 
 if TYPE_CHECKING:
     from marram.storage.tools.verify import Report
@@ -38,7 +39,7 @@ _BACKUP_NAME: Final = re.compile(r"(?!\.)[A-Za-z0-9._-]{1,64}")
 
 def _info(context: Context, args: Args) -> Reply:
     """INFO [section ...]."""
-    return Verbatim(context.info([name.lower() for name in args[1:]]))
+    return Verbatim(info.text(context.node, [name.lower() for name in args[1:]]))
 
 
 def _time(context: Context, args: Args) -> Reply:
@@ -56,18 +57,18 @@ def _randomkey(context: Context, args: Args) -> Reply:
 
 
 def _config_get(context: Context, args: Args) -> Reply:
-    return context.parameters.get(args[2:])
+    return context.node.parameters.get(args[2:])
 
 
 def _config_set(context: Context, args: Args) -> Reply:
     if len(args) % 2:
         raise CommandError(SYNTAX)
-    context.parameters.set(list(zip(args[2::2], args[3::2], strict=True)))
+    context.node.parameters.set(list(zip(args[2::2], args[3::2], strict=True)))
     return OK
 
 
 def _config_resetstat(context: Context, args: Args) -> Reply:
-    context.reset_statistics()
+    context.node.reset_statistics()
     return OK
 
 
@@ -81,12 +82,12 @@ def _config_rewrite(context: Context, args: Args) -> Reply:
 
 def _save(context: Context, args: Args) -> Reply:
     """SAVE."""
-    return context.upkeep.checkpoint(OK)
+    return context.node.upkeep.checkpoint(OK)
 
 
 def _checkpoint(context: Context, args: Args) -> Reply:
     """CHECKPOINT."""
-    return context.upkeep.checkpoint(OK)
+    return context.node.upkeep.checkpoint(OK)
 
 
 def _backup(context: Context, args: Args) -> Reply:
@@ -94,12 +95,12 @@ def _backup(context: Context, args: Args) -> Reply:
     name = args[1].decode("ascii", "replace")
     if not _BACKUP_NAME.fullmatch(name):
         raise CommandError("ERR a backup's name has 1 to 64 letters, digits, '.', '_' and '-'")
-    return context.upkeep.backup(name, list)
+    return context.node.upkeep.backup(name, list)
 
 
 def _verify(context: Context, args: Args) -> Reply:
     """VERIFY."""
-    return context.upkeep.verify(_report)
+    return context.node.upkeep.verify(_report)
 
 
 def _report(report: Report) -> Reply:
@@ -116,7 +117,7 @@ def _report(report: Report) -> Reply:
 
 def _compact(context: Context, args: Args) -> Reply:
     """COMPACT."""
-    return context.upkeep.compact(None, Simple)
+    return context.node.upkeep.compact(None, Simple)
 
 
 def _compact_range(context: Context, args: Args) -> Reply:
@@ -124,35 +125,35 @@ def _compact_range(context: Context, args: Args) -> Reply:
     start, stop = args[2], args[3] or None
     if stop is not None and start >= stop:
         return OK
-    return context.upkeep.compact((context.session.keyspace, start, stop), Simple)
+    return context.node.upkeep.compact((context.session.keyspace, start, stop), Simple)
 
 
 def _compact_pause(context: Context, args: Args) -> Reply:
-    context.upkeep.compaction.set_paused(True)
+    context.node.upkeep.compaction.set_paused(True)
     return OK
 
 
 def _compact_resume(context: Context, args: Args) -> Reply:
-    context.upkeep.compaction.set_paused(False)
+    context.node.upkeep.compaction.set_paused(False)
     return OK
 
 
 def _compact_status(context: Context, args: Args) -> Reply:
-    return context.upkeep.compaction.status()
+    return context.node.upkeep.compaction.status()
 
 
 def _bgsave(context: Context, args: Args) -> Reply:
     """BGSAVE [SCHEDULE]."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise CommandError(SYNTAX)
-    if not context.upkeep.start_checkpoint():
+    if not context.node.upkeep.start_checkpoint():
         raise CommandError("ERR Background save already in progress")
     return Simple("Background saving started")
 
 
 def _lastsave(context: Context, args: Args) -> Reply:
     """LASTSAVE."""
-    return context.upkeep.last_save_s
+    return context.node.upkeep.last_save_s
 
 
 def _shutdown(context: Context, args: Args) -> Reply:
@@ -164,7 +165,9 @@ def _shutdown(context: Context, args: Args) -> Reply:
         raise CommandError(SYNTAX)
     if b"ABORT" in words:
         raise CommandError("ERR No shutdown in progress.")
-    context.shut_down(save=b"SAVE" in words)
+    if context.node.on_shutdown is None:
+        raise CommandError("ERR SHUTDOWN is not available here")
+    context.node.on_shutdown(b"SAVE" in words)
     return NO_REPLY
 
 

@@ -22,7 +22,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Context, OpenSnapshot
 from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
 from marram.commands.ordered import DEFAULT_LIMIT, MAX_ANSWER_BYTES, SLICE, limit_of
 from marram.commands.spec import (
@@ -52,6 +51,8 @@ from marram.foundation.coding.entry import (
 )
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import OK
+from marram.server.node.context import Context
+from marram.server.node.snapshots import OpenSnapshot
 from marram.storage.store.clock import store_time, wall_time
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
@@ -65,14 +66,14 @@ Range = tuple[bytes, bytes | None]
 
 def _open(context: Context, args: Args) -> Reply:
     """SNAPSHOT OPEN: [id, [epoch, sequence number]]."""
-    snapshot_id = context.snapshots.open(context.session, context.now_ms)
+    snapshot_id = context.node.snapshots.open(context.session, context.now_ms)
     opened = _find(context, b"%d" % snapshot_id)
     return [snapshot_id, context.position(opened.pin.position)]
 
 
 def _close(context: Context, args: Args) -> Reply:
     """SNAPSHOT CLOSE id."""
-    if not context.snapshots.close(context.session, integer(args[2])):
+    if not context.node.snapshots.close(context.session, integer(args[2])):
         raise CommandError(NO_SNAPSHOT)
     return OK
 
@@ -153,7 +154,7 @@ def _changed(context: Context, args: Args) -> Reply:
     if at != len(args):
         raise CommandError(SYNTAX)
     keys = [args[index] for index in read.keys]
-    return int(context.snapshots.changed_since(snapshot, keys, read.ranges))
+    return int(context.node.snapshots.changed_since(snapshot, keys, read.ranges))
 
 
 # -- COMMITAT --------------------------------------------------------------------------------------
@@ -185,8 +186,8 @@ def commitat(context: Context, args: Args) -> Reply:
     ahead_ms = context.view.ahead_ms
     changes = [_change(snapshot.keyspace, write, ahead_ms) for write in writes]
     keys = [args[index] for index in read.keys]
-    conflict = context.snapshots.changed_since(snapshot, keys, read.ranges)
-    context.snapshots.close(context.session, integer(args[1]))
+    conflict = context.node.snapshots.changed_since(snapshot, keys, read.ranges)
+    context.node.snapshots.close(context.session, integer(args[1]))
     if conflict:
         raise CommandError(CONFLICT)
     if not changes:

@@ -7,15 +7,15 @@ Threading: control handlers (spec.py).
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from marram.commands.containers import subcommand
-from marram.commands.context import Context
 from marram.commands.grammar import syntax
 from marram.commands.spec import SYNTAX, Args, Command, CommandError, Reply, integer
 from marram.foundation.protocol.replies import OK, SetReply
+from marram.server.node.context import Context
+from marram.server.node.tracking import TrackingOptions
 
 _OTHER_MODE: Final = (
     "ERR You can't switch {} mode {}before disabling tracking for this client, and then "
@@ -30,24 +30,8 @@ _OVERLAP: Final = (
 )
 
 
-@dataclass(slots=True)
-class Cached:
-    """How a session caches. redirect: the session that is told instead, or 0. prefixes: of keys
-    that it is told of, shown or not; is_opt_in, is_opt_out: only what CLIENT CACHING says, or all
-    but that. says: what it said last, for the next command.
-    """
-
-    redirect: int = 0
-    is_broadcast: bool = False
-    prefixes: tuple[bytes, ...] = ()
-    is_opt_in: bool = False
-    is_opt_out: bool = False
-    no_loop: bool = False
-    says: bool | None = None
-
-
-def _options(context: Context, args: Args) -> Cached:
-    found, prefixes = Cached(), []
+def _options(context: Context, args: Args) -> TrackingOptions:
+    found, prefixes = TrackingOptions(), []
     words = iter(args)
     for given in words:
         option = given.upper()
@@ -59,7 +43,7 @@ def _options(context: Context, args: Args) -> Cached:
                 prefixes.append(operand)
                 continue
             found.redirect = integer(operand)
-            if context.clients.get(found.redirect) is None:
+            if context.node.clients.get(found.redirect) is None:
                 raise CommandError("ERR The client ID you want redirect to does not exist")
         elif option == b"BCAST":
             found.is_broadcast = True
@@ -77,34 +61,34 @@ def _options(context: Context, args: Args) -> Cached:
 
 def _tracking(context: Context, args: Args) -> Reply:
     """CLIENT TRACKING ON|OFF [options]."""
-    wish, switch = _options(context, args[3:]), args[2].upper()
+    options, switch = _options(context, args[3:]), args[2].upper()
     if switch == b"OFF":
-        context.tracking.set(context.session, None)
+        context.node.tracking.set(context.session, None)
         return OK
     if switch != b"ON":
         raise CommandError(SYNTAX)
-    before = context.tracking.of(context.session)
-    _check(wish, before)
-    kept = before.prefixes if before is not None and wish.is_broadcast else ()
-    _check_prefixes(wish.prefixes, kept)
-    if wish.is_broadcast:
-        wish.prefixes = (*kept, *wish.prefixes) or (b"",)
-    context.tracking.set(context.session, wish)
+    before = context.node.tracking.of(context.session)
+    _check(options, before)
+    kept = before.prefixes if before is not None and options.is_broadcast else ()
+    _check_prefixes(options.prefixes, kept)
+    if options.is_broadcast:
+        options.prefixes = (*kept, *options.prefixes) or (b"",)
+    context.node.tracking.set(context.session, options)
     return OK
 
 
-def _check(wish: Cached, before: Cached | None) -> None:
+def _check(options: TrackingOptions, before: TrackingOptions | None) -> None:
     """Raises CommandError: these options do not go together, or not with those of before."""
-    if wish.prefixes and not wish.is_broadcast:
+    if options.prefixes and not options.is_broadcast:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
-    if before is not None and before.is_broadcast != wish.is_broadcast:
+    if before is not None and before.is_broadcast != options.is_broadcast:
         raise CommandError(_OTHER_MODE.format("BCAST", "on/off "))
-    if wish.is_broadcast and (wish.is_opt_in or wish.is_opt_out):
+    if options.is_broadcast and (options.is_opt_in or options.is_opt_out):
         raise CommandError("ERR OPTIN and OPTOUT are not compatible with BCAST")
-    if wish.is_opt_in and wish.is_opt_out:
+    if options.is_opt_in and options.is_opt_out:
         raise CommandError("ERR You can't specify both OPTIN mode and OPTOUT mode")
     if before is not None and (
-        (wish.is_opt_in and before.is_opt_out) or (wish.is_opt_out and before.is_opt_in)
+        (options.is_opt_in and before.is_opt_out) or (options.is_opt_out and before.is_opt_in)
     ):
         raise CommandError(_OTHER_MODE.format("OPTIN/OPTOUT", ""))
 
@@ -124,46 +108,47 @@ def _check_prefixes(new: tuple[bytes, ...], kept: tuple[bytes, ...]) -> None:
 
 def _caching(context: Context, args: Args) -> Reply:
     """CLIENT CACHING YES|NO: of the next command."""
-    wish = context.tracking.of(context.session)
-    if wish is None or not (wish.is_opt_in or wish.is_opt_out):
+    options = context.node.tracking.of(context.session)
+    if options is None or not (options.is_opt_in or options.is_opt_out):
         raise CommandError(_NOT_OPTING)
     word = args[2].upper()
     if word not in (b"YES", b"NO"):
         raise CommandError(SYNTAX)
-    if word == b"YES" and not wish.is_opt_in:
+    if word == b"YES" and not options.is_opt_in:
         raise CommandError(
             "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."
         )
-    if word == b"NO" and not wish.is_opt_out:
+    if word == b"NO" and not options.is_opt_out:
         raise CommandError(
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         )
-    wish.says = word == b"YES"
+    options.caching = word == b"YES"
     return OK
 
 
 def _tracking_info(context: Context, args: Args) -> Reply:
     """CLIENT TRACKINGINFO."""
-    wish = context.tracking.of(context.session)
-    if wish is None:
+    options = context.node.tracking.of(context.session)
+    if options is None:
         return {b"flags": SetReply([b"off"]), b"redirect": -1, b"prefixes": []}
+    is_broken = options.redirect and context.node.clients.get(options.redirect) is None
     flags = [
-        (b"on", True), (b"bcast", wish.is_broadcast), (b"optin", wish.is_opt_in),
-        (b"caching-yes", wish.says is True), (b"optout", wish.is_opt_out),
-        (b"caching-no", wish.says is False), (b"noloop", wish.no_loop),
-        (b"broken_redirect", wish.redirect and context.clients.get(wish.redirect) is None),
+        (b"on", True), (b"bcast", options.is_broadcast), (b"optin", options.is_opt_in),
+        (b"caching-yes", options.caching is True), (b"optout", options.is_opt_out),
+        (b"caching-no", options.caching is False), (b"noloop", options.no_loop),
+        (b"broken_redirect", is_broken),
     ]  # fmt: skip
     return {
         b"flags": SetReply([name for name, is_set in flags if is_set]),
-        b"redirect": wish.redirect,
-        b"prefixes": list(wish.prefixes),
+        b"redirect": options.redirect,
+        b"prefixes": list(options.prefixes),
     }
 
 
 def _getredir(context: Context, args: Args) -> Reply:
     """CLIENT GETREDIR."""
-    wish = context.tracking.of(context.session)
-    return -1 if wish is None else wish.redirect
+    options = context.node.tracking.of(context.session)
+    return -1 if options is None else options.redirect
 
 
 _row: Final = partial(subcommand, words="noscript loading stale", group="connection")

@@ -10,38 +10,38 @@ from __future__ import annotations
 
 from typing import Final
 
-from marram.commands.context import Context
 from marram.commands.grammar import KEYS
 from marram.commands.spec import Args, Command, Reply, flags
 from marram.foundation.protocol.replies import OK
+from marram.server.node.context import Context
 
 
 def _multi(context: Context, args: Args) -> Reply:
     """MULTI."""
-    context.transactions.begin(context.session)
+    context.node.transactions.begin(context.session)
     return OK
 
 
 def _exec(context: Context, args: Args) -> Reply:
     """EXEC."""
-    return context.transactions.run(context.session)
+    return context.node.transactions.run(context.session)
 
 
 def _discard(context: Context, args: Args) -> Reply:
     """DISCARD."""
-    context.transactions.discard(context.session)
+    context.node.transactions.discard(context.session)
     return OK
 
 
 def _watch(context: Context, args: Args) -> Reply:
     """WATCH key [key ...]."""
-    context.transactions.watch(context.session, args[1:])
+    context.node.transactions.watch(context.session, args[1:])
     return OK
 
 
 def _unwatch(context: Context, args: Args) -> Reply:
     """UNWATCH."""
-    context.transactions.unwatch(context.session)
+    context.node.transactions.unwatch(context.session)
     return OK
 
 

@@ -92,7 +92,7 @@ class Waiting:
         self._by_session[session] = waiter
         for key_id in waiter.key_ids:
             self._by_key.setdefault(key_id, {})[waiter] = None
-            if awaited.gone:
+            if awaited.deleted_error:
                 self._fail_on_delete[key_id] = self._fail_on_delete.get(key_id, 0) + 1
         if timeout_s:
             waiter.timer = node.loop.call_later(timeout_s, lambda: self._end(waiter, NULL_ARRAY))
@@ -174,7 +174,7 @@ class Waiting:
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
         else:
-            reply = ErrorReply(awaited.gone) if awaited.gone else None
+            reply = ErrorReply(awaited.deleted_error) if awaited.deleted_error else None
         if not _is_nothing(reply):
             self._forget(waiter)
             node.depend_on(view.reads_at)
@@ -198,7 +198,7 @@ class Waiting:
             waiter.timer.cancel()
         del self._by_session[waiter.session]
         for key_id in waiter.key_ids:
-            if waiter.awaited.gone:
+            if waiter.awaited.deleted_error:
                 self._fail_on_delete[key_id] -= 1
                 if not self._fail_on_delete[key_id]:
                     del self._fail_on_delete[key_id]

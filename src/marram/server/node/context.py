@@ -1,115 +1,79 @@
-"""What control handlers see of the node (commands.context.Context).
+"""Context: the first argument of a control handler, run(context, args).
 
-Owns nothing: it hands out the node's parts, and holds the few verbs that touch several of them.
+A data handler sees only a View. A control handler (server/commands/) also needs the session that
+sent the command, and the parts of the node: it reaches them as `context.session` and
+`context.node.users`, for example. The methods here are shorthands that act for that session.
 
-Threading: the thread that owns the node.
+Threading: the node's thread.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from marram.commands.context import REPLY_ON, Awaited
+from marram.commands.context import Awaited
 from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
 from marram.foundation.protocol.replies import Push
-from marram.server.node import info
-from marram.server.node.session import Session
+from marram.server.node.rows import Rows
+from marram.server.node.session import REPLY_ON, Session
 from marram.storage.store.view import View
 
 if TYPE_CHECKING:
-    from marram.server.cluster.role import Replication
-    from marram.server.node.clients import Clients
-    from marram.server.node.copies import Copies
-    from marram.server.node.feeds import Feeds
-    from marram.server.node.latency import Latency
-    from marram.server.node.libraries import Libraries
-    from marram.server.node.logins import Logins
     from marram.server.node.node import Node
-    from marram.server.node.parameters import Parameters
-    from marram.server.node.pubsub import Channels
-    from marram.server.node.rows import Rows
-    from marram.server.node.scripts import Scripts
-    from marram.server.node.slowlog import SlowLog
-    from marram.server.node.snapshots import Snapshots
-    from marram.server.node.tracking import Tracking
-    from marram.server.node.transactions import Transactions
-    from marram.server.node.upkeep import Upkeep
-    from marram.server.node.users import Users
+
+COMPATIBLE_VERSION: Final = "7.0.15"
+"""The Redis version that the server announces. Clients choose by it which commands they send, and
+the tests compare with that version."""
 
 
-class NodeContext:
-    """One a node; `session` changes from command to command."""
+class Context:
+    """There is one for each node; `session` changes from command to command."""
 
     def __init__(self, node: Node) -> None:
-        self._node = node
-        self.clients: Clients = node.clients
-        self.channels: Channels = node.channels
-        self.shard_channels: Channels = node.shard_channels
-        self.transactions: Transactions = node.transactions
-        self.parameters: Parameters = node.parameters
-        self.slowlog: SlowLog = node.slowlog
-        self.latency: Latency = node.latency
-        self.upkeep: Upkeep = node.upkeep
+        self.node: Node = node
         self.table: Rows = node.rows
-        self.logins: Logins = node.logins
-        self.users: Users = node.users
-        self.snapshots: Snapshots = node.snapshots
-        self.feeds: Feeds = node.feeds
-        self.scripts: Scripts = node.scripts
-        self.libraries: Libraries = node.libraries
-        self.tracking: Tracking = node.tracking
-        self.copies: Copies = node.copies
-        self.replication: Replication = node.replication
         self.cursors: ScanCursors = ScanCursors(seed=node.env.random_bytes(32))
 
     @property
     def session(self) -> Session:
-        """Who asks."""
-        return self._node.session
+        """The session whose command is running."""
+        return self.node.session
 
     @property
     def view(self) -> View:
-        """The session's keyspace, begun at now_ms."""
-        return self._node.session.view
+        """The session's keyspace at `now_ms`. The reply waits for what is read through it."""
+        return self.node.session.view
 
     @property
     def now_ms(self) -> int:
-        """The time the command runs at."""
-        return self._node.now_ms
+        """The time at which the command runs, by the store's clock."""
+        return self.node.now_ms
 
     @property
     def wall_ms(self) -> int:
-        """The wall clock's time now."""
-        return self._node.store.clock.wall_ms()
+        """The current wall-clock time, in ms since 1970."""
+        return self.node.store.clock.wall_ms()
 
     @property
     def in_transaction(self) -> bool:
-        """Whether EXEC runs it."""
-        return self._node.transactions.execution is not None
+        """Whether the command runs inside EXEC or a script, where it may not wait."""
+        return self.node.transactions.execution is not None
 
-    def disconnect(self, session: Session) -> None:
-        """End a client, after what it was answered so far; nobody sees it any more."""
-        close = session.close
-        if session is not self.session:
-            self._node.close_session(session)
-        close()
-
-    # -- the session -------------------------------------------------------------------------------
+    # -- sessions ----------------------------------------------------------------------------------
 
     def select(self, keyspace: int) -> None:
-        """Change the session's keyspace. Raises CommandError: there is none of that number."""
+        """Change the session's keyspace. Raises CommandError: no such one, or in a cluster."""
         if not 0 <= keyspace < DATABASES:
             raise CommandError("ERR DB index is out of range")
-        if keyspace and self._node.replication.membership is not None:
+        if keyspace and self.node.replication.membership is not None:
             raise CommandError("ERR SELECT is not allowed in cluster mode")
-        self._node.select(self.session, keyspace)
+        self.node.select(self.session, keyspace)
 
     def reset(self) -> None:
-        """Bring the session back to how it began."""
-        node, session = self._node, self.session
+        """RESET: return the session to the state of a new connection."""
+        node, session = self.node, self.session
         node.transactions.forget(session)
         node.channels.drop(session)
         node.shard_channels.drop(session)
@@ -122,48 +86,30 @@ class NodeContext:
         session.set_protocol(2)
         session.set_reply_mode(REPLY_ON)
         session.set_acks(None)
-        session.copy_wishes = frozenset()
+        session.sync_options = frozenset()
         session.no_evict = session.no_touch = session.is_readonly = False
         if node.logins.required:
             session.log_out(node.users.default)
         else:
             session.log_in(node.users.default)
 
-    def monitor(self) -> None:
-        """Show the session every command from now on."""
-        self._node.monitors.add(self.session)
+    def disconnect(self, session: Session) -> None:
+        """Disconnect a client once its replies so far are sent.
+
+        Another client's session ends at once, so that later commands no longer list it.
+        """
+        close = session.close
+        if session is not self.session:
+            self.node.close_session(session)
+        close()
 
     def push(self, message: Push) -> None:
-        """Send the session something beside its replies, in order with them."""
+        """Send the session a push message, in order with its replies."""
         self.session.push(message, 0)
 
-    # -- the store ---------------------------------------------------------------------------------
-
-    def depend_on(self, position: int) -> None:
-        """Hold the reply until `position` is committed."""
-        self._node.depend_on(position)
-
-    def append(self, changes: list[Change]) -> int:
-        """Log and apply one batch; returns its sequence number."""
-        return self._node.append(self.session, changes)
-
-    def wait_for(self, wish: Awaited, timeout: bytes) -> Any:
-        """The reply of an attempt, or one that comes once there is something."""
-        return self._node.waiting.wait_for(wish, timeout)
-
-    def position(self, sequence: int) -> list[int]:
-        """[epoch, sequence number]."""
-        return list(self._node.store.position_at(sequence))
-
-    def newest_position(self) -> int:
-        """The newest sequence number the session can know of: its own last, or the committed."""
-        return max(self.session.depends_on, self._node.store.committed)
-
-    # -- the node ----------------------------------------------------------------------------------
-
     def publish(self, channel: bytes, message: bytes, *, is_sharded: bool = False) -> int:
-        """Send a message to subscribers; in a transaction, at its end."""
-        node = self._node
+        """Publish a message; return the number of receivers. A transaction sends it at its end."""
+        node = self.node
         execution = node.transactions.execution
         channels = node.shard_channels if is_sharded else node.channels
         if execution is not None:
@@ -171,24 +117,31 @@ class NodeContext:
             return channels.audience(channel)
         return channels.publish(channel, message, self.session.depends_on)
 
+    # -- the store ---------------------------------------------------------------------------------
+
+    def depend_on(self, position: int) -> None:
+        """Hold the reply until `position` is committed."""
+        self.node.depend_on(position)
+
+    def append(self, changes: list[Change]) -> int:
+        """Write one batch, which the reply waits for. Return its sequence number.
+
+        Raises the store's errors, which become the command's error reply.
+        """
+        return self.node.append(self.session, changes)
+
+    def wait_for(self, awaited: Awaited, timeout: bytes) -> Any:
+        """Return the attempt's reply, or a Deferred if the command blocks (blocked.py)."""
+        return self.node.waiting.wait_for(awaited, timeout)
+
+    def position(self, sequence: int) -> list[int]:
+        """Return the position of a sequence number as a reply: [epoch, sequence number]."""
+        return list(self.node.store.position_at(sequence))
+
+    def newest_position(self) -> int:
+        """Return the committed sequence number, or a newer one that the session depends on."""
+        return max(self.session.depends_on, self.node.store.committed)
+
     def random_number(self) -> int:
-        """64 random bits."""
-        return int.from_bytes(self._node.env.random_bytes(8), "little")
-
-    def info(self, sections: Sequence[bytes]) -> bytes:
-        """INFO's text."""
-        return info.text(self._node, sections)
-
-    def memory(self) -> dict[bytes, int | float]:
-        """MEMORY STATS's figures."""
-        return info.memory(self._node)
-
-    def reset_statistics(self) -> None:
-        """CONFIG RESETSTAT."""
-        self._node.reset_statistics()
-
-    def shut_down(self, *, save: bool) -> None:
-        """Ask the server to stop. Raises CommandError: nothing here can stop it."""
-        if self._node.on_shutdown is None:
-            raise CommandError("ERR SHUTDOWN is not available here")
-        self._node.on_shutdown(save)
+        """Return 64 random bits."""
+        return int.from_bytes(self.node.env.random_bytes(8), "little")

@@ -22,9 +22,8 @@ from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
 from marram.foundation.coding.slots import slot_of
 from marram.foundation.protocol.replies import NO_REPLY, Reply, Unframed
-from marram.server.commands.copying import BY_MARK, FUNCTIONS, NO_KEYS, Move
 from marram.server.node.deferred import Deferred
-from marram.server.node.migration import Migration
+from marram.server.node.migration import MigrateRequest, Migration
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.dump import Row
@@ -36,6 +35,11 @@ if TYPE_CHECKING:
     from marram.server.node.session import Session
 
 _logger = logging.getLogger("marram.server.node")
+
+# The options that REPLCONF can set for SYNC.
+EOF_MARK: Final = b"eof"  # end the file with a mark, instead of sending its length first
+FUNCTIONS: Final = b"functions"  # send the functions, and no keys
+NO_KEYS: Final = b"nothing"  # send neither
 
 UNSENT_BYTES: Final = 256 << 10
 """No further piece is encoded while more than this waits to be sent to the client."""
@@ -65,11 +69,11 @@ class Copies:
         self.connect: Callable[[str, int, float], Target] | None = None
         self._node = node
 
-    def send_file(self, session: Session, wishes: frozenset[bytes], *, head: bytes) -> Deferred:
-        """Send `head` and the file, then close the connection. wishes: set by REPLCONF."""
-        return _Transfer(self._node, session, wishes, head).deferred
+    def send_file(self, session: Session, options: frozenset[bytes], *, head: bytes) -> Deferred:
+        """Send `head` and the file, then close the connection. options: set by REPLCONF."""
+        return _Transfer(self._node, session, options, head).deferred
 
-    def migrate(self, session: Session, move: Move) -> Deferred:
+    def migrate(self, session: Session, move: MigrateRequest) -> Deferred:
         """Move keys to another server. Raises CommandError if this one can't open connections."""
         if self.connect is None:
             raise CommandError("ERR this server cannot connect to other servers")
@@ -79,15 +83,17 @@ class Copies:
 class _Transfer:
     """One RDB file that is being sent."""
 
-    def __init__(self, node: Node, session: Session, wishes: frozenset[bytes], head: bytes) -> None:
+    def __init__(
+        self, node: Node, session: Session, options: frozenset[bytes], head: bytes
+    ) -> None:
         self.deferred = Deferred()
         self._node = node
         self._session = session
         self._pin = node.store.snapshot()
         self._work = Work(node.env, node.loop, "marram-sync")
         self._mark = b""
-        libraries = [] if NO_KEYS in wishes else node.libraries.texts_at(self._pin)
-        has_rows = not wishes & {FUNCTIONS, NO_KEYS}
+        libraries = [] if NO_KEYS in options else node.libraries.texts_at(self._pin)
+        has_rows = not options & {FUNCTIONS, NO_KEYS}
         now_ms, ahead_ms = node.now_ms, node.store.clock.ahead_ms
 
         def file() -> Iterator[bytes]:
@@ -95,7 +101,7 @@ class _Transfer:
             return pieces_of_file(libraries, rows)
 
         self._pieces = file()
-        if BY_MARK in wishes:
+        if EOF_MARK in options:
             self._mark = node.env.random_bytes(20).hex().encode()
             self._push(head + b"$EOF:%b\r\n" % self._mark)
             self._encode_next()

@@ -20,11 +20,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from marram.commands.context import WantedChanges
 from marram.errors import Error, LogGone
-from marram.foundation.coding.event import Event, FeedPosition, read_feed_position, to_fields
+from marram.foundation.coding.event import Event, FeedPosition, Scope, read_feed_position, to_fields
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.live import ByPrefix, RecentChanges
@@ -42,12 +41,31 @@ _INLINE_BYTES: Final = 1 << 20
 T = TypeVar("T")
 
 
+class ChangesRequest(NamedTuple):
+    """The arguments of CHANGES.
+
+    scope: which keys.
+    after: the cursor from the last reply, or where to begin.
+    place: `after` as a position; None if it is not one.
+    may_copy: begin with a copy of all keys if the log does not continue from there.
+    limit: the maximum number of events.
+    wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
+    """
+
+    scope: Scope
+    after: bytes
+    place: FeedPosition | None
+    may_copy: bool
+    limit: int
+    wait_ms: int | None
+
+
 class _Reader:
     """The state of one session's feed.
 
     feed: reads the log while the reader is behind; None while it is following.
     place: while it is following, the position up to which it has got all events.
-    token: the cursor that the last reply gave, and that the next request should bring.
+    cursor: the cursor that the last reply gave, and that the next request should bring.
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
     must_reply: reply as soon as possible, even without events.
@@ -68,11 +86,11 @@ class _Reader:
     must_reply: bool
     is_reading: bool
 
-    def __init__(self, number: int, wanted: WantedChanges, now_ms: int) -> None:
+    def __init__(self, number: int, wanted: ChangesRequest, now_ms: int) -> None:
         self.feed: Feed | None = None
         self.place: FeedPosition = wanted.place or FeedPosition(0, 0)
         self.number: int = number
-        self.wanted: WantedChanges = wanted
+        self.wanted: ChangesRequest = wanted
         self.cursor: bytes = wanted.after
         self.began_ms: int = now_ms
         self.deferred: Deferred | None = None
@@ -105,7 +123,7 @@ class Feeds:
         """Whether advanced() has anything to do."""
         return self._recent.is_on or bool(self._behind)
 
-    def read(self, session: Session, wanted: WantedChanges) -> Any:
+    def read(self, session: Session, wanted: ChangesRequest) -> Any:
         """Return the next changes, or a Deferred that resolves when there are some or on timeout.
 
         The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone.
@@ -192,7 +210,7 @@ class Feeds:
         follows = replication.is_replica or replication.membership is not None
         return not follows and (place.epoch > store.epoch or place.sequence > store.last)
 
-    def _await(self, session: Session, wanted: WantedChanges) -> Any:
+    def _await(self, session: Session, wanted: ChangesRequest) -> Any:
         """read() of a position that this server does not have yet."""
         place = wanted.place
         assert place is not None

@@ -24,7 +24,6 @@ from marram.foundation.coding.batch import OWN_KEYSPACE, delete, put
 from marram.foundation.coding.entry import string_of
 from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
 from marram.foundation.protocol.resp import split_inline
-from marram.server.commands.connection import COMPATIBLE_VERSION
 from marram.server.lua.runtime import (
     BAD_NAME,
     FUNCTION_NAME,
@@ -33,6 +32,7 @@ from marram.server.lua.runtime import (
     Lua,
     ScriptError,
 )
+from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.scripts import Running, Scripts
 from marram.storage.engines.contract import Pin
 from marram.storage.interchange.rdb import NotWhole, libraries_of, libraries_payload

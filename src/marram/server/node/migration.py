@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from marram.errors import ProtocolError
 from marram.foundation.coding.collections import by_clock
@@ -26,13 +26,25 @@ from marram.storage.engines.contract import Pin
 from marram.storage.interchange.rdb import payload_of
 
 if TYPE_CHECKING:
-    from marram.server.commands.copying import Move
     from marram.server.node.copies import Target
     from marram.server.node.node import Node
     from marram.server.node.session import Session
 
 _PIECE_BYTES: Final = 1 << 20  # of values to send before reading the replies
 _NO_ANSWER: Final = "IOERR error or timeout {} target instance"
+
+
+class MigrateRequest(NamedTuple):
+    """The arguments of MIGRATE. login: the arguments for AUTH; empty for no login."""
+
+    host: str
+    port: int
+    keys: tuple[bytes, ...]
+    database: int
+    timeout_ms: int
+    copies: bool
+    replaces: bool
+    login: tuple[bytes, ...]
 
 
 class Migration:
@@ -43,7 +55,7 @@ class Migration:
         node: Node,
         connect: Callable[[str, int, float], Target],
         session: Session,
-        move: Move,
+        move: MigrateRequest,
     ) -> None:
         self.deferred: Deferred = Deferred()
         self._node = node

@@ -29,7 +29,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from marram.commands.context import REPLY_OFF, REPLY_ON, REPLY_SKIP, REPLY_SKIP_NEXT, MustWait
+from marram.commands.context import MustWait
 from marram.commands.spec import WRONG_TYPE, CommandError
 from marram.commands.values import MAX_STRING_BYTES
 from marram.errors import Closed, Corruption, Error, LogGone, ReadOnly, StoreFailed, StoreFull
@@ -40,11 +40,10 @@ from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
 from marram.server.cluster.role import Replication
 from marram.server.cluster.routing import REDIRECTS
-from marram.server.commands.diagnostics import DEBUG_OFF
 from marram.server.commands.table import TABLE
 from marram.server.node.blocked import Waiting
 from marram.server.node.clients import Clients
-from marram.server.node.context import NodeContext
+from marram.server.node.context import Context
 from marram.server.node.copies import Copies
 from marram.server.node.deferred import Deferred
 from marram.server.node.expired_events import Removals
@@ -61,7 +60,14 @@ from marram.server.node.pipeline import Pipeline
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.scripts import Scripts, may_interrupt
-from marram.server.node.session import Push, Session
+from marram.server.node.session import (
+    REPLY_OFF,
+    REPLY_ON,
+    REPLY_SKIP,
+    REPLY_SKIP_NEXT,
+    Push,
+    Session,
+)
 from marram.server.node.settings import Settings
 from marram.server.node.slowlog import SlowLog
 from marram.server.node.snapshots import Snapshots
@@ -78,6 +84,11 @@ from marram.storage.store.view import View
 _logger = logging.getLogger("marram.server.node")
 
 OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
+_DEBUG_OFF: Final = (
+    'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can '
+    "run it from a local connection, otherwise you need to set this option in the configuration "
+    "file, and then restart the server."
+)
 _NOAUTH: Final = "NOAUTH Authentication required."
 _NOT_IN_MULTI: Final = "ERR Command not allowed inside a transaction"
 _CLOSED: Final = "ERR the server is shutting down"
@@ -171,7 +182,7 @@ class Node(Pipeline):
         self._served: bytes | None = None  # as of Store
         self._on_clear: Callable[[Batch], Batch] | None = None
         self.replication: Replication = Replication(self)
-        self._context = NodeContext(self)
+        self._context = Context(self)
         self._settings_changed()
         self._look_at_clocks()
         self.roles_changed()
@@ -354,7 +365,7 @@ class Node(Pipeline):
         if self.closed:
             return _CLOSED
         if row.name == "debug" and not self.settings.debug_commands:
-            return DEBUG_OFF
+            return _DEBUG_OFF
         # HOT: every script. With no guard up, nothing below refuses a command that does not write.
         if not (session.needs_checks or self.needs_checks or row.writes or self.is_member):
             return self.check_keys(row, args)

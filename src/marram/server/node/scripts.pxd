@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.server.commands.scripting cimport count_keys
+from marram.commands.spec cimport integer
 from marram.server.lua.runtime cimport Host, Lua
 from marram.server.node.pipeline cimport Pipeline
 from marram.server.node.rows cimport Row
@@ -71,3 +71,7 @@ cdef class Scripts(Host):
     cdef Row _find(self, list words)
     @cython.locals(node=Pipeline, execution=Execution, may_exceed=bint)
     cdef str _begin_writing(self, Row row)
+
+
+@cython.locals(count=Py_ssize_t)
+cpdef Py_ssize_t count_keys(list args, str refusal=*) except -1

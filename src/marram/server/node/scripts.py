@@ -21,12 +21,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from marram.commands.spec import CommandError
+from marram.commands.spec import NOT_AN_INTEGER, CommandError, integer
 from marram.errors import Error
 from marram.foundation.protocol.replies import ErrorReply, Reply, wire_to_text
-from marram.server.commands.connection import COMPATIBLE_VERSION
-from marram.server.commands.scripting import count_keys
 from marram.server.lua.runtime import FLAGS, Host, Lua, ScriptError
+from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.deferred import Deferred
 from marram.server.node.session import Session
 from marram.server.node.users import no_permission_in_script
@@ -380,6 +379,16 @@ class Scripts(Host):
     def _set_busy(self, is_busy: bool) -> None:
         self.is_busy = is_busy
         self._on_change()
+
+
+def count_keys(args: Sequence[bytes], refusal: str = NOT_AN_INTEGER) -> int:
+    """Return the numkeys argument of EVAL or FCALL, which is args[2]. Raises CommandError."""
+    count = integer(args[2], refusal)
+    if count > len(args) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    return count
 
 
 def may_interrupt(row: Row, args: list[bytes]) -> bool:

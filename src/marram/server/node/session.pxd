@@ -21,7 +21,7 @@ cdef class Session:
     cdef public bytes lib_name
     cdef public bytes lib_version
     cdef public bint is_readonly
-    cdef public frozenset copy_wishes
+    cdef public frozenset sync_options
     cdef public bint no_evict
     cdef public bint no_touch
     cdef public bint monitoring

@@ -24,16 +24,22 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from marram.commands.context import REPLY_ON, OpenSnapshot
 from marram.server.node.rights import User
 from marram.storage.store.view import View
 
 if TYPE_CHECKING:
     from marram.server.node.deferred import Deferred
     from marram.server.node.rows import Row
+    from marram.server.node.snapshots import OpenSnapshot
 
 Push = Callable[[Any, int], None]
 """push(message, position): send it, in order with the replies, once `position` is committed."""
+
+# The modes of CLIENT REPLY.
+REPLY_ON: Final = 0
+REPLY_OFF: Final = 1
+REPLY_SKIP_NEXT: Final = 2  # while CLIENT REPLY SKIP itself runs; then becomes REPLY_SKIP
+REPLY_SKIP: Final = 3  # while the command runs whose reply is dropped
 
 # The kinds of subscription.
 CHANNEL: Final = 0
@@ -74,7 +80,6 @@ class Session:
         "buffers",
         "channels",
         "close",
-        "copy_wishes",
         "created_ms",
         "depends_on",
         "failed_logins",
@@ -103,6 +108,7 @@ class Session:
         "reply_mode",
         "shard_channels",
         "snapshots",
+        "sync_options",
         "touched",
         "user",
         "view",
@@ -139,7 +145,7 @@ class Session:
         self.depends_on: int = 0
         self.lib_name: bytes = b""
         self.lib_version: bytes = b""
-        self.copy_wishes: frozenset[bytes] = frozenset()  # what SYNC sends; set by REPLCONF
+        self.sync_options: frozenset[bytes] = frozenset()  # what SYNC sends; set by REPLCONF
         self.is_readonly: bool = False  # READONLY: it accepts a follower's possibly stale data
         self.no_evict: bool = False
         self.no_touch: bool = False

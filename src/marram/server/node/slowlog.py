@@ -10,15 +10,24 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import Final
-
-from marram.commands.context import SlowEntry
+from typing import Final, NamedTuple
 
 ARGS_MAX: Final = 32
 ARG_BYTES_MAX: Final = 128
 
 REDACTED: Final = b"(redacted)"
 _SECRET_PARAMETERS: Final = (b"requirepass", b"masterauth", b"masteruser")
+
+
+class SlowEntry(NamedTuple):
+    """One slow command. address, name: those of its client."""
+
+    number: int
+    time_s: int
+    elapsed_us: int
+    args: list[bytes]
+    address: str
+    name: bytes
 
 
 class SlowLog:

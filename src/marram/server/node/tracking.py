@@ -14,12 +14,12 @@ Threading: the node's thread; expired() from any thread.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change
 from marram.foundation.protocol.replies import Push
-from marram.server.commands.tracking import Cached
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node
@@ -31,18 +31,39 @@ _READERS_SLACK: Final = 100  # prune a key's readers beyond this plus twice the 
 _CHANNEL: Final = b"__redis__:invalidate"
 
 
+@dataclass(slots=True)
+class TrackingOptions:
+    """A session's options of CLIENT TRACKING.
+
+    redirect: the id of the session that gets the invalidations instead; 0 for none.
+    is_broadcast, prefixes: invalidate all keys with these prefixes, whether it read them or not.
+    is_opt_in: track only the commands after CLIENT CACHING YES.
+    is_opt_out: track all but the commands after CLIENT CACHING NO.
+    no_loop: send no invalidations for its own writes.
+    caching: what CLIENT CACHING said for the next command; None if nothing.
+    """
+
+    redirect: int = 0
+    is_broadcast: bool = False
+    prefixes: tuple[bytes, ...] = ()
+    is_opt_in: bool = False
+    is_opt_out: bool = False
+    no_loop: bool = False
+    caching: bool | None = None
+
+
 class Tracking:
     """The tracking table. by_session: the options of each session that has tracking on."""
 
     def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
         """on_change: called when `by_session` changes."""
         self._on_change = on_change
-        self._by_session: dict[Session, Cached] = {}
-        self.by_session: Mapping[Session, Cached] = self._by_session
+        self._by_session: dict[Session, TrackingOptions] = {}
+        self.by_session: Mapping[Session, TrackingOptions] = self._by_session
         self._node = node
         self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
 
-    def set(self, session: Session, options: Cached | None) -> None:
+    def set(self, session: Session, options: TrackingOptions | None) -> None:
         """Turn tracking on for a session, or off with None."""
         if options is None:
             self._by_session.pop(session, None)
@@ -53,7 +74,7 @@ class Tracking:
         self._node.removals.listen()
         self._on_change()
 
-    def of(self, session: Session) -> Cached | None:
+    def of(self, session: Session) -> TrackingOptions | None:
         """Return a session's tracking options, or None if tracking is off."""
         return self.by_session.get(session)
 
@@ -62,10 +83,10 @@ class Tracking:
         options = self.by_session.get(session)
         if options is None or options.is_broadcast:
             return
-        caching = options.says
+        caching = options.caching
         in_transaction = session.queue is not None or self._node.transactions.execution is not None
         if not in_transaction and not row.name.startswith("client|"):
-            options.says = None  # CLIENT CACHING applies to one command, or one transaction
+            options.caching = None  # CLIENT CACHING applies to one command, or one transaction
         if row.writes or not row.has_keys or (options.is_opt_in and caching is not True):
             return
         if options.is_opt_out and caching is False:
@@ -136,7 +157,7 @@ class Tracking:
                 self._send(session, options, [key], position)
 
     def _send(
-        self, session: Session, options: Cached, keys: list[bytes] | None, position: int
+        self, session: Session, options: TrackingOptions, keys: list[bytes] | None, position: int
     ) -> None:
         """Send one invalidation to a session or its redirect target. keys: None for all keys."""
         target: Any = session

@@ -20,10 +20,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from marram.commands.context import Refusal
 from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
@@ -49,6 +48,19 @@ NO_FILE: Final = (
 )
 
 
+@dataclass(slots=True)
+class AclLogEntry:
+    """An entry of ACL LOG. context: toplevel, multi or lua. client: its line in CLIENT LIST."""
+
+    reason: str
+    context: str
+    object: bytes
+    username: str
+    at_ms: int
+    client: str
+    count: int = 1
+
+
 class Users:
     """All users. log: the entries of ACL LOG, newest first."""
 
@@ -57,7 +69,7 @@ class Users:
 
         path: the absolute path of the users file; "" to keep them in the store.
         """
-        self.log: deque[Refusal] = deque(maxlen=node.settings.acl_log_entries)
+        self.log: deque[AclLogEntry] = deque(maxlen=node.settings.acl_log_entries)
         self._node = node
         self._path = path
         self._find = node.rows.lookup
@@ -187,7 +199,9 @@ class Users:
                 self.log.remove(entry)
                 self.log.appendleft(entry)
                 return
-        self.log.appendleft(Refusal(denied.kind, context, denied.name, username, now_ms, client))
+        self.log.appendleft(
+            AclLogEntry(denied.kind, context, denied.name, username, now_ms, client)
+        )
 
     # -- private -----------------------------------------------------------------------------------
 
