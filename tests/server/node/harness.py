@@ -17,6 +17,7 @@ from typing import Any
 
 from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply
+from marram.server.commands.table import TABLE
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.session import Session
@@ -150,7 +151,7 @@ class World:
         self.store = Store.open("/data", self.env, Options(**{**defaults, **options}))
         self.loop = FakeLoop(self.machine)
         self.settings = settings or Settings()
-        self.node = Node(self.store, self.settings, self.env, self.loop)
+        self.node = Node(self.store, self.settings, self.env, self.loop, TABLE.values())
         self._clients = 0
 
     def client(self, protocol: int = 2) -> Client:

@@ -11,8 +11,8 @@ from marram.commands.spec import Command, flags
 from marram.foundation.coding.batch import Batch, put
 from marram.foundation.native.packed import KEY_BYTES
 from marram.foundation.protocol.replies import NO_REPLY, NULL_ARRAY, OK, QUEUED, ErrorReply
-from marram.server.node.node import OUT_OF_MEMORY
 from marram.server.node.passwords import RANDOM_BYTES, Password
+from marram.server.node.pipeline import OUT_OF_MEMORY
 from marram.server.node.rows import Row
 from marram.server.node.settings import Settings
 from tests.server.node.harness import PENDING, Client, World

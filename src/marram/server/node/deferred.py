@@ -20,7 +20,7 @@ class Deferred:
     The listener runs no further command of the session until it is done, so replies stay in order.
 
     reply: once it is done, the reply.
-    waits_for: once it is done, the position that must be committed before the reply is sent.
+    waits_for: once it is done, the position to be committed before the reply is sent.
     on_cancel: on_cancel(with_error) ends the wait early (CLIENT UNBLOCK); None if nothing can.
     """
 
@@ -40,13 +40,13 @@ class Deferred:
         else:
             self._then.append(then)
 
-    def resolve(self, reply: Any, waits_for: int = 0) -> None:
+    def resolve(self, reply: Any, position: int = 0) -> None:
         """Set the reply and run the callbacks. Later calls do nothing."""
         if self.done:
             return
         self.done = True
         self.reply = reply
-        self.waits_for = waits_for
+        self.waits_for = position
         then, self._then = self._then, []
         for callback in then:
             callback(reply)

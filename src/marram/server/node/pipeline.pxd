@@ -1,5 +1,10 @@
+cimport cython
+from marram.foundation.coding.batch cimport Batch
 from marram.server.node.rows cimport Row
 from marram.server.node.session cimport Session
+from marram.storage.store.writer cimport Writer
+from marram.storage.store.clock cimport StoreClock, ask
+from marram.storage.store.view cimport View
 
 
 cdef class Pipeline:
@@ -8,7 +13,71 @@ cdef class Pipeline:
     cdef public long long now_ms
     cdef readonly bint needs_checks
     cdef public bint is_member
+    cdef public object store
+    cdef public object settings
+    cdef public object env
+    cdef readonly bint closed
+    cdef readonly object rows
+    cdef readonly object clients
+    cdef readonly object transactions
+    cdef readonly object users
+    cdef readonly object notices
+    cdef readonly object scripts
+    cdef readonly object waiting
+    cdef readonly object tracking
+    cdef readonly object slowlog
+    cdef readonly object latency
+    cdef readonly object monitors
+    cdef readonly object upkeep
+    cdef readonly object replication
+    cdef readonly dict errors
+    cdef dict _spellings
+    cdef dict _watched
+    cdef Py_ssize_t _max_key_bytes
+    cdef bint _check_values
+    cdef bytes _served
+    cdef object _on_clear
+    cdef object _context
+    cdef StoreClock _clock
+    cdef Writer _writer
+    cdef object _monotonic_ns
+    cdef bint _time_all
+    cdef long long _long_us
+
+    cpdef begin_turn(self)
+
+    @cython.locals(
+        row=Row, view=View, batch=Batch, key=bytes, count=Py_ssize_t,
+        position="long long", started_ns="long long",
+    )
+    cpdef execute(self, Session session, list args)
+
+    cdef _execute_script(self, Session session, Row row, list args)
+    cdef _execute_fully(self, Session session, list args)
+
+    @cython.locals(row=Row, sub=Row)
+    cdef _check_and_run(self, Session session, list args)
+
+    cdef _check(self, Session session, Row row, list args)
+    @cython.locals(arg=bytes)
+    cdef bint _has_invalid_key_length(self, list args) except -1
+
+    cdef _reject(self, Session session, Row row, refusal)
+    @cython.locals(started_ns="long long")
+    cpdef run(self, Session session, Row row, list args)
+
+    @cython.locals(view=View, batch=Batch)
+    cdef _call(self, Session session, Row row, list args)
+
+    cdef _write(self, View view, Batch batch)
+    cdef _delete_expired(self, View view)
+    cdef list _take_expired(self, View view)
+    cdef _check_sizes(self, list changes)
+    @cython.locals(elapsed_us="long long")
+    cdef _measure(self, Session session, Row row, list args, long long started_ns)
+    cdef _failed(self, Row row, View view, error)
+    cdef _error(self, refusal)
 
     cpdef check_keys(self, Row row, list args)
-    cpdef run_called(self, Session session, Row row, list args)
+    cpdef run_in_script(self, Session session, Row row, list args)
     cpdef depend_on(self, long long position)

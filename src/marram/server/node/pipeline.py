@@ -1,45 +1,649 @@
-"""What a part of the node asks of the node while a command runs, as calls of C.
+"""The pipeline through which every command runs, whatever its protocol: check, run, write, reply.
 
-Owns nothing: node.py has it all, and says what it means. Apart from it, because compiled code knows
-the types only of modules that are there before it.
+A listener opens a session for each client. In each turn of its event loop it calls begin_turn()
+once, and then execute() for each command:
 
-Threading: the thread that owns the node.
+    reply = node.execute(session, args)
+    if type(reply) is Deferred: wait for it, and run nothing else of this session until then
+    else: send it, in order, once store.committed >= node.waits_for
+
+execute() has two paths. The full path makes the checks in Redis's order: the command exists, its
+arity is right, the session is logged in, MULTI and the ACL allow it, the store accepts writes,
+subscriber mode allows it, and its keys are valid. Then it is held back by a pause, queued by MULTI,
+or run. The fast path is for data commands such as GET and SET, and checks only the arity and the
+keys. It is closed while `needs_checks` is set on the session or on the node.
+
+* execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
+  changes nothing, and inside MULTI it makes EXEC fail.
+* A reply waits for every position that it reveals: what the command wrote, what it read, and the
+  deletion of the keys that it found expired.
+* An unexpected exception is logged with its traceback and answered with "ERR internal error".
+  Nothing of that command is applied, and other clients are not affected.
+
+Pipeline is the base class of Node (node.py), which creates the parts that it calls. The compiled
+parts, scripts.py and transactions.py, call back into it with C calls. So this module must not
+import them at run time.
+
+Not here: the handlers (commands/, server/commands/), and bytes and sockets (server/listeners/).
+Threading: the node's thread, which is the only one that writes to the store. Background work
+returns to it through Loop.call_soon_threadsafe().
 """
 
 from __future__ import annotations
 
-from typing import Any
+import logging
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
 
-from marram.server.node.rows import Row
-from marram.server.node.session import Session
+from marram.commands.context import MustWait
+from marram.commands.spec import WRONG_TYPE, CommandError
+from marram.commands.values import MAX_STRING_BYTES
+from marram.errors import Closed, Corruption, Error, LogGone, ReadOnly, StoreFailed, StoreFull
+from marram.foundation.coding.batch import PATCH, PUT, Batch, Change, changes_of, clears
+from marram.foundation.coding.entry import TYPE_STRING, WrongType
+from marram.foundation.coding.slots import slot_of
+from marram.foundation.env.api import Env
+from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
+from marram.server.cluster.routing import REDIRECTS
+from marram.server.node.deferred import Deferred
+from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
+from marram.server.node.session import (
+    REPLY_OFF,
+    REPLY_ON,
+    REPLY_SKIP,
+    REPLY_SKIP_NEXT,
+    Session,
+)
+from marram.server.node.settings import Settings
+from marram.server.node.users import no_longer_permitted, no_permission
+from marram.storage.store.clock import ask
+from marram.storage.store.eviction import LimitReached
+from marram.storage.store.store import Store
+from marram.storage.store.view import View
+
+if TYPE_CHECKING:
+    from marram.server.cluster.role import Replication
+    from marram.server.node.blocked import Waiting
+    from marram.server.node.clients import Clients
+    from marram.server.node.context import Context
+    from marram.server.node.latency import Latency
+    from marram.server.node.monitor import Monitors
+    from marram.server.node.notifications import Notices
+    from marram.server.node.scripts import Scripts
+    from marram.server.node.slowlog import SlowLog
+    from marram.server.node.tracking import Tracking
+    from marram.server.node.transactions import Transactions
+    from marram.server.node.upkeep import Upkeep
+    from marram.server.node.users import Users
+    from marram.server.node.watches import KeyId
+
+_logger = logging.getLogger("marram.server.node")
+
+OUT_OF_MEMORY: Final = "OOM command not allowed when used memory > 'maxmemory'."
+_DEBUG_OFF: Final = (
+    'ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can '
+    "run it from a local connection, otherwise you need to set this option in the configuration "
+    "file, and then restart the server."
+)
+_NOAUTH: Final = "NOAUTH Authentication required."
+_NOT_IN_MULTI: Final = "ERR Command not allowed inside a transaction"
+_CLOSED: Final = "ERR the server is shutting down"
+_SUBSCRIBED: Final = (
+    "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+    "allowed in this context"
+)
+_FROM_BROWSERS: Final = (b"post", b"host:")
+"""The first words of HTTP requests. A browser that sends them was tricked into connecting here."""
 
 
 class Pipeline:
-    """The base of Node."""
+    """Runs commands."""
 
     session: Session
-    """Whose command runs now."""
+    """The session whose command is running. The fast path does not set it."""
 
     waits_for: int
-    """After execute(): the position its reply must wait for; 0 for none."""
+    """After execute(): the position to be committed before the reply is sent; 0 for none."""
 
     now_ms: int
-    """The time of this turn, the store's clock; begin_turn() sets it."""
+    """The time of this turn, by the store's clock; begin_turn() sets it."""
 
     needs_checks: bool
-    """Every command needs more than the short way: somebody is to be told of it, or it may be
-    refused.
-    """
+    """The fast path is closed: a command may be refused or held back, or must be reported."""
 
     is_member: bool
-    """The node is one of an elected group, which may have other slots."""
+    """The node belongs to a shard, so some slots may be served elsewhere."""
+
+    # Node sets these.
+    clients: Clients
+    transactions: Transactions
+    users: Users
+    scripts: Scripts
+    waiting: Waiting
+    tracking: Tracking
+    notices: Notices
+    monitors: Monitors
+    slowlog: SlowLog
+    latency: Latency
+    upkeep: Upkeep
+    _context: Context
+    replication: Replication
+    _watched: dict[KeyId, set[Session]]
+
+    def __init__(self, store: Store, settings: Settings, env: Env, rows: Rows) -> None:
+        self.store: Store = store
+        self.settings: Settings = settings
+        self.env: Env = env
+        self.rows: Rows = rows
+        self.waits_for = 0
+        self.now_ms = store.now_ms()
+        self.needs_checks = self.is_member = False
+        self.closed: bool = False
+        self.errors: dict[str, int] = {}  # the number of error replies, by error code
+        # HOT: execute() reads these, so they are copied here.
+        self._spellings = rows.spellings
+        self._max_key_bytes = store.options.max_key_bytes
+        self._check_values = store.options.max_value_bytes < MAX_STRING_BYTES
+        self._clock = store.clock
+        self._writer = store.writer
+        self._monotonic_ns = env.monotonic_ns
+        self._time_all = False  # time the constant-time commands too
+        self._long_us = 0  # a faster command is in neither the slow log nor the latency samples
+        self._served: bytes | None = None  # a flag for each slot that is served here; None: all
+        self._on_clear: Callable[[Batch], Batch] | None = None  # see Node.show_slots()
+
+    # -- the turn ----------------------------------------------------------------------------------
+
+    def begin_turn(self) -> None:
+        """Read the clock. Every command until the next call runs at that time."""
+        self.now_ms = self._clock.now_ms()
+
+    def execute(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+        """Run one command; args[0] is its name. Sets `waits_for`. Never raises."""
+        # HOT: every request. The full path costs 1 us more per command (CPython 3.11).
+        row = self._spellings.get(args[0])
+        if row is None or not row.plain or session.needs_checks or self.needs_checks:
+            if row is None or not row.is_script or session.needs_checks or self.needs_checks:
+                return self._execute_fully(session, args)
+            return self._execute_script(session, row, args)
+        count = len(args)
+        if count < row.least or count > row.most:
+            return self._reject(session, row, wrong_arity(row.name))
+        key, served = args[1], self._served
+        if not 0 < len(key) <= self._max_key_bytes:
+            return self._execute_fully(session, args)  # refuses it, unless args[1] is not a key
+        if served is not None and not served[slot_of(key)]:
+            return self._execute_fully(session, args)
+        if row.many_keys and (self.is_member or self._has_invalid_key_length(args)):
+            return self._execute_fully(session, args)  # checks every key, and its slot
+        row.calls += 1
+        session.last_row = row
+        session.last_ms = self.now_ms
+        view = session.view
+        view.now_ms = self.now_ms
+        view.reads_at = 0
+        started_ns = ask(self._monotonic_ns) if row.timed else 0
+        try:
+            reply: Any = row.run(view, args)
+            if isinstance(reply, Batch):
+                batch: Batch = reply
+                reply = batch.reply
+                if type(batch) is not Batch or batch.changes:
+                    self.waits_for = 0
+                    self._write(view, batch)
+                    session.depends_on = self.waits_for
+                    if started_ns:
+                        self._measure(session, row, args, started_ns)
+                    return reply  # type: ignore[no-any-return]
+            elif row.lookup and (reply is None or row.many_keys):
+                row.count_misses(reply)
+            if started_ns:
+                self._measure(session, row, args, started_ns)
+            self.waits_for = position = view.reads_at
+            if view.expired:
+                self._delete_expired(view)
+                position = self.waits_for
+            if position > session.depends_on:  # noqa: PLR1730 - max() is a call
+                session.depends_on = position
+            return reply  # type: ignore[no-any-return]
+        except MustWait:
+            row.calls -= 1
+            return self._execute_fully(session, args)
+        except Exception as error:  # whatever it is, the client gets a reply and the node goes on
+            self.waits_for = 0
+            return self._failed(row, view, error)
+
+    # -- the full path -----------------------------------------------------------------------------
+
+    def _execute_script(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
+        """The short form of _execute_fully() for EVAL and FCALL, while no checks are needed."""
+        if len(args) < row.least or self.is_member:
+            return self._execute_fully(session, args)
+        self.waits_for, self.session = 0, session
+        reply = self.run(session, row, args)
+        session.depends_on = max(session.depends_on, self.waits_for)
+        return reply
+
+    def _execute_fully(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+        """The full path of execute()."""
+        self.waits_for, self.session = 0, session
+        if session.acks is None:
+            reply = self._check_and_run(session, args)
+        else:
+            reply = self.replication.waits.run_with_level(session, args)
+        if session.reply_mode != REPLY_ON:
+            reply = self._suppress(session, reply)
+        session.depends_on = max(session.depends_on, self.waits_for)
+        self.waiting.serve()
+        return reply
+
+    def _check_and_run(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+        row = self.rows.find(args[0])
+        if row is None:
+            return self._unknown(session, args)
+        if row.subs and len(args) > 1:
+            sub = row.subs.get(args[1].lower())
+            if sub is None:
+                return self._reject(session, row, unknown_subcommand(args))
+            row = sub
+        refusal = self._check(session, row, args)
+        if refusal is not None:
+            return self._reject(session, row, refusal)
+        if self.clients.holds(session, row, args):
+            return self.clients.hold(session, row, args)
+        if session.queue is not None and not row.run_in_multi:
+            return self.transactions.enqueue(session, row, args)
+        return self.run(session, row, args)
+
+    def _check(self, session: Session, row: Row, args: list[bytes]) -> str | None:
+        """Return the error that refuses a command, or None. The checks are in Redis's order."""
+        if not row.least <= len(args) <= row.most:
+            return wrong_arity(row.name)
+        if self.closed:
+            return _CLOSED
+        if row.name == "debug" and not self.settings.debug_commands:
+            return _DEBUG_OFF
+        # HOT: scripts. If no checks are needed, nothing below refuses a command that doesn't write.
+        if not (session.needs_checks or self.needs_checks or row.writes or self.is_member):
+            return self.check_keys(row, args)
+        if not session.authenticated and not row.no_auth:
+            return _NOAUTH
+        if session.queue is not None and row.no_multi:
+            return _NOT_IN_MULTI
+        if not session.user.is_free:
+            denied = session.user.denies(row.command, args)
+            if denied is not None:
+                self.users.note(session, denied, session.user.name)
+                return no_permission(denied)
+        if self.scripts.is_busy and not _runs_during_script(row, args):
+            return self.scripts.busy_refusal
+        failure = self.store.failure
+        if failure is not None and self.is_write(session, row):
+            return f"MISCONF the store failed and must be reopened: {failure}"
+        replication, refusal = self.replication, ""
+        if replication.membership is not None:
+            refusal = replication.membership.refusal(session, row, args)
+        if not refusal and not self.clients.is_leaderless:
+            if replication.write_refusal and self.is_write(session, row):
+                refusal = replication.write_refusal
+            elif row.reveals:
+                refusal = replication.read_refusal
+        if refusal:
+            return refusal
+        adds, is_queued = self._adds_data(session, row), session.queue is not None
+        needs_memory = adds or (is_queued and not row.run_in_multi)
+        if needs_memory and self.store.eviction.is_stuck(self.store.engine):
+            return OUT_OF_MEMORY
+        if self.upkeep.stalls.refusal and adds:
+            return f"MISCONF {self.upkeep.stalls.refusal}"
+        if session.in_subscriber_mode and not row.subscriber_mode:
+            return _SUBSCRIBED.format(row.name)
+        return self.check_keys(row, args)
 
     def check_keys(self, row: Row, args: list[bytes]) -> str | None:
-        """Why one of a command's keys can be none, or None."""
+        """Return why a key is invalid, or None. Script keys are not checked."""
+        if row.has_keys and not row.is_script and self._has_invalid_key_length(args):
+            for index in row.command.key_indexes(args):
+                if not 0 < len(args[index]) <= self._max_key_bytes:
+                    limit = f"longer than {self._max_key_bytes} bytes"
+                    return f"ERR key is {limit if args[index] else 'empty'}"
         return None
 
-    def run_called(self, session: Session, row: Row, args: list[bytes]) -> Any:
-        """Run a command of a script that passed the checks."""
+    def _has_invalid_key_length(self, args: list[bytes]) -> bool:
+        """A cheap pre-check: whether any argument, key or not, is too short or long for a key."""
+        for arg in args:  # noqa: SIM110 - HOT
+            if not 0 < len(arg) <= self._max_key_bytes:
+                return True
+        return False
+
+    def is_write(self, session: Session, row: Row) -> bool:
+        """Whether a command of a session may change data."""
+        if row.name == "exec":
+            return any(queued.writes for queued, _ in session.queue or ())
+        return row.writes
+
+    def _adds_data(self, session: Session, row: Row) -> bool:
+        """Whether a command may add data (Redis's denyoom). Other writes may free memory."""
+        if row.name == "exec":
+            return any(queued.adds for queued, _ in session.queue or ())
+        return row.adds
+
+    def _unknown(self, session: Session, args: list[bytes]) -> Reply:
+        if args[0].lower() in _FROM_BROWSERS:
+            _logger.warning("%s speaks HTTP to this port; disconnected", session.address)
+            session.close()
+            return NO_REPLY
+        return self._reject(session, None, unknown_command(args))
+
+    def _reject(self, session: Session, row: Row | None, refusal: str) -> ErrorReply:
+        """Refuse a command without running it. Inside MULTI, this makes EXEC fail."""
+        self.waits_for = 0
+        if row is not None:
+            row.rejected += 1
+        if row is not None and row.name == "exec":
+            self.transactions.forget(session)
+            if not refusal.startswith(REDIRECTS):
+                refusal = exec_abort(refusal)
+        elif session.queue is not None:
+            session.queue_refused = True
+        return self._error(refusal)
+
+    def run_checked(self, session: Session, args: list[bytes]) -> Reply | Deferred:
+        """Check a command, then run, queue or hold it. _check_and_run() for uncompiled callers."""
+        return self._check_and_run(session, args)
+
+    def refuse_command(self, session: Session, row: Row, refusal: str) -> ErrorReply:
+        """Refuse a command without running it. _reject() for uncompiled callers."""
+        return self._reject(session, row, refusal)
+
+    def run_queued(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
+        """Run a command from EXEC's queue, if the session's user is still allowed to."""
+        denied = None if session.user.is_free else session.user.denies(row.command, args)
+        if denied is None:
+            return self.run(session, row, args)
+        return self._error(no_longer_permitted(denied))
+
+    def run(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
+        """Run a command that passed the checks."""
+        row.calls += 1
+        session.last_row = row
+        session.last_ms = self.now_ms
+        started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
+        reply = self._call(session, row, args)
+        session.last_row = row  # again, because EXEC's queued commands have overwritten it
+        if self.needs_checks and self.tracking.by_session:
+            self.tracking.note_read(session, row, args)
+        if type(reply) is Deferred:
+            self._block(session, row, args, reply, started_ns)
+        elif started_ns:
+            self._measure(session, row, args, started_ns)
+        if self.needs_checks and self.monitors.sessions and row.shown:
+            self.monitors.show(session, args, self._clock.wall_ms())
+        return reply
+
+    def run_in_script(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
+        """Run a script's command that passed the checks. It is timed as a part of the script."""
+        row.calls += 1
+        session.last_row = row
+        reply = self._call(session, row, args)
+        if self.needs_checks and self.monitors.sessions and row.shown:
+            self.monitors.show(session, args, self._clock.wall_ms())
+        return reply
+
+    def _call(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
+        """Call the handler, and write the batch that it returns."""
+        view = session.view
+        view.begin(self.now_ms)
+        reply: Any
+        try:
+            if (row.control and not row.is_script) or (self.needs_checks and self.notices.classes):
+                self.notices.begin(row, args)
+            if row.control:
+                reply = row.run(self._context, args)
+            else:
+                reply = row.run(view, args)
+                if isinstance(reply, Batch):
+                    batch: Batch = reply
+                    reply = batch.reply
+                    if not row.writes:
+                        self._write_if_possible(view, batch)
+                    elif type(batch) is not Batch or batch.changes:
+                        self._write(view, batch)
+                if row.lookup:
+                    row.count_misses(reply)
+            if view.expired:
+                self._delete_expired(view)
+        except MustWait as found:
+            self.notices.command = row, args
+            reply = self.waiting.wait_for(*found.args)
+        except Exception as error:
+            return self._failed(row, view, error)
+        self.depend_on(view.reads_at)
+        return reply  # type: ignore[no-any-return]
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def _write(self, view: View, batch: Batch) -> None:
+        """Write a command's batch, preceded by the deletions of the expired keys that it found."""
+        if self._on_clear is not None and clears(batch):
+            batch = self._on_clear(batch)
+        if not (self.needs_checks or self._watched or self._check_values or view.expired):
+            self.waits_for = max(self.waits_for, self._writer.write(batch))
+            return  # HOT: no other client has to be notified
+        notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
+        touched: Iterable[Session] = ()
+        if self.needs_checks and self.waiting.by_key:
+            self.waiting.note(changes_of(batch))
+        if self._watched or self._check_values or view.expired:
+            changes = changes_of(batch)
+            if self._check_values:
+                self._check_sizes(changes)
+            if self._watched:
+                watches, spaces = self.transactions.watches, self.store.engine.spaces
+                touched = watches.touched_by(changes, spaces, self.now_ms)
+            if view.expired:
+                batch = Batch(None, [*self._take_expired(view), *changes])
+        position = self._writer.write(batch)
+        self.depend_on(position)
+        if notices:
+            self.notices.tell(notices, position)
+        if self.needs_checks and self.tracking.by_session:
+            self.tracking.note_changes(changes_of(batch), self.session, position)
+        execution = self.transactions.execution if touched else None
+        if execution is not None:
+            execution.touched.update(touched)
+        else:
+            for session in touched:
+                session.touched = True
+
+    def append(self, session: Session, changes: list[Change]) -> int:
+        """Write a batch for a control handler. Return its position."""
+        self._write(session.view, Batch(None, changes))
+        return self.waits_for
+
+    def allows_own_writes(self) -> bool:
+        """Whether the node may write on its own initiative, for example to delete expired keys."""
+        store = self.store
+        refused = self.replication.write_refusal or store.read_only or store.failure is not None
+        return not (self.clients.paused or self.closed or refused)
+
+    def _write_if_possible(self, view: View, batch: Batch) -> None:
+        """Write the batch of a read command, if possible. The reply is correct without it."""
+        if self.allows_own_writes():
+            try:
+                self._write(view, batch)
+            except StoreFull as error:
+                _logger.debug("the batch of a read command was not written: %s", error)
+
+    def _delete_expired(self, view: View) -> None:
+        """Delete the expired keys that a command found. If that fails, reads still hide them."""
+        if not self.allows_own_writes():
+            view.expired = []
+            return
+        try:
+            self.depend_on(self._writer.write(Batch(None, self._take_expired(view))))
+        except StoreFull as error:
+            _logger.debug("expired keys cannot be deleted yet: %s", error)
+
+    def _take_expired(self, view: View) -> list[Change]:
+        found, view.expired = dict.fromkeys(view.expired), []
+        return self.store.expiry.expire_deletes(self.store.engine.spaces, found, view.now_ms)
+
+    def _check_sizes(self, changes: list[Change]) -> None:
+        limit = self.store.options.max_value_bytes
+        for kind, _, _, value, number, type_ in changes:
+            size = len(value or b"") + (number if kind == PATCH else 0)
+            if kind in (PUT, PATCH) and type_ == TYPE_STRING and size > limit:
+                raise CommandError(f"ERR value is longer than {limit} bytes")
+
+    # -- replies -----------------------------------------------------------------------------------
 
     def depend_on(self, position: int) -> None:
-        """Hold the present reply until `position` is committed."""
+        """Hold the running command's reply until `position` is committed."""
+        self.waits_for = max(self.waits_for, position)
+
+    def refusal(self, error: Exception) -> str:
+        """Return the error reply for an exception. Unexpected exceptions are logged.
+
+        A full disk is MISCONF, Redis's code for a disk that accepts no writes. OOM means that the
+        memory limit is reached, or that the system is out of memory.
+        """
+        if isinstance(error, CommandError):
+            return str(error)
+        if isinstance(error, WrongType):
+            return WRONG_TYPE
+        if isinstance(error, MemoryError):
+            return f"OOM {str(error) or 'not enough memory for this command'}"
+        if isinstance(error, StoreFull):
+            return OUT_OF_MEMORY if isinstance(error, LimitReached) else f"MISCONF {error}"
+        if isinstance(error, StoreFailed):
+            return f"MISCONF {error}"
+        if isinstance(error, ReadOnly):
+            return self.replication.write_refusal or f"READONLY {error}"
+        if isinstance(error, Closed):
+            return _CLOSED
+        if isinstance(error, LogGone):
+            return f"LOGGONE {error}"
+        if isinstance(error, Corruption):
+            _logger.error("corrupt data was read: %s", error)
+            return f"CORRUPTION {error}"
+        if isinstance(error, OSError):
+            _logger.error("a file could not be read: %s", error)
+            return f"IOERR {error.strerror or type(error).__name__}"
+        if isinstance(error, Error):
+            return f"ERR {error}"
+        _logger.error("a command raised an unexpected exception", exc_info=error)
+        return "ERR internal error"
+
+    def _failed(self, row: Row, view: View, error: Exception) -> ErrorReply:
+        """Return the error reply for a handler that raised. It may reveal what the handler read."""
+        row.failed += 1
+        view.expired = []
+        self.depend_on(view.reads_at)
+        return self._error(self.refusal(error))
+
+    def _error(self, refusal: str) -> ErrorReply:
+        reply = ErrorReply(refusal)
+        self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
+        return reply
+
+    def _suppress(self, session: Session, reply: Reply | Deferred) -> Reply | Deferred:
+        """Drop the reply, as CLIENT REPLY OFF or SKIP asks."""
+        if session.reply_mode == REPLY_SKIP_NEXT:
+            session.set_reply_mode(REPLY_SKIP)
+            return NO_REPLY
+        if session.reply_mode == REPLY_SKIP:
+            session.set_reply_mode(REPLY_ON)
+        else:
+            assert session.reply_mode == REPLY_OFF
+        if type(reply) is not Deferred:
+            return NO_REPLY
+        silent = Deferred()
+        reply.on_done(lambda _: self.settle(silent, NO_REPLY))
+        return silent
+
+    # -- deferred replies --------------------------------------------------------------------------
+
+    def _block(
+        self, session: Session, row: Row, args: list[bytes], deferred: Deferred, started_ns: int
+    ) -> None:
+        """Mark a session as blocked until its deferred reply is there, and count that reply."""
+        session.blocked = deferred
+
+        def over(reply: Any) -> None:
+            session.blocked = None
+            if type(reply) is ErrorReply:
+                row.failed += 1
+                self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
+            if started_ns and row.measured_to_end:
+                self._measure(session, row, args, started_ns)
+
+        deferred.on_done(over)
+
+    def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
+        """Resolve a deferred reply. Its callbacks also find `position` in `waits_for`."""
+        before = self.waits_for  # belongs to the running command, if that is what ends the wait
+        self.waits_for = position
+        deferred.resolve(reply, position)
+        self.waits_for = before
+
+    def resume(self, session: Session, args: list[bytes], deferred: Deferred) -> None:
+        """Run a held command from the start, and resolve the deferred with its reply."""
+        self.begin_turn()
+        reply = self.execute(session, args)
+        if isinstance(reply, Deferred):
+            later = reply
+            later.on_done(lambda value: self.settle(deferred, value, later.waits_for))
+        else:
+            self.settle(deferred, reply, self.waits_for)
+
+    # -- timing, and the fast path's flag ----------------------------------------------------------
+
+    def _measure(self, session: Session, row: Row, args: list[bytes], started_ns: int) -> None:
+        elapsed_us = (ask(self._monotonic_ns) - started_ns) // 1000
+        row.record(elapsed_us)
+        if elapsed_us < self._long_us:
+            return
+        time_s = self._clock.wall_ms() // 1000
+        if 0 <= self.settings.slowlog_us <= elapsed_us and row.slow_logged:
+            self.slowlog.record(args, elapsed_us, time_s, session.address, session.name)
+        self.latency.record("fast-command" if row.fast else "command", elapsed_us // 1000, time_s)
+
+    def _update_needs_checks(self) -> None:
+        """Recompute `needs_checks`.
+
+        A part that owns one of these inputs gets this method as its `on_change` callback, and
+        changes the input only in its own methods. Two inputs are derived from state that reports
+        no changes, is_elsewhere and is_stuck(), so Node.tick() also calls this.
+        """
+        self.needs_checks = (
+            self.clients.paused
+            or bool(self.upkeep.stalls.refusal)
+            or bool(self.monitors.sessions)
+            or bool(self.notices.classes)
+            or bool(self.replication.read_refusal)
+            or self.replication.is_elsewhere
+            or self._time_all
+            or self.scripts.is_busy
+            or bool(self.waiting.by_key)
+            or bool(self.tracking.by_session)
+            or self.closed
+            or self.store.eviction.is_stuck(self.store.engine)
+        )
+
+    @property
+    def is_guarded(self) -> bool:
+        """Another name for `needs_checks`."""
+        return self.needs_checks
+
+
+def _runs_during_script(row: Row, args: list[bytes]) -> bool:
+    """Whether a command may run while a script is busy."""
+    if row.name == "shutdown":
+        return [word.upper() for word in args[1:]] == [b"NOSAVE"]
+    return "allow_busy" in row.command.flags
+
+
+def exec_abort(refusal: str) -> str:
+    """Turn an error reply into EXEC's error. As in Redis, a leading "ERR" is dropped."""
+    return f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}"

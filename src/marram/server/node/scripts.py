@@ -314,7 +314,7 @@ class Scripts(Host):
             return ErrorReply(refusal)
         if session.protocol != protocol:
             session.set_protocol(protocol)
-        reply: Any = node.run_called(session, row, words)
+        reply: Any = node.run_in_script(session, row, words)
         assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
         return reply  # type: ignore[no-any-return]
 
@@ -389,13 +389,6 @@ def count_keys(args: Sequence[bytes], refusal: str = NOT_AN_INTEGER) -> int:
     if count < 0:
         raise CommandError("ERR Number of keys can't be negative")
     return count
-
-
-def may_interrupt(row: Row, args: list[bytes]) -> bool:
-    """Whether a command runs while a script is busy."""
-    if row.name == "shutdown":
-        return [word.upper() for word in args[1:]] == [b"NOSAVE"]
-    return "allow_busy" in row.command.flags
 
 
 def _without_shebang(text: bytes) -> tuple[bytes, frozenset[str] | None]:

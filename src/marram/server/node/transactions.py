@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 from marram.commands.spec import CommandError
 from marram.errors import Error
 from marram.foundation.protocol.replies import NULL_ARRAY, QUEUED, ErrorReply, Reply
+from marram.server.node.pipeline import exec_abort
 from marram.server.node.pubsub import Channels
 from marram.server.node.rows import Row
 from marram.server.node.session import Session
@@ -132,7 +133,7 @@ class Transactions:
             try:
                 self.begin_batch(execution, size_bytes, adds=any(row.adds for row, _ in queue))
             except Error as error:
-                raise CommandError(because(node.refusal(error))) from error
+                raise CommandError(exec_abort(node.refusal(error))) from error
         self.execution = execution
         try:
             return [node.run_queued(session, row, args) for row, args in queue]
@@ -172,8 +173,3 @@ class Transactions:
         position = max(self._node.waits_for, session.depends_on)
         for channels, channel, message in execution.messages:
             channels.publish(channel, message, position)
-
-
-def because(refusal: str) -> str:
-    """EXEC's refusal for a reason that is an error reply of its own; as Redis, without "ERR"."""
-    return f"EXECABORT Transaction discarded because of: {refusal.removeprefix('ERR ')}"

@@ -52,7 +52,7 @@ class Replies(Protocol):
         """Hold the present reply until `position` is committed."""
         ...
 
-    def may_tidy(self) -> bool:
+    def allows_own_writes(self) -> bool:
         """Whether writes may be made that nobody asked for."""
         ...
 
@@ -182,7 +182,7 @@ class Upkeep:
     def _expire(self) -> None:
         """Delete expired keys for a slice, and see to the next one if more are due (U3)."""
         self._expiring = False
-        if not self._replies.may_tidy():
+        if not self._replies.allows_own_writes():
             return
         until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
         try:
@@ -204,7 +204,7 @@ class Upkeep:
     def _evict(self) -> None:
         """Evict for a slice, as _expire(): the bound was lowered, or a unit passed it."""
         self._evicting = False
-        if not self._replies.may_tidy():
+        if not self._replies.allows_own_writes():
             return
         until_ns = self._env.monotonic_ns() + EXPIRY_SLICE_MS * 1_000_000
         try:
