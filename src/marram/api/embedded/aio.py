@@ -22,13 +22,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
+from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.embedded.db import DB, open_db
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.embedded.transaction import Transaction, WriteBatch
 from marram.api.embedded.worker import Commits, Worker, aside
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.handles.element_methods import AsyncRun
 from marram.api.handles.opening import Opening, Pair, Wanted
 from marram.api.handles.watch import place_of
@@ -179,7 +179,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
         self._db = DB(store, blocking.number)
         self._worker = worker
 
-    # -- points ----------------------------------------------------------------------------------
+    # -- points ------------------------------------------------------------------------------------
 
     @overload
     async def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
@@ -259,7 +259,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
 
         return run, key
 
-    # -- many ------------------------------------------------------------------------------------
+    # -- many --------------------------------------------------------------------------------------
 
     async def put_many(
         self,
@@ -319,7 +319,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
         other = self._blocking.keyspace(number)
         return AsyncDB(other, self._worker, self._store, self._commits)
 
-    # -- the store -------------------------------------------------------------------------------
+    # -- the store ---------------------------------------------------------------------------------
 
     async def position(self) -> Position:
         """The newest committed position: (epoch, sequence)."""
@@ -382,7 +382,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
         """The same keyspace for threads."""
         return self._blocking
 
-    # -- private ---------------------------------------------------------------------------------
+    # -- private -----------------------------------------------------------------------------------
 
     def _chunks(self, wanted: Wanted, at_least: Position | None) -> _LocalChunks:
         chunks = self._db.scan_chunks(*wanted, at_least=at_least)

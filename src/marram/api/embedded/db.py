@@ -30,8 +30,9 @@ from marram.api.embedded.key_methods import (
 )
 from marram.api.embedded.snapshot import CHUNK_ROWS, Snapshot
 from marram.api.embedded.transaction import DBBatch, Transaction, WriteBatch
+from marram.api.embedded.watch import LocalSource
 from marram.api.handles.mapping import WholeStore
-from marram.api.handles.watch import LocalSource, Watch, place_of
+from marram.api.handles.watch import Watch, place_of
 from marram.api.recipes.blocking import Recipes
 from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
@@ -115,7 +116,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
 
     __slots__ = ("__weakref__",)
 
-    # -- points: get(), put() and delete() are Points' -------------------------------------------
+    # -- points: get(), put() and delete() are Points' ---------------------------------------------
 
     def compare_and_set(
         self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int = 0
@@ -199,7 +200,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
 
         return self._modify(key, change)
 
-    # -- many ------------------------------------------------------------------------------------
+    # -- many --------------------------------------------------------------------------------------
 
     def put_many(
         self,
@@ -339,7 +340,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """Another of the sixteen keyspaces of this store, 0 .. 15; it shares this handle's life."""
         return DB(self._store, check_keyspace(number))
 
-    # -- mapping ---------------------------------------------------------------------------------
+    # -- mapping -----------------------------------------------------------------------------------
 
     @in_one_go
     def __len__(self) -> int:
@@ -395,7 +396,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
             if self.compare_and_set(key, None, default):
                 return bytes(default)
 
-    # -- the store -------------------------------------------------------------------------------
+    # -- the store ---------------------------------------------------------------------------------
 
     @property
     def position(self) -> Position:
@@ -488,7 +489,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
     def __reduce__(self) -> Any:
         raise Error("a DB owns its directory and cannot be pickled; pass the path and open it")
 
-    # -- private ---------------------------------------------------------------------------------
+    # -- private -----------------------------------------------------------------------------------
 
     @in_one_go
     def _modify(self, key: bytes, change: Callable[[Stored | None], list[Change] | None]) -> bool:

@@ -5,11 +5,9 @@ Threading: everything on its loop.
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
 from typing import Protocol, Self
 
-from marram.api.handles.watch import AT_ONCE, Closes, Heard, Watched
+from marram.api.handles.watch import Closes, Watched
 from marram.foundation.coding.event import Event
 
 
@@ -41,44 +39,3 @@ class AsyncWatch(Watched[AsyncSource]):
 
     async def __aexit__(self, *exc: object) -> None:
         self.close()
-
-
-class LoopListener:
-    """A ThreadListener for a task. loop: where it waits; None before it does."""
-
-    __slots__ = ("loop", "rang")
-
-    def __init__(self) -> None:
-        self.loop: asyncio.AbstractEventLoop | None = None
-        self.rang: asyncio.Event = asyncio.Event()
-
-    def notify(self) -> None:
-        """As ThreadListener.notify()."""
-        if self.loop is not None:
-            with suppress(RuntimeError):  # it has ended, and who waited with it
-                self.loop.call_soon_threadsafe(self.rang.set)
-
-
-class AsyncLocalSource(Heard[LoopListener]):
-    """A store's feed, for a task."""
-
-    __slots__ = ()
-
-    async def more(self, wait_s: float | None) -> list[Event]:
-        """Source's."""
-        self._listener.loop = loop = asyncio.get_running_loop()
-        until_s = None if wait_s is None else loop.time() + wait_s
-        while self._is_open:
-            self._listener.rang.clear()
-            if self._is_to_look():
-                await asyncio.to_thread(self._expire)
-            events = self._feed.read(AT_ONCE)
-            if events:
-                return events
-            left_s = None if until_s is None else max(0, until_s - loop.time())
-            if left_s == 0 or not self._is_open:
-                break
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._look_within(left_s)):
-                    await self._listener.rang.wait()
-        return []

@@ -1,0 +1,130 @@
+"""The source of events for db.watch() on a store in this process.
+
+A source reads the store's change feed, and sleeps until the next commit notifies it. An embedded
+store has no background task that deletes expired keys. So while any key has a deadline, the source
+also wakes ten times a second and deletes the keys that are due, which produces their events.
+
+A source that is dropped without close() unregisters its listener and releases its feed.
+
+Not here: iteration (handles/watch.py), and the source for asyncio (aio_watch.py).
+Threading: more() by one thread at a time; close() from any thread.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final, Generic, TypeVar
+
+from marram.errors import StoreFull
+from marram.foundation.coding.event import Event, FeedPosition, Scope
+from marram.storage.store.feed import Feed
+from marram.storage.store.store import Store
+from marram.storage.store.wait_queue import CommitListener, ThreadListener
+
+AT_ONCE: Final = 1000
+"""Events that are read together."""
+_DUE_KEYS: Final = 1000  # that are deleted together
+_NEVER_NS: Final = -(10**18)
+_LOOK_S: Final = 0.1  # between two looks at deadlines
+
+
+B = TypeVar("B", bound=CommitListener)
+
+
+class Heard(Generic[B]):
+    """A store's feed, and the bell that tells of more."""
+
+    __slots__ = ("_feed", "_is_open", "_listener", "_looked_ns", "_store")
+
+    def __init__(
+        self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
+    ) -> None:
+        """copies: begin with a copy of what there is, if nothing else is possible."""
+        self._store = store
+        self._is_open = True
+        self._looked_ns = _NEVER_NS
+        self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
+        self._listener = listener
+        store.group_commit.wait_queue.listeners[listener] = None
+
+    def close(self) -> None:
+        """Source's. The feed goes with whoever reads it."""
+        self._is_open = False
+        self._store.group_commit.wait_queue.listeners.pop(self._listener, None)
+        self._listener.notify()
+
+    @property
+    def _has_deadlines(self) -> bool:
+        return any(space.may_expire for space in self._store.engine.spaces)
+
+    def _is_to_look(self) -> bool:
+        """Whether it is time to see which keys are due."""
+        now_ns = self._store.env.monotonic_ns()
+        if now_ns - self._looked_ns < _LOOK_S * 1e9 or not self._has_deadlines:
+            return False
+        self._looked_ns = now_ns
+        return True
+
+    def _expire(self) -> None:
+        """Delete keys that are due: in a store of this process nobody does so as time goes by."""
+        store = self._store
+        with suppress(StoreFull):  # they are told of later
+            count = store.expire_due(_DUE_KEYS)
+            if count:
+                store.wait(store.last)
+            if count >= _DUE_KEYS:
+                self._looked_ns = _NEVER_NS  # there may be more
+
+    def _look_within(self, left_s: float | None) -> float | None:
+        """How long to wait for the bell, of the time that is left: a deadline rings none."""
+        if not self._has_deadlines:
+            return left_s
+        return _LOOK_S if left_s is None else min(left_s, _LOOK_S)
+
+    def __del__(self) -> None:
+        listener = getattr(self, "_listener", None)  # W2
+        if listener is not None:
+            self._store.group_commit.wait_queue.listeners.pop(listener, None)
+
+
+class LocalSource(Heard[ThreadListener]):
+    """A store's feed, for a thread. What a signal handler interrupts is told later (apart.py)."""
+
+    __slots__ = ("_ready",)
+
+    def __init__(
+        self,
+        store: Store,
+        scope: Scope,
+        after: FeedPosition | None,
+        listener: ThreadListener,
+        *,
+        copies: bool,
+    ) -> None:
+        """As Heard's."""
+        super().__init__(store, scope, after, listener, copies=copies)
+        self._ready: list[Event] = []
+
+    def _read(self) -> None:
+        if self._is_to_look():
+            self._expire()
+        self._ready = self._feed.read(AT_ONCE)
+
+    def more(self, wait_s: float | None) -> list[Event]:
+        """Source's."""
+        env = self._store.env
+        until_ns = None if wait_s is None else env.monotonic_ns() + int(wait_s * 1e9)
+        while self._is_open:
+            self._listener.clear()
+            if not self._ready:
+                env.apart(self._read)
+            events, self._ready = self._ready, []  # no call comes up to who gets them
+            if events:
+                return events
+            left_s = None if until_ns is None else max(0, until_ns - env.monotonic_ns()) / 1e9
+            if (
+                left_s == 0 or not self._is_open
+            ):  # after clear(), which may have missed close()'s ring
+                break
+            self._listener.listen(self._look_within(left_s))
+        return []
