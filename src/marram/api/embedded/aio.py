@@ -7,10 +7,6 @@ A1  no method blocks the loop on the disk: changes are applied at once, on the l
 A2  a method that was cancelled while it waited has done what it does: its change is in the store,
     and other tasks are not affected.
 
-DB's methods end with store.wait(position). Here they run against _NotingStore, the same store but
-for wait(), which notes the position; the caller then awaits it. So there is one implementation of
-what a method does, and this file holds none of it.
-
 Threading: everything on the loop that opened it. The DB itself may be used by threads besides.
 """
 
@@ -92,26 +88,9 @@ def open_async(
             raise
         store = made[0].store
         store.writer.may_block = False  # _Face does
-        return AsyncDB(made[0], worker, _NotingStore(store), Commits(store, worker))
+        return AsyncDB(made[0], worker, store, Commits(store, worker))
 
     return Opening(opened)
-
-
-class _NotingStore(Store):
-    """The store it is made from, sharing all its attributes, but for wait()."""
-
-    __slots__ = ("noted",)
-
-    def __init__(self, store: Store) -> None:
-        self.__dict__ = store.__dict__
-        self.noted: int = 0
-
-    def __del__(self) -> None:
-        """Nothing: the end of the store that it was made from, which Commits has, counts."""
-
-    def wait(self, sequence: int, timeout_s: float | None = None) -> None:
-        """Note the position instead; _Face awaits it before the answer is given away."""
-        self.noted = max(self.noted, sequence)
 
 
 class _Face:
@@ -119,7 +98,7 @@ class _Face:
 
     __slots__ = ("_commits", "_store")
 
-    def __init__(self, store: _NotingStore, commits: Commits) -> None:
+    def __init__(self, store: Store, commits: Commits) -> None:
         self._store = store
         self._commits = commits
 
@@ -128,12 +107,11 @@ class _Face:
             return method(*args, **kwargs)
         finally:
             # Also where it raised: a refusal tells of the state as much as an answer does.
-            if self._store.noted:
+            if self._commits.noted:
                 await self._settle()
 
     async def _settle(self) -> None:
-        position, self._store.noted = self._store.noted, 0
-        await self._commits.reach(position)
+        await self._commits.reach_noted()
         if self._store.engine.throttle() >= 1.0:
             await self._ease()
 
@@ -158,7 +136,7 @@ class _LocalChunks(_Face):
 
     __slots__ = ("_lists",)
 
-    def __init__(self, store: _NotingStore, commits: Commits, lists: Iterator[list[Pair]]) -> None:
+    def __init__(self, store: Store, commits: Commits, lists: Iterator[list[Pair]]) -> None:
         super().__init__(store, commits)
         self._lists = lists
 
@@ -172,11 +150,11 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
 
     __slots__ = ("_blocking", "_db", "_worker")
 
-    def __init__(self, blocking: DB, worker: Worker, store: _NotingStore, commits: Commits) -> None:
+    def __init__(self, blocking: DB, worker: Worker, store: Store, commits: Commits) -> None:
         """Use marram.open_async(). blocking: the same keyspace, for threads."""
         super().__init__(store, commits)
         self._blocking = blocking
-        self._db = DB(store, blocking.number)
+        self._db = DB(store, blocking.number, commits.note)
         self._worker = worker
 
     # -- points ------------------------------------------------------------------------------------
@@ -194,7 +172,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
         try:
             return self._db.get(key, default, at_least=at_least)
         finally:
-            if self._store.noted:
+            if self._commits.noted:
                 await self._settle()
 
     async def put(
@@ -395,7 +373,7 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
 class _LocalBatch(_Face, AsyncBatch):
     __slots__ = ("_batch",)
 
-    def __init__(self, store: _NotingStore, commits: Commits, batch: WriteBatch) -> None:
+    def __init__(self, store: Store, commits: Commits, batch: WriteBatch) -> None:
         super().__init__(store, commits)
         self._batch = batch
 
@@ -410,7 +388,7 @@ class _LocalBatch(_Face, AsyncBatch):
 class _LocalSnapshot(_Face, AsyncSnapshot):
     __slots__ = ("_snapshot",)
 
-    def __init__(self, store: _NotingStore, commits: Commits, snapshot: Snapshot) -> None:
+    def __init__(self, store: Store, commits: Commits, snapshot: Snapshot) -> None:
         super().__init__(store, commits)
         self._snapshot = snapshot
 
@@ -434,7 +412,7 @@ class _LocalSnapshot(_Face, AsyncSnapshot):
 class _LocalTransaction(_Face, AsyncTransaction):
     __slots__ = ("_transaction",)
 
-    def __init__(self, store: _NotingStore, commits: Commits, transaction: Transaction) -> None:
+    def __init__(self, store: Store, commits: Commits, transaction: Transaction) -> None:
         super().__init__(store, commits)
         self._transaction = transaction
 

@@ -172,7 +172,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         store = self._store
         committed = store.positions.committed
         held = newest(store.writer, self._keyspace, key)
-        held = settled(store, self._keyspace, key, held, committed)
+        held = settled(store, self._wait, self._keyspace, key, held, committed)
         now_ms = store.now_ms()
         if held is None or is_gone(held, now_ms):
             raise NotFound(repr(key))
@@ -246,7 +246,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
                     usage.touch(key)
         if store.positions.last != committed:
             found = [
-                settled(store, self._keyspace, key, held, committed)
+                settled(store, self._wait, self._keyspace, key, held, committed)
                 for key, held in zip(wanted, found, strict=True)
             ]
         if _STRINGS.issuperset(map(type, found)):
@@ -306,7 +306,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """A read view of the state now, until it is closed; use it as a context."""
         if at_least is not None:
             self._check_reached(at_least)
-        return Snapshot(self._store, self._keyspace)
+        return Snapshot(self._store, self._keyspace, self._wait)
 
     def watch(
         self,
@@ -334,11 +334,11 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """
         if acks:
             raise no_replicas()
-        return Transaction(self._store, self._keyspace, self.snapshot())
+        return Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
 
     def keyspace(self, number: int) -> DB:
         """Another of the sixteen keyspaces of this store, 0 .. 15; it shares this handle's life."""
-        return DB(self._store, check_keyspace(number))
+        return DB(self._store, check_keyspace(number), self._wait)
 
     # -- mapping -----------------------------------------------------------------------------------
 
@@ -353,7 +353,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
             due = space.due_fields(now_ms, _ALL)
             size -= sum(found.gone > 0 and not found.fields for found in due)
             last = store.last
-        store.wait(last)
+        self._wait(last)
         return size
 
     def clear(self) -> None:
@@ -418,7 +418,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """Commit changes (coding/batch.py) as one batch, as durable as the options ask."""
         if changes:
             self._store.group_commit.check_outermost()
-            self._store.wait(self._store.write(Batch(None, changes)))
+            self._wait(self._store.write(Batch(None, changes)))
 
     @shielded
     def checkpoint(self, progress: Progress | None = None) -> None:
@@ -503,5 +503,5 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
                 sequence = store.write(Batch(None, changes))
             else:
                 sequence = store.committed_at(key)
-        store.wait(sequence)
+        self._wait(sequence)
         return changes is not None

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
 
-from marram.api.embedded.key_methods import in_one_go
+from marram.api.embedded.key_methods import Wait, in_one_go
 from marram.api.handles.element_methods import Run
 from marram.api.handles.elements import Elements
 from marram.commands.call import Call
@@ -46,10 +46,11 @@ def _rows() -> dict[bytes, Command]:
 class Handlers:
     """Runs calls on one keyspace of a store."""
 
-    __slots__ = ("_position", "_store", "view")
+    __slots__ = ("_position", "_store", "_wait", "view")
 
-    def __init__(self, store: Store, keyspace: int) -> None:
+    def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
         self._store = store
+        self._wait = wait
         self._position = 0  # guarded by the store's lock
         self.view: View = store.view(keyspace)  # likewise
 
@@ -79,7 +80,7 @@ class Handlers:
                 finally:
                     position = self._position
         finally:
-            store.wait(position)
+            self._wait(position)
         return call.read(replies)
 
     def append(self, changes: list[Change]) -> None:
@@ -127,8 +128,9 @@ class OwnElements(Elements):
     __slots__ = ()
 
     _store: Store
+    _wait: Wait
     _keyspace: int
     _max_key: int
 
     def _runs(self, key: bytes) -> tuple[Run, bytes]:
-        return Handlers(self._store, self._keyspace).run, check_key(key, self._max_key)
+        return Handlers(self._store, self._keyspace, self._wait).run, check_key(key, self._max_key)

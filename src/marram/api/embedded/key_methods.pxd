@@ -11,6 +11,7 @@ from marram.storage.engines.memory.space cimport Space
 
 cdef class KeyMethods:
     cdef readonly object _store
+    cdef readonly object _wait
     cdef Writer _writer
     cdef LogPositions _positions
     cdef readonly Py_ssize_t _keyspace
@@ -22,6 +23,8 @@ cdef class KeyMethods:
 cpdef newest(Writer writer, Py_ssize_t keyspace, bytes key)
 
 @cython.locals(positions=LogPositions, position=int64_t)
-cpdef settled(object store, Py_ssize_t keyspace, bytes key, object held, int64_t committed)
+cpdef settled(
+    object store, object wait, Py_ssize_t keyspace, bytes key, object held, int64_t committed
+)
 
 cpdef live(object store, Py_ssize_t keyspace, bytes key)

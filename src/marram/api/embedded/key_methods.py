@@ -38,6 +38,13 @@ else:
 T = TypeVar("T")
 P = ParamSpec("P")
 
+Wait = Callable[[int], None]
+"""How a method waits until a sequence number is committed, before it returns its result.
+
+For threads this is Store.wait(), which blocks. AsyncDB passes a function that only notes the
+number, and awaits the commit afterwards (aio.py).
+"""
+
 
 class _OfStore(Protocol):
     _store: Store
@@ -52,11 +59,12 @@ S = TypeVar("S", bound=_OfStore)
 class KeyMethods:
     """The keys of one keyspace, one at a time."""
 
-    __slots__ = ("_keyspace", "_max_key", "_max_value", "_positions", "_store", "_writer")
+    __slots__ = ("_keyspace", "_max_key", "_max_value", "_positions", "_store", "_wait", "_writer")
 
-    def __init__(self, store: Store, keyspace: int = 0) -> None:
+    def __init__(self, store: Store, keyspace: int = 0, wait: Wait | None = None) -> None:
         """Use marram.open()."""
         self._store = store
+        self._wait = store.wait if wait is None else wait
         self._writer: Writer = store.writer
         self._positions: LogPositions = store.positions
         self._keyspace = keyspace
@@ -89,7 +97,7 @@ class KeyMethods:
         if writer.usage is not None and held is not None:
             writer.usage.touch(key)
         if self._positions.last != committed:
-            held = settled(self._store, self._keyspace, key, held, committed)
+            held = settled(self._store, self._wait, self._keyspace, key, held, committed)
         if type(held) is bytes:
             return held
         return default if held is None else self._unwrap(key, held, default)
@@ -108,7 +116,7 @@ class KeyMethods:
         deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
         sequence = self._writer.write(put_of(None, self._keyspace, key, value, deadline_ms))
         if self._positions.committed < sequence:
-            self._store.wait(sequence)
+            self._wait(sequence)
 
     def delete(self, key: bytes, *, acks: int = 0) -> bool:
         """Remove `key`; returns whether it was there."""
@@ -125,7 +133,7 @@ class KeyMethods:
             else:
                 sequence = store.write(delete_of(None, self._keyspace, key))
                 found = True
-        store.wait(sequence)
+        self._wait(sequence)
         return found
 
     def _check_reached(self, position: Position) -> None:
@@ -140,7 +148,7 @@ class KeyMethods:
         # Seen as gone, it must stay gone: so its end goes into the log. A store that takes no
         # writes now just hides it.
         with suppress(StoreFull, StoreFailed, Reentered):
-            self._store.wait(self._store.expire_key(self._keyspace, key))
+            self._wait(self._store.expire_key(self._keyspace, key))
         return default
 
 
@@ -193,7 +201,7 @@ def newest(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
 
 
 def settled(
-    store: Store, keyspace: int, key: bytes, held: Stored | None, committed: int
+    store: Store, wait: Wait, keyspace: int, key: bytes, held: Stored | None, committed: int
 ) -> Stored | None:
     """What a key holds, once no crash can undo it (db.py D2).
 
@@ -206,7 +214,7 @@ def settled(
     else:
         position = positions.committed_at(key)
     if position:
-        store.wait(position)
+        wait(position)
     return held
 
 

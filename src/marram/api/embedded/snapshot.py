@@ -14,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, Self, TypeVar, overload
 
+from marram.api.embedded.key_methods import Wait
 from marram.api.handles.mapping import Ordered
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import checked_count, scan_bounds, to_bytes
@@ -40,7 +41,7 @@ class Snapshot(Ordered):
 
     __slots__ = ("_keyspace", "_now_ms", "_pin", "_store", "is_closed")
 
-    def __init__(self, store: Store, keyspace: int) -> None:
+    def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
         """Use DB.snapshot(). Returns once the position is one no crash can undo."""
         self.is_closed: bool = True  # until there is something to release
         self._store = store
@@ -49,7 +50,7 @@ class Snapshot(Ordered):
         self.is_closed = False
         self._now_ms = store.now_ms()
         try:
-            store.wait(self._pin.position)
+            wait(self._pin.position)
         except BaseException:
             self.close()
             raise

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from marram.api.embedded.key_methods import in_one_go
+from marram.api.embedded.key_methods import Wait, in_one_go
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.handles.mapping import Writable
 from marram.errors import Conflict
@@ -118,14 +118,16 @@ class Transaction(Writable):
     """
 
     __slots__ = (
-        "_changes", "_keys", "_keyspace", "_ranges", "_snapshot", "_store", "_until_ms", "_written",
+        "_changes", "_keys", "_keyspace", "_ranges", "_snapshot", "_store", "_until_ms", "_wait",
+        "_written",
     )  # fmt: skip
 
-    def __init__(self, store: Store, keyspace: int, snapshot: Snapshot) -> None:
+    def __init__(self, store: Store, keyspace: int, snapshot: Snapshot, wait: Wait) -> None:
         """Use DB.transaction()."""
         self._store = store
         self._keyspace = keyspace
         self._snapshot = snapshot
+        self._wait = wait
         self._keys: list[tuple[int, bytes]] = []
         self._ranges: list[tuple[int, bytes, bytes | None]] = []
         self._changes: list[Change] = []
@@ -218,7 +220,7 @@ class Transaction(Writable):
                 sequence = store.write(Batch(None, changes))
         finally:
             self._snapshot.close()
-        store.wait(sequence)
+        self._wait(sequence)
 
     def _check_open(self) -> None:
         if self._store.closed is not None:

@@ -88,18 +88,24 @@ async def aside(env: Env, name: str, work: Callable[[], T]) -> T:
 class Commits:
     """Gets positions of a store committed, and resolves those who wait for them."""
 
-    __slots__ = ("_armed", "_busy", "_loop", "_store", "_waiting", "_worker")
+    __slots__ = ("_armed", "_busy", "_loop", "_store", "_waiting", "_worker", "noted")
 
     def __init__(self, store: Store, worker: Worker) -> None:
         self._store = store
         self._worker = worker
         self._loop = asyncio.get_running_loop()
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
+        self.noted: int = 0  # by note(), since the last reach_noted(); 0 for none
         self._armed = False  # _flush() is scheduled
         self._busy = False  # the worker has a job
 
-    async def reach(self, position: int) -> None:
-        """Return once `position` is committed. Raises OutcomeUnknown."""
+    def note(self, position: int) -> None:
+        """The Wait of a DB that runs on the loop: remember the position, and don't block."""
+        self.noted = max(self.noted, position)
+
+    async def reach_noted(self) -> None:
+        """Wait until the noted position is committed. Raises OutcomeUnknown."""
+        position, self.noted = self.noted, 0
         if position <= self._store.committed:
             return
         future: asyncio.Future[None] = self._loop.create_future()
