@@ -8,6 +8,7 @@ committed as ordinary source, so that editors, type checkers and help() see real
 
     generated, below src/marram/api/    from
     client/blocking.py                  client/key_methods.py, client/aio.py, handles/aio_views.py
+    embedded/aio_key_methods.py         embedded/db.py, for the methods of client/key_methods.py
     recipes/blocking.py                 the asynchronous classes in recipes/
     handles/element_methods.py          handles/element_calls.py
 
@@ -27,10 +28,22 @@ from collections.abc import Callable, Iterator
 from copy import deepcopy
 from textwrap import indent
 
-from faces import SOURCE, Face, Method, classes, doc_of, method_text, methods, module, passed
+from faces import (
+    SOURCE,
+    Face,
+    Method,
+    classes,
+    doc_of,
+    method_text,
+    methods,
+    module,
+    passed,
+    result_of,
+)
 
 MARK = "# -- generated from here on --"
 KEY_METHODS = "api/client/key_methods.py"
+EMBEDDED = "api/embedded/db.py"
 
 
 # -- a client's methods ----------------------------------------------------------------------------
@@ -92,6 +105,22 @@ def client_blocking() -> Iterator[str]:
         yield from map(face.method, methods(views[name], above, known=NOT_FOR_THREADS))
 
 
+# -- the embedded store's key methods --------------------------------------------------------------
+
+
+def embedded_key_methods() -> Iterator[str]:
+    """Yield AsyncDB's form of each key method that the client has."""
+    own = {method.name: method for method in methods(classes(EMBEDDED)["DB"])}
+    for declared in methods(classes(KEY_METHODS)["AsyncKeyMethods"], known=["call"]):
+        method = own.get(declared.name)
+        if method is None or passed(method.args) != passed(declared.args):
+            sys.exit(f"DB in {EMBEDDED} lacks {declared.name}({passed(declared.args)})")
+        returns, _ = result_of(method)
+        head = f"async def {method.name}({ast.unparse(method.args)}) -> {returns}"
+        asked = f"await self._run({passed(method.args, f'self._db.{method.name}')})"
+        yield method_text(head, doc_of(method), asked if returns == "None" else f"return {asked}")
+
+
 # -- recipes ---------------------------------------------------------------------------------------
 
 
@@ -151,6 +180,7 @@ def element_method(call: Method, name: str, wait: str) -> str:
 
 FILES: dict[str, tuple[Callable[[], Iterator[str]], str | None]] = {
     "api/client/blocking.py": (client_blocking, KEY_METHODS),
+    "api/embedded/aio_key_methods.py": (embedded_key_methods, EMBEDDED),
     "api/recipes/blocking.py": (recipes_blocking, None),
     "api/handles/element_methods.py": (element_methods, None),
 }

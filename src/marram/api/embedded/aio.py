@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
+from marram.api.embedded.aio_key_methods import AsyncDBKeyMethods
 from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.embedded.db import DB, open_db
 from marram.api.embedded.snapshot import Snapshot
@@ -145,7 +146,7 @@ class _LocalChunks(_Face):
         return await self._run(next, self._lists, None)
 
 
-class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
+class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[AsyncTransaction]):
     """An open store, or one of its sixteen keyspaces, on an event loop."""
 
     __slots__ = ("_blocking", "_db", "_worker")
@@ -192,42 +193,9 @@ class AsyncDB(AsyncElements, _Face, AsyncScans, AsyncRecipes[AsyncTransaction]):
         except WrongType:
             return True
 
-    async def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int = 0
-    ) -> bool:
-        """Set `key` to `new` if it holds `expected` (None: is missing); whether it did."""
-        return await self._run(self._db.compare_and_set, key, expected, new, acks=acks)
-
-    async def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
-        """Add to the integer that `key` holds as text, 0 if it is missing; atomic. The sum.
-
-        create: False to raise NotFound if the key is missing.
-        """
-        return await self._run(self._db.increment, key, by, create=create)
-
-    async def ttl(self, key: bytes) -> float | None:
-        """Seconds until `key` stops existing, or None. Raises NotFound."""
-        return await self._run(self._db.ttl, key)
-
-    async def expire(self, key: bytes, seconds: float) -> bool:
-        """Let `key` stop existing in `seconds`; returns whether it was there."""
-        return await self._run(self._db.expire, key, seconds)
-
-    async def persist(self, key: bytes) -> bool:
-        """Drop the deadline of `key`; returns whether it had one."""
-        return await self._run(self._db.persist, key)
-
-    async def pop(self, key: bytes, default: Any = _MISSING) -> bytes | Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
-        return await self._run(self._db.pop, key, *(() if default is _MISSING else (default,)))
-
     async def popitem(self) -> Pair:
         """Remove and return the first pair in key order. Raises NotFound where there is none."""
         return await self._run(self._db.popitem)
-
-    async def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
-        return await self._run(self._db.setdefault, key, default)
 
     def _runs(self, key: bytes) -> tuple[AsyncRun, bytes]:
         run_now, key = self._db._runs(key)

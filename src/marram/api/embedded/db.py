@@ -31,6 +31,7 @@ from marram.api.embedded.key_methods import (
 from marram.api.embedded.snapshot import CHUNK_ROWS, Snapshot
 from marram.api.embedded.transaction import DBBatch, Transaction, WriteBatch
 from marram.api.embedded.watch import LocalSource
+from marram.api.handles.element_calls import MISSING
 from marram.api.handles.mapping import WholeStore
 from marram.api.handles.watch import Watch, place_of
 from marram.api.recipes.blocking import Recipes
@@ -61,7 +62,6 @@ from marram.storage.tools.verify import Report, verify_store
 
 _logger = logging.getLogger("marram.store")
 
-_MISSING: Any = object()
 _ALL = 1 << 30  # fields, at most
 
 # What a key holds that is nothing but its value.
@@ -360,7 +360,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """Remove every key of this keyspace, in one step."""
         self.commit([delete_range(self._keyspace, b"", None)])
 
-    def pop(self, key: bytes, default: Any = _MISSING) -> bytes | Any:
+    def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
         """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
         taken: list[bytes] = []
 
@@ -373,7 +373,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         key = check_key(key, self._max_key)
         if self._modify(key, change):
             return taken[0]
-        if default is _MISSING:
+        if default is MISSING:
             raise NotFound(repr(key))
         return default
 
