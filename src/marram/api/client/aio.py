@@ -41,7 +41,7 @@ from marram.api.client.views import (
 )
 from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.opening import Opening, Wanted
+from marram.api.handles.opening import Opening, ScanArguments
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound
 from marram.foundation.arguments import check_keyspace, to_bytes
@@ -394,7 +394,7 @@ class AsyncRemoteDB(
             return await self.call(reached(call, at_least, 1))
         return await self._home.run_alone(reached(call, at_least, wait_ms_of(self.timeout_s)))
 
-    def _chunks(self, wanted: Wanted, at_least: Position | None) -> ScannedChunks:
+    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> ScannedChunks:
         return ScannedChunks(Slices(*wanted), partial(self._open_snapshots, at_least))
 
     async def _open_snapshots(self, at_least: Position | None) -> list[SnapshotConnection]:

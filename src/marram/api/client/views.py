@@ -32,7 +32,7 @@ from marram.api.client.shards import (
     slot_of_range,
 )
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.opening import Chunks, Wanted
+from marram.api.handles.opening import Chunks, ScanArguments
 from marram.errors import Conflict, ConnectionLost
 from marram.foundation.arguments import checked_count, ended, scan_bounds, to_bytes
 from marram.foundation.coding.position import PartPosition, Position
@@ -255,7 +255,7 @@ class AsyncRemoteSnapshot(AsyncSnapshot):
         (value,) = await self.get_many([key])
         return value
 
-    def _chunks(self, wanted: Wanted) -> RemoteChunks:
+    def _chunks(self, wanted: ScanArguments) -> RemoteChunks:
         return RemoteChunks(Slices(*wanted), self, slot_of_range(*wanted[:3]))
 
 
@@ -321,7 +321,7 @@ class AsyncRemoteTransaction(AsyncTransaction):
             return self._log.written[key]
         return await _of_transaction(self._snapshot.get(key))
 
-    def _chunks(self, wanted: Wanted) -> Overlaid:
+    def _chunks(self, wanted: ScanArguments) -> Overlaid:
         prefix, start, stop, reverse, limit, chunk = wanted
         left = checked_count(limit, "limit")
         low, high = scan_bounds(prefix, start, stop)

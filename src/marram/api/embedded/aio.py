@@ -23,12 +23,12 @@ from marram.api.embedded.aio_watch import AsyncLocalSource, LoopListener
 from marram.api.embedded.db import DB, open_db
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.embedded.transaction import Transaction, WriteBatch
-from marram.api.embedded.worker import Commits, Worker, aside
+from marram.api.embedded.worker import LoopCommitter, Worker, run_in_thread
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.element_methods import AsyncRun
-from marram.api.handles.opening import Opening, Pair, Wanted
-from marram.api.handles.watch import place_of
+from marram.api.handles.opening import Opening, Pair, ScanArguments
+from marram.api.handles.watch import parse_after
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Error
@@ -46,7 +46,7 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 _MISSING: Any = object()
-_EASE_S = 0.01
+_STALL_POLL_S = 0.01
 """How often a writer that waits for the engine looks whether it may go on."""
 
 
@@ -88,35 +88,35 @@ def open_async(
             worker.stop()
             raise
         store = made[0].store
-        store.writer.may_block = False  # _Face does
-        return AsyncDB(made[0], worker, store, Commits(store, worker))
+        store.writer.may_block = False  # _AsyncWrapper does
+        return AsyncDB(made[0], worker, store, LoopCommitter(store, worker))
 
     return Opening(opened)
 
 
-class _Face:
+class _AsyncWrapper:
     """What the asynchronous classes share: running a method of DB's, and awaiting its position."""
 
-    __slots__ = ("_commits", "_store")
+    __slots__ = ("_committer", "_store")
 
-    def __init__(self, store: Store, commits: Commits) -> None:
+    def __init__(self, store: Store, committer: LoopCommitter) -> None:
         self._store = store
-        self._commits = commits
+        self._committer = committer
 
     async def _run(self, method: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         try:
             return method(*args, **kwargs)
         finally:
             # Also where it raised: a refusal tells of the state as much as an answer does.
-            if self._commits.noted:
-                await self._settle()
+            if self._committer.noted:
+                await self._await_commit()
 
-    async def _settle(self) -> None:
-        await self._commits.reach_noted()
+    async def _await_commit(self) -> None:
+        await self._committer.reach_noted()
         if self._store.engine.throttle() >= 1.0:
-            await self._ease()
+            await self._wait_for_engine()
 
-    async def _ease(self) -> None:
+    async def _wait_for_engine(self) -> None:
         """Wait while the engine cannot keep up; the store itself would hold up the whole loop."""
         store = self._store
         started_ns = store.env.monotonic_ns()
@@ -126,19 +126,19 @@ class _Face:
             and store.engine.throttle() >= 1.0
             and not store.checkpointer.stats()["last_error"]  # waiting does not help: it refuses
         ):
-            await asyncio.sleep(_EASE_S)
+            await asyncio.sleep(_STALL_POLL_S)
         figures = store.group_commit.figures
         figures.stalls += 1
         figures.stall_ns += store.env.monotonic_ns() - started_ns
 
 
-class _LocalChunks(_Face):
+class _LocalChunks(_AsyncWrapper):
     """The chunks of a scan; dropped, it releases its snapshot at once (opening.py Q1)."""
 
     __slots__ = ("_lists",)
 
-    def __init__(self, store: Store, commits: Commits, lists: Iterator[list[Pair]]) -> None:
-        super().__init__(store, commits)
+    def __init__(self, store: Store, committer: LoopCommitter, lists: Iterator[list[Pair]]) -> None:
+        super().__init__(store, committer)
         self._lists = lists
 
     async def fetch(self) -> list[Pair] | None:
@@ -146,16 +146,20 @@ class _LocalChunks(_Face):
         return await self._run(next, self._lists, None)
 
 
-class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[AsyncTransaction]):
+class AsyncDB(
+    AsyncElements, _AsyncWrapper, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[AsyncTransaction]
+):
     """An open store, or one of its sixteen keyspaces, on an event loop."""
 
     __slots__ = ("_blocking", "_db", "_worker")
 
-    def __init__(self, blocking: DB, worker: Worker, store: Store, commits: Commits) -> None:
+    def __init__(
+        self, blocking: DB, worker: Worker, store: Store, committer: LoopCommitter
+    ) -> None:
         """Use marram.open_async(). blocking: the same keyspace, for threads."""
-        super().__init__(store, commits)
+        super().__init__(store, committer)
         self._blocking = blocking
-        self._db = DB(store, blocking.number, commits.note)
+        self._db = DB(store, blocking.number, committer.note)
         self._worker = worker
 
     # -- points ------------------------------------------------------------------------------------
@@ -173,8 +177,8 @@ class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[
         try:
             return self._db.get(key, default, at_least=at_least)
         finally:
-            if self._commits.noted:
-                await self._settle()
+            if self._committer.noted:
+                await self._await_commit()
 
     async def put(
         self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0
@@ -233,14 +237,14 @@ class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[
 
     def batch(self, *, acks: int = 0) -> AsyncBatch:
         """`async with db.batch() as b`: its puts and deletes become one atomic batch."""
-        return _LocalBatch(self._store, self._commits, self._db.batch(acks=acks))
+        return _LocalBatch(self._store, self._committer, self._db.batch(acks=acks))
 
     def snapshot(self, *, at_least: Position | None = None) -> Opening[AsyncSnapshot]:
         """`async with db.snapshot() as s`: a read view of the state now."""
 
         async def opened() -> AsyncSnapshot:
             snapshot = await self._run(self._db.snapshot, at_least=at_least)
-            return _LocalSnapshot(self._store, self._commits, snapshot)
+            return _LocalSnapshot(self._store, self._committer, snapshot)
 
         return Opening(opened)
 
@@ -249,21 +253,23 @@ class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[
     ) -> AsyncLocalSource:
         """What a watch() reads."""
         scope = Scope(self._blocking.number, to_bytes(prefix, "prefix"))
-        return AsyncLocalSource(self._store, scope, place_of(after), LoopListener(), copies=copies)
+        return AsyncLocalSource(
+            self._store, scope, parse_after(after), LoopListener(), copies=copies
+        )
 
     def transaction(self, *, acks: int = 0) -> Opening[AsyncTransaction]:
         """`async with db.transaction() as t`; raises Conflict at its end where it lost a race."""
 
         async def opened() -> AsyncTransaction:
             transaction = await self._run(self._db.transaction, acks=acks)
-            return _LocalTransaction(self._store, self._commits, transaction)
+            return _LocalTransaction(self._store, self._committer, transaction)
 
         return Opening(opened)
 
     def keyspace(self, number: int) -> AsyncDB:
         """Another of the sixteen keyspaces of this store; it shares this handle's life."""
         other = self._blocking.keyspace(number)
-        return AsyncDB(other, self._worker, self._store, self._commits)
+        return AsyncDB(other, self._worker, self._store, self._committer)
 
     # -- the store ---------------------------------------------------------------------------------
 
@@ -273,7 +279,7 @@ class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[
 
     async def checkpoint(self, progress: Progress | None = None) -> None:
         """Write the present state to a new generation. progress is called on a thread."""
-        await self._aside(lambda: self._blocking.checkpoint(progress))
+        await self._in_thread(lambda: self._blocking.checkpoint(progress))
 
     async def compact(
         self,
@@ -282,21 +288,21 @@ class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[
         progress: Progress | None = None,
     ) -> None:
         """Take everything that is of no use any more out of the tables. progress: on a thread."""
-        await self._aside(lambda: self._blocking.compact(start, stop, progress))
+        await self._in_thread(lambda: self._blocking.compact(start, stop, progress))
 
     async def sync(self) -> None:
         """Make everything written so far durable, whatever the durability."""
-        await self._aside(self._blocking.sync)
+        await self._in_thread(self._blocking.sync)
 
     async def backup(
         self, target: str | os.PathLike[str], progress: Progress | None = None
     ) -> Position:
         """Write a consistent copy of the store, as of now, into the new directory `target`."""
-        return await self._aside(lambda: self._blocking.backup(target, progress))
+        return await self._in_thread(lambda: self._blocking.backup(target, progress))
 
     async def verify(self, progress: Progress | None = None) -> Report:
         """Read every byte of every file and check it; the report tells."""
-        return await self._aside(lambda: self._blocking.verify(progress))
+        return await self._in_thread(lambda: self._blocking.verify(progress))
 
     async def stats(self) -> dict[str, Any]:
         """Figures about the store, nested, with units in the names."""
@@ -330,19 +336,19 @@ class AsyncDB(AsyncElements, _Face, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _chunks(self, wanted: Wanted, at_least: Position | None) -> _LocalChunks:
+    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> _LocalChunks:
         chunks = self._db.scan_chunks(*wanted, at_least=at_least)
-        return _LocalChunks(self._store, self._commits, chunks)
+        return _LocalChunks(self._store, self._committer, chunks)
 
-    async def _aside(self, work: Callable[[], T]) -> T:
-        return await aside(self._store.env, "marram-aside", work)
+    async def _in_thread(self, work: Callable[[], T]) -> T:
+        return await run_in_thread(self._store.env, "marram-aside", work)
 
 
-class _LocalBatch(_Face, AsyncBatch):
+class _LocalBatch(_AsyncWrapper, AsyncBatch):
     __slots__ = ("_batch",)
 
-    def __init__(self, store: Store, commits: Commits, batch: WriteBatch) -> None:
-        super().__init__(store, commits)
+    def __init__(self, store: Store, committer: LoopCommitter, batch: WriteBatch) -> None:
+        super().__init__(store, committer)
         self._batch = batch
 
     @property
@@ -353,11 +359,11 @@ class _LocalBatch(_Face, AsyncBatch):
         await self._run(self._batch.end, commits=commits)
 
 
-class _LocalSnapshot(_Face, AsyncSnapshot):
+class _LocalSnapshot(_AsyncWrapper, AsyncSnapshot):
     __slots__ = ("_snapshot",)
 
-    def __init__(self, store: Store, commits: Commits, snapshot: Snapshot) -> None:
-        super().__init__(store, commits)
+    def __init__(self, store: Store, committer: LoopCommitter, snapshot: Snapshot) -> None:
+        super().__init__(store, committer)
         self._snapshot = snapshot
 
     @property
@@ -373,15 +379,15 @@ class _LocalSnapshot(_Face, AsyncSnapshot):
     async def _value(self, key: bytes) -> bytes | None:
         return self._snapshot.get(key)
 
-    def _chunks(self, wanted: Wanted) -> _LocalChunks:
-        return _LocalChunks(self._store, self._commits, self._snapshot.scan_chunks(*wanted))
+    def _chunks(self, wanted: ScanArguments) -> _LocalChunks:
+        return _LocalChunks(self._store, self._committer, self._snapshot.scan_chunks(*wanted))
 
 
-class _LocalTransaction(_Face, AsyncTransaction):
+class _LocalTransaction(_AsyncWrapper, AsyncTransaction):
     __slots__ = ("_transaction",)
 
-    def __init__(self, store: Store, commits: Commits, transaction: Transaction) -> None:
-        super().__init__(store, commits)
+    def __init__(self, store: Store, committer: LoopCommitter, transaction: Transaction) -> None:
+        super().__init__(store, committer)
         self._transaction = transaction
 
     @property
@@ -401,9 +407,9 @@ class _LocalTransaction(_Face, AsyncTransaction):
     async def _value(self, key: bytes) -> bytes | None:
         return self._transaction.get(key)
 
-    def _chunks(self, wanted: Wanted) -> _LocalChunks:
+    def _chunks(self, wanted: ScanArguments) -> _LocalChunks:
         pairs = self._transaction.scan(*wanted[:5])
-        return _LocalChunks(self._store, self._commits, _sliced(pairs, wanted.chunk))
+        return _LocalChunks(self._store, self._committer, _sliced(pairs, wanted.chunk))
 
 
 def _sliced(pairs: Iterator[Pair], chunk: int) -> Iterator[list[Pair]]:

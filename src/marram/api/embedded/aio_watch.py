@@ -11,27 +11,27 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from marram.api.embedded.watch import AT_ONCE, Heard
+from marram.api.embedded.watch import AT_ONCE, LocalFeed
 from marram.foundation.coding.event import Event
 
 
 class LoopListener:
     """A ThreadListener for a task. loop: where it waits; None before it does."""
 
-    __slots__ = ("loop", "rang")
+    __slots__ = ("event", "loop")
 
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
-        self.rang: asyncio.Event = asyncio.Event()
+        self.event: asyncio.Event = asyncio.Event()
 
     def notify(self) -> None:
         """As ThreadListener.notify()."""
         if self.loop is not None:
             with suppress(RuntimeError):  # it has ended, and who waited with it
-                self.loop.call_soon_threadsafe(self.rang.set)
+                self.loop.call_soon_threadsafe(self.event.set)
 
 
-class AsyncLocalSource(Heard[LoopListener]):
+class AsyncLocalSource(LocalFeed[LoopListener]):
     """A store's feed, for a task."""
 
     __slots__ = ()
@@ -41,8 +41,8 @@ class AsyncLocalSource(Heard[LoopListener]):
         self._listener.loop = loop = asyncio.get_running_loop()
         until_s = None if wait_s is None else loop.time() + wait_s
         while self._is_open:
-            self._listener.rang.clear()
-            if self._is_to_look():
+            self._listener.event.clear()
+            if self._is_time_to_expire():
                 await asyncio.to_thread(self._expire)
             events = self._feed.read(AT_ONCE)
             if events:
@@ -51,6 +51,6 @@ class AsyncLocalSource(Heard[LoopListener]):
             if left_s == 0 or not self._is_open:
                 break
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._look_within(left_s)):
-                    await self._listener.rang.wait()
+                async with asyncio.timeout(self._sleep_limit_s(left_s)):
+                    await self._listener.event.wait()
         return []

@@ -19,21 +19,21 @@ from functools import partial
 from itertools import chain
 from typing import Any, Self
 
-from marram.api.embedded.handlers import OwnElements
+from marram.api.embedded.handlers import LocalElements
 from marram.api.embedded.key_methods import (
     KeyMethods,
-    in_one_go,
-    live,
-    newest,
-    no_replicas,
-    settled,
+    committed_entry,
+    live_entry,
+    newest_entry,
+    no_replicas_error,
+    signal_safe,
 )
 from marram.api.embedded.snapshot import CHUNK_ROWS, Snapshot
 from marram.api.embedded.transaction import DBBatch, Transaction, WriteBatch
 from marram.api.embedded.watch import LocalSource
 from marram.api.handles.element_calls import MISSING
 from marram.api.handles.mapping import WholeStore
-from marram.api.handles.watch import Watch, place_of
+from marram.api.handles.watch import Watch, parse_after
 from marram.api.recipes.blocking import Recipes
 from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
@@ -111,7 +111,7 @@ def open_db(
     return DB(store)
 
 
-class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
+class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
     """An open store, or one of its sixteen keyspaces (keyspace())."""
 
     __slots__ = ("__weakref__",)
@@ -126,18 +126,18 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         expected None: the key must be missing; new None: delete it. The deadline goes.
         """
         if acks:
-            raise no_replicas()
+            raise no_replicas_error()
         key = check_key(key, self._max_key)
         if expected is not None:
             expected = to_bytes(expected, "expected value")
         if new is not None:
             new = check_value(new, self._max_value)
 
-        def change(held: Stored | None) -> list[Change] | None:
-            if (None if held is None else string_of(held)) != expected:
+        def change(entry: Stored | None) -> list[Change] | None:
+            if (None if entry is None else string_of(entry)) != expected:
                 return None
             if new is None:
-                return [] if held is None else [delete(self._keyspace, key)]
+                return [] if entry is None else [delete(self._keyspace, key)]
             return [put(self._keyspace, key, new)]
 
         return self._modify(key, change)
@@ -150,11 +150,11 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """
         sums: list[int] = []
 
-        def change(held: Stored | None) -> list[Change] | None:
-            if held is None and not create:
+        def change(entry: Stored | None) -> list[Change] | None:
+            if entry is None and not create:
                 return None
-            sums.append(added(None if held is None else string_of(held), by))
-            deadline_ms = 0 if held is None else deadline_of(held)
+            sums.append(added(None if entry is None else string_of(entry), by))
+            deadline_ms = 0 if entry is None else deadline_of(entry)
             return [put(self._keyspace, key, b"%d" % sums[0], deadline_ms)]
 
         key = check_key(key, self._max_key)
@@ -171,12 +171,12 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         key = check_key(key, self._max_key)
         store = self._store
         committed = store.positions.committed
-        held = newest(store.writer, self._keyspace, key)
-        held = settled(store, self._wait, self._keyspace, key, held, committed)
+        entry = newest_entry(store.writer, self._keyspace, key)
+        entry = committed_entry(store, self._wait, self._keyspace, key, entry, committed)
         now_ms = store.now_ms()
-        if held is None or is_gone(held, now_ms):
+        if entry is None or is_gone(entry, now_ms):
             raise NotFound(repr(key))
-        deadline_ms = deadline_of(held)
+        deadline_ms = deadline_of(entry)
         return (deadline_ms - now_ms) / 1000 if deadline_ms else None
 
     def expire(self, key: bytes, seconds: float) -> bool:
@@ -184,8 +184,8 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         key = check_key(key, self._max_key)
         deadline_ms = self._store.now_ms() + check_seconds(seconds, "seconds")
 
-        def change(held: Stored | None) -> list[Change] | None:
-            return None if held is None else [expire(self._keyspace, key, deadline_ms)]
+        def change(entry: Stored | None) -> list[Change] | None:
+            return None if entry is None else [expire(self._keyspace, key, deadline_ms)]
 
         return self._modify(key, change)
 
@@ -193,8 +193,8 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """Drop the deadline of `key`; returns whether it had one."""
         key = check_key(key, self._max_key)
 
-        def change(held: Stored | None) -> list[Change] | None:
-            if held is None or not deadline_of(held):
+        def change(entry: Stored | None) -> list[Change] | None:
+            if entry is None or not deadline_of(entry):
                 return None
             return [expire(self._keyspace, key, 0)]
 
@@ -211,7 +211,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
     ) -> None:
         """Set many keys in one atomic batch."""
         if acks:
-            raise no_replicas()
+            raise no_replicas_error()
         pairs = items.items() if isinstance(items, Mapping) else items
         deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
         changes = [
@@ -241,25 +241,25 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         found = store.engine.spaces[self._keyspace].get_many(wanted)
         usage = store.writer.usage
         if usage is not None:
-            for key, held in zip(wanted, found, strict=True):
-                if held is not None:
+            for key, entry in zip(wanted, found, strict=True):
+                if entry is not None:
                     usage.touch(key)
         if store.positions.last != committed:
             found = [
-                settled(store, self._wait, self._keyspace, key, held, committed)
-                for key, held in zip(wanted, found, strict=True)
+                committed_entry(store, self._wait, self._keyspace, key, entry, committed)
+                for key, entry in zip(wanted, found, strict=True)
             ]
         if _STRINGS.issuperset(map(type, found)):
             return found  # type: ignore[return-value]
         return [
-            self._unwrap(key, held, None) if held is not None and is_string(held) else None
-            for key, held in zip(wanted, found, strict=True)
+            self._unwrap(key, entry, None) if entry is not None and is_string(entry) else None
+            for key, entry in zip(wanted, found, strict=True)
         ]
 
     def batch(self, *, acks: int = 0) -> WriteBatch:
         """A context whose puts and deletes become one atomic batch when it ends without error."""
         if acks:
-            raise no_replicas()
+            raise no_replicas_error()
         return DBBatch(self)
 
     def scan(
@@ -324,7 +324,9 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         Iterating raises LogGone: what follows `after` is not kept (replica_log_bytes).
         """
         scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
-        source = LocalSource(self._store, scope, place_of(after), ThreadListener(), copies=snapshot)
+        source = LocalSource(
+            self._store, scope, parse_after(after), ThreadListener(), copies=snapshot
+        )
         return Watch(source, timeout_s)
 
     def transaction(self, *, acks: int = 0) -> Transaction:
@@ -333,7 +335,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         Raises Conflict at its end where another writer came first; run it again then.
         """
         if acks:
-            raise no_replicas()
+            raise no_replicas_error()
         return Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
 
     def keyspace(self, number: int) -> DB:
@@ -342,7 +344,7 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
 
     # -- mapping -----------------------------------------------------------------------------------
 
-    @in_one_go
+    @signal_safe
     def __len__(self) -> int:
         store = self._store
         with store.lock:
@@ -364,10 +366,10 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
         """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
         taken: list[bytes] = []
 
-        def change(held: Stored | None) -> list[Change] | None:
-            if held is None:
+        def change(entry: Stored | None) -> list[Change] | None:
+            if entry is None:
                 return None
-            taken.append(string_of(held))
+            taken.append(string_of(entry))
             return [delete(self._keyspace, key)]
 
         key = check_key(key, self._max_key)
@@ -491,14 +493,14 @@ class DB(KeyMethods, OwnElements, Recipes[Transaction], WholeStore):
 
     # -- private -----------------------------------------------------------------------------------
 
-    @in_one_go
+    @signal_safe
     def _modify(self, key: bytes, change: Callable[[Stored | None], list[Change] | None]) -> bool:
         """Read, decide and write as one step; `change` returns None to leave things as they are."""
         store = self._store
         store.group_commit.check_outermost()
         with store.lock:
             store.check_open()
-            changes = change(live(store, self._keyspace, key))
+            changes = change(live_entry(store, self._keyspace, key))
             if changes:
                 sequence = store.write(Batch(None, changes))
             else:

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, TypeVar
 
-from marram.api.embedded.key_methods import Wait, in_one_go
+from marram.api.embedded.key_methods import Wait, signal_safe
 from marram.api.handles.element_methods import Run
 from marram.api.handles.elements import Elements
 from marram.commands.call import Call
@@ -59,7 +59,7 @@ class Handlers:
         env: Env = self._store.env
         return env
 
-    @in_one_go
+    @signal_safe
     def run(self, call: Call[T]) -> T:
         """The value of a call. Raises WrongType, what the call's replies mean, as db.put()."""
         if not call.commands:
@@ -97,7 +97,7 @@ class Handlers:
             return ErrorReply(str(error))
         finally:
             self._depend_on(view.reads_at)
-            self._bury()
+            self._delete_expired()
         if isinstance(reply, Batch):
             self.append(changes_of(reply))
             reply = reply.reply
@@ -107,7 +107,7 @@ class Handlers:
             return loose(reply)
         return None if isinstance(reply, NullArray) else reply
 
-    def _bury(self) -> None:
+    def _delete_expired(self) -> None:
         """Delete what was found expired, before anything is written there: seen as gone, it stays
         gone. A store that takes no writes now just hides it.
         """
@@ -122,7 +122,7 @@ class Handlers:
         self._position = max(self._position, position)
 
 
-class OwnElements(Elements):
+class LocalElements(Elements):
     """db.hash(key) and its like, of a store in this process."""
 
     __slots__ = ()

@@ -20,11 +20,11 @@ cdef class KeyMethods:
 
 
 @cython.locals(memory=MemoryEngine, space=Space)
-cpdef newest(Writer writer, Py_ssize_t keyspace, bytes key)
+cpdef newest_entry(Writer writer, Py_ssize_t keyspace, bytes key)
 
 @cython.locals(positions=LogPositions, position=int64_t)
-cpdef settled(
-    object store, object wait, Py_ssize_t keyspace, bytes key, object held, int64_t committed
+cpdef committed_entry(
+    object store, object wait, Py_ssize_t keyspace, bytes key, object entry, int64_t committed
 )
 
-cpdef live(object store, Py_ssize_t keyspace, bytes key)
+cpdef live_entry(object store, Py_ssize_t keyspace, bytes key)

@@ -93,14 +93,14 @@ class KeyMethods:
             key = to_bytes(key, "key")
         writer = self._writer
         committed = self._positions.committed
-        held = newest(writer, self._keyspace, key)
-        if writer.usage is not None and held is not None:
+        entry = newest_entry(writer, self._keyspace, key)
+        if writer.usage is not None and entry is not None:
             writer.usage.touch(key)
         if self._positions.last != committed:
-            held = settled(self._store, self._wait, self._keyspace, key, held, committed)
-        if type(held) is bytes:
-            return held
-        return default if held is None else self._unwrap(key, held, default)
+            entry = committed_entry(self._store, self._wait, self._keyspace, key, entry, committed)
+        if type(entry) is bytes:
+            return entry
+        return default if entry is None else self._unwrap(key, entry, default)
 
     def put(self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0) -> None:
         """Set `key` to `value`; ttl: seconds until it stops existing, or None for never.
@@ -109,7 +109,7 @@ class KeyMethods:
         InvalidArgument, StoreFull (nothing changed), OutcomeUnknown.
         """
         if acks:
-            raise no_replicas()
+            raise no_replicas_error()
         key = check_key(key, self._max_key)
         value = check_value(value, self._max_value)
         self._writer.group_commit.check_outermost()
@@ -121,13 +121,13 @@ class KeyMethods:
     def delete(self, key: bytes, *, acks: int = 0) -> bool:
         """Remove `key`; returns whether it was there."""
         if acks:
-            raise no_replicas()
+            raise no_replicas_error()
         key = check_key(key, self._max_key)
         store = self._store
         self._writer.group_commit.check_outermost()
         with store.lock:
             store.check_open()
-            if live(store, self._keyspace, key) is None:
+            if live_entry(store, self._keyspace, key) is None:
                 sequence = store.committed_at(key)
                 found = False
             else:
@@ -142,9 +142,9 @@ class KeyMethods:
         if reached < position:
             raise Behind(f"the store is at {reached}, and {position} was asked for")
 
-    def _unwrap(self, key: bytes, held: Stored, default: Any) -> Any:
-        if not is_gone(held, self._store.now_ms()):
-            return string_of(held)
+    def _unwrap(self, key: bytes, entry: Stored, default: Any) -> Any:
+        if not is_gone(entry, self._store.now_ms()):
+            return string_of(entry)
         # Seen as gone, it must stay gone: so its end goes into the log. A store that takes no
         # writes now just hides it.
         with suppress(StoreFull, StoreFailed, Reentered):
@@ -158,10 +158,10 @@ def _shield() -> None:
 
     A look-up in memory alone takes no lock and changes nothing, and stays as quick as it is.
     """
-    get, get_apart = KeyMethods.get, shielded(KeyMethods.get)
+    get, get_shielded = KeyMethods.get, shielded(KeyMethods.get)
 
     def get_plainly(self: KeyMethods, key: bytes, default: Any = None, **options: Any) -> Any:
-        found = get if type(self._writer.engine) is MemoryEngine else get_apart
+        found = get if type(self._writer.engine) is MemoryEngine else get_shielded
         return found(self, key, default, **options)
 
     KeyMethods.get = wraps(get)(get_plainly)  # type: ignore
@@ -173,24 +173,24 @@ if not cython.compiled:
     _shield()
 
 
-def in_one_go(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
+def signal_safe(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """A method that reads under the store's lock, and that signal handlers must not interrupt.
 
     The memory engine's is C where it is compiled; the lsm engine may have to open a table.
     """
-    call_apart = shielded(method)
+    call_shielded = shielded(method)
     if not cython.compiled:
-        return call_apart
+        return call_shielded
 
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
         in_memory = type(self._store.engine) is MemoryEngine
-        return (method if in_memory else call_apart)(self, *args, **kwargs)
+        return (method if in_memory else call_shielded)(self, *args, **kwargs)
 
     return call  # type: ignore[return-value]  # mypy gives `self` a name
 
 
-def newest(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
+def newest_entry(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
     """What a key holds now, expired or not, settled or not."""
     engine = writer.engine
     if type(engine) is MemoryEngine:
@@ -200,8 +200,8 @@ def newest(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
     return engine.spaces[keyspace].get(key)
 
 
-def settled(
-    store: Store, wait: Wait, keyspace: int, key: bytes, held: Stored | None, committed: int
+def committed_entry(
+    store: Store, wait: Wait, keyspace: int, key: bytes, entry: Stored | None, committed: int
 ) -> Stored | None:
     """What a key holds, once no crash can undo it (db.py D2).
 
@@ -210,26 +210,26 @@ def settled(
     positions: LogPositions = store.positions
     if positions.stepwise > committed:
         # It may be from between two steps of a batch (positions.py), which never was a state.
-        held, position = store.env.apart(partial(_look_again, store, keyspace, key))
+        entry, position = store.env.apart(partial(_read_locked, store, keyspace, key))
     else:
         position = positions.committed_at(key)
     if position:
         wait(position)
-    return held
+    return entry
 
 
-def _look_again(store: Store, keyspace: int, key: bytes) -> tuple[Stored | None, int]:
+def _read_locked(store: Store, keyspace: int, key: bytes) -> tuple[Stored | None, int]:
     """What a key holds, and the position that settles it, of one moment."""
     with store.lock:
-        return newest(store.writer, keyspace, key), store.committed_at(key)
+        return newest_entry(store.writer, keyspace, key), store.committed_at(key)
 
 
-def live(store: Store, keyspace: int, key: bytes) -> Stored | None:
+def live_entry(store: Store, keyspace: int, key: bytes) -> Stored | None:
     """What a key holds now, None where it is expired. Under the lock."""
-    held = newest(store.writer, keyspace, key)
-    return None if held is None or is_gone(held, store.now_ms()) else held
+    entry = newest_entry(store.writer, keyspace, key)
+    return None if entry is None or is_gone(entry, store.now_ms()) else entry
 
 
-def no_replicas() -> InvalidArgument:
+def no_replicas_error() -> InvalidArgument:
     """What asking an embedded store for acks comes to."""
     return InvalidArgument("acks is for servers (connect()): an embedded store has no replicas")

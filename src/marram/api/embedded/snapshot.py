@@ -75,17 +75,17 @@ class Snapshot(Ordered):
     def get(self, key: bytes, default: T) -> bytes | T: ...
     def get(self, key: bytes, default: Any = None) -> Any:
         """The value of `key` at the position, or `default`."""
-        held = self.held(to_bytes(key, "key"))
-        if held is None:
+        entry = self.held(to_bytes(key, "key"))
+        if entry is None:
             return default
-        return held if isinstance(held, bytes) else string_of(held)
+        return entry if isinstance(entry, bytes) else string_of(entry)
 
     @shielded_if_plain
     def held(self, key: bytes) -> Stored | None:
         """get(), with deadline and type: a value as the store holds it (entry.py), or None."""
         self._check()
-        held = self._pin.get(self._keyspace, key)
-        return None if held is None or is_gone(held, self._now_ms) else held
+        entry = self._pin.get(self._keyspace, key)
+        return None if entry is None or is_gone(entry, self._now_ms) else entry
 
     @shielded_if_plain
     def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
@@ -94,12 +94,12 @@ class Snapshot(Ordered):
         self._check()
         now_ms = self._now_ms
         return [
-            held
-            if held is None or isinstance(held, bytes)
+            entry
+            if entry is None or isinstance(entry, bytes)
             else None
-            if is_gone(held, now_ms)
-            else string_of(held)
-            for held in self._pin.get_many(self._keyspace, wanted)
+            if is_gone(entry, now_ms)
+            else string_of(entry)
+            for entry in self._pin.get_many(self._keyspace, wanted)
         ]
 
     def scan(
@@ -222,5 +222,5 @@ def _strings(rows: Rows) -> list[tuple[bytes, bytes]]:
     """The rows with the strings alone: the same list where they are nothing else."""
     for row in rows:
         if type(row[1]) is not bytes:
-            return [(key, string_of(held)) for key, held in rows if is_string(held)]
+            return [(key, string_of(entry)) for key, entry in rows if is_string(entry)]
     return rows  # type: ignore[return-value]

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
-from marram.api.embedded.key_methods import Wait, in_one_go
+from marram.api.embedded.key_methods import Wait, signal_safe
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.handles.mapping import Writable
 from marram.errors import Conflict
@@ -154,8 +154,8 @@ class Transaction(Writable):
             value = self._written[key]
             return default if value is None else value
         self._keys.append((self._keyspace, key))
-        held = self._snapshot.held(key)
-        return default if held is None else self._shown(held)
+        entry = self._snapshot.held(key)
+        return default if entry is None else self._string_seen(entry)
 
     def scan(
         self,
@@ -174,7 +174,10 @@ class Transaction(Writable):
         )
         found = self._snapshot.entries(prefix, start, stop, reverse)
         stored = (
-            (key, self._shown(held)) for rows in found for key, held in rows if is_string(held)
+            (key, self._string_seen(entry))
+            for rows in found
+            for key, entry in rows
+            if is_string(entry)
         )
         merged = _overlay(stored, written, reverse)
         left = checked_count(limit, "limit")
@@ -202,7 +205,7 @@ class Transaction(Writable):
         self._changes.append(delete(self._keyspace, key))
         self._written[key] = None
 
-    @in_one_go
+    @signal_safe
     def commit(self) -> None:
         """Commit now; the context does it at its end. Raises Conflict: nothing was written."""
         store = self._store
@@ -228,10 +231,10 @@ class Transaction(Writable):
         if self._snapshot.is_closed:
             raise ended("transaction")
 
-    def _shown(self, held: Stored) -> bytes:
+    def _string_seen(self, entry: Stored) -> bytes:
         """The string that a key holds, whose deadline counts from now on (X2)."""
-        self._until_ms = lasts_until(self._until_ms, held)
-        return string_of(held)
+        self._until_ms = lasts_until(self._until_ms, entry)
+        return string_of(entry)
 
     def rollback(self) -> None:
         """Forget the writes; the context does it when an exception leaves it."""

@@ -25,16 +25,16 @@ AT_ONCE: Final = 1000
 """Events that are read together."""
 _DUE_KEYS: Final = 1000  # that are deleted together
 _NEVER_NS: Final = -(10**18)
-_LOOK_S: Final = 0.1  # between two looks at deadlines
+_EXPIRY_CHECK_S: Final = 0.1  # between two looks at deadlines
 
 
 B = TypeVar("B", bound=CommitListener)
 
 
-class Heard(Generic[B]):
+class LocalFeed(Generic[B]):
     """A store's feed, and the bell that tells of more."""
 
-    __slots__ = ("_feed", "_is_open", "_listener", "_looked_ns", "_store")
+    __slots__ = ("_checked_ns", "_feed", "_is_open", "_listener", "_store")
 
     def __init__(
         self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
@@ -42,7 +42,7 @@ class Heard(Generic[B]):
         """copies: begin with a copy of what there is, if nothing else is possible."""
         self._store = store
         self._is_open = True
-        self._looked_ns = _NEVER_NS
+        self._checked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
         self._listener = listener
         store.group_commit.wait_queue.listeners[listener] = None
@@ -57,12 +57,12 @@ class Heard(Generic[B]):
     def _has_deadlines(self) -> bool:
         return any(space.may_expire for space in self._store.engine.spaces)
 
-    def _is_to_look(self) -> bool:
+    def _is_time_to_expire(self) -> bool:
         """Whether it is time to see which keys are due."""
         now_ns = self._store.env.monotonic_ns()
-        if now_ns - self._looked_ns < _LOOK_S * 1e9 or not self._has_deadlines:
+        if now_ns - self._checked_ns < _EXPIRY_CHECK_S * 1e9 or not self._has_deadlines:
             return False
-        self._looked_ns = now_ns
+        self._checked_ns = now_ns
         return True
 
     def _expire(self) -> None:
@@ -73,13 +73,13 @@ class Heard(Generic[B]):
             if count:
                 store.wait(store.last)
             if count >= _DUE_KEYS:
-                self._looked_ns = _NEVER_NS  # there may be more
+                self._checked_ns = _NEVER_NS  # there may be more
 
-    def _look_within(self, left_s: float | None) -> float | None:
+    def _sleep_limit_s(self, left_s: float | None) -> float | None:
         """How long to wait for the bell, of the time that is left: a deadline rings none."""
         if not self._has_deadlines:
             return left_s
-        return _LOOK_S if left_s is None else min(left_s, _LOOK_S)
+        return _EXPIRY_CHECK_S if left_s is None else min(left_s, _EXPIRY_CHECK_S)
 
     def __del__(self) -> None:
         listener = getattr(self, "_listener", None)  # W2
@@ -87,7 +87,7 @@ class Heard(Generic[B]):
             self._store.group_commit.wait_queue.listeners.pop(listener, None)
 
 
-class LocalSource(Heard[ThreadListener]):
+class LocalSource(LocalFeed[ThreadListener]):
     """A store's feed, for a thread. What a signal handler interrupts is told later (apart.py)."""
 
     __slots__ = ("_ready",)
@@ -106,7 +106,7 @@ class LocalSource(Heard[ThreadListener]):
         self._ready: list[Event] = []
 
     def _read(self) -> None:
-        if self._is_to_look():
+        if self._is_time_to_expire():
             self._expire()
         self._ready = self._feed.read(AT_ONCE)
 
@@ -126,5 +126,5 @@ class LocalSource(Heard[ThreadListener]):
                 left_s == 0 or not self._is_open
             ):  # after clear(), which may have missed close()'s ring
                 break
-            self._listener.listen(self._look_within(left_s))
+            self._listener.listen(self._sleep_limit_s(left_s))
         return []

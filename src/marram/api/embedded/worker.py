@@ -41,7 +41,7 @@ class Worker:
         """Do `job` after those before it; it must not raise."""
         self._jobs.put(job)
 
-    def tell(self, callback: Callable[[], None]) -> None:
+    def call_on_loop(self, callback: Callable[[], None]) -> None:
         """From a job: run `callback` on the loop."""
         with suppress(RuntimeError):  # the loop was closed: nobody waits any more
             self._loop.call_soon_threadsafe(callback)
@@ -55,9 +55,9 @@ class Worker:
                 result = work()
             except BaseException as error:  # whatever it is: carried over to the loop
                 failure = error
-                self.tell(lambda: None if future.done() else future.set_exception(failure))
+                self.call_on_loop(lambda: None if future.done() else future.set_exception(failure))
             else:
-                self.tell(lambda: None if future.done() else future.set_result(result))
+                self.call_on_loop(lambda: None if future.done() else future.set_result(result))
 
         self._jobs.put(job)
         return await future
@@ -76,7 +76,7 @@ def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
         del job  # it may be what holds the worker
 
 
-async def aside(env: Env, name: str, work: Callable[[], T]) -> T:
+async def run_in_thread(env: Env, name: str, work: Callable[[], T]) -> T:
     """Do one long piece of work on a thread of its own."""
     worker = Worker(env, name)
     try:
@@ -85,7 +85,7 @@ async def aside(env: Env, name: str, work: Callable[[], T]) -> T:
         worker.stop()
 
 
-class Commits:
+class LoopCommitter:
     """Gets positions of a store committed, and resolves those who wait for them."""
 
     __slots__ = ("_armed", "_busy", "_loop", "_store", "_waiting", "_worker", "noted")
@@ -140,7 +140,7 @@ class Commits:
             self._store.group_commit.fail(
                 error
             )  # changes nothing where the store has failed before
-        self._worker.tell(self._committed)
+        self._worker.call_on_loop(self._committed)
 
     def _committed(self) -> None:
         self._busy = False

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Any, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
-from marram.api.handles.opening import CHUNK_ROWS, Chunks, Keys, Lists, Rows, Wanted
+from marram.api.handles.opening import CHUNK_ROWS, Chunks, Keys, Lists, Rows, ScanArguments
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
 
@@ -44,7 +44,9 @@ class AsyncScans(ABC):
         reverse: descending order. limit: the most pairs to return.
         at_least: read only once the store has reached this position. Raises Behind otherwise.
         """
-        return Rows(self._chunks(Wanted(prefix, start, stop, reverse, limit, CHUNK_ROWS), at_least))
+        return Rows(
+            self._chunks(ScanArguments(prefix, start, stop, reverse, limit, CHUNK_ROWS), at_least)
+        )
 
     def scan_chunks(
         self,
@@ -61,7 +63,9 @@ class AsyncScans(ABC):
 
         Over a network, each is a round trip.
         """
-        return Lists(self._chunks(Wanted(prefix, start, stop, reverse, limit, chunk), at_least))
+        return Lists(
+            self._chunks(ScanArguments(prefix, start, stop, reverse, limit, chunk), at_least)
+        )
 
     def __aiter__(self) -> Keys:
         """Iterate over the keys in order."""
@@ -87,7 +91,7 @@ class AsyncScans(ABC):
         """Return the source of events for watch()."""
 
     @abstractmethod
-    def _chunks(self, wanted: Wanted, at_least: Position | None) -> Chunks: ...
+    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> Chunks: ...
 
 
 class Collects(Protocol):
@@ -185,7 +189,7 @@ class _AsyncView(ABC):
         limit: int | None = None,
     ) -> Rows:
         """Iterate over this view's pairs with start <= key < stop and the prefix, in key order."""
-        return Rows(self._chunks(Wanted(prefix, start, stop, reverse, limit, CHUNK_ROWS)))
+        return Rows(self._chunks(ScanArguments(prefix, start, stop, reverse, limit, CHUNK_ROWS)))
 
     async def __aenter__(self) -> Self:
         return self
@@ -194,7 +198,7 @@ class _AsyncView(ABC):
     async def _value(self, key: bytes) -> bytes | None: ...
 
     @abstractmethod
-    def _chunks(self, wanted: Wanted) -> Chunks: ...
+    def _chunks(self, wanted: ScanArguments) -> Chunks: ...
 
 
 class AsyncSnapshot(_AsyncView):
@@ -220,7 +224,7 @@ class AsyncSnapshot(_AsyncView):
         chunk: int = CHUNK_ROWS,
     ) -> Lists:
         """Like scan(), but yield lists of at most `chunk` pairs."""
-        return Lists(self._chunks(Wanted(prefix, start, stop, reverse, limit, chunk)))
+        return Lists(self._chunks(ScanArguments(prefix, start, stop, reverse, limit, chunk)))
 
     @abstractmethod
     async def close(self) -> None:

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Protocol, Self
 
-from marram.api.handles.watch import Closes, Watched
+from marram.api.handles.watch import BufferedWatch, Closable
 from marram.foundation.coding.event import Event
 
 
-class AsyncSource(Closes, Protocol):
+class AsyncSource(Closable, Protocol):
     """Where changes come from; as Source."""
 
     async def more(self, wait_s: float | None) -> list[Event]:
@@ -19,7 +19,7 @@ class AsyncSource(Closes, Protocol):
         ...
 
 
-class AsyncWatch(Watched[AsyncSource]):
+class AsyncWatch(BufferedWatch[AsyncSource]):
     """Watch, for `async for`."""
 
     __slots__ = ()

@@ -46,7 +46,7 @@ class Opening(Generic[T]):
         return await self._opened.__aexit__(*exc)
 
 
-class Wanted(NamedTuple):
+class ScanArguments(NamedTuple):
     """The arguments of a scan, as DB.scan_chunks() takes them."""
 
     prefix: bytes

@@ -19,7 +19,7 @@ from marram.foundation.coding.event import Event, FeedPosition, read_feed_positi
 from marram.foundation.coding.position import Position
 
 
-class Closes(Protocol):
+class Closable(Protocol):
     """Where changes come from, for threads (Source) or for tasks (aio_watch.py)."""
 
     def close(self) -> None:
@@ -27,7 +27,7 @@ class Closes(Protocol):
         ...
 
 
-class Source(Closes, Protocol):
+class Source(Closable, Protocol):
     """Where changes come from."""
 
     def more(self, wait_s: float | None) -> list[Event]:
@@ -35,10 +35,10 @@ class Source(Closes, Protocol):
         ...
 
 
-S = TypeVar("S", bound=Closes)
+S = TypeVar("S", bound=Closable)
 
 
-class Watched(Generic[S]):
+class BufferedWatch(Generic[S]):
     """Changes that were read, and those to come from a source."""
 
     __slots__ = ("_events", "_is_open", "_source", "_timeout_s")
@@ -56,7 +56,7 @@ class Watched(Generic[S]):
         self._source.close()
 
 
-class Watch(Watched[Source]):
+class Watch(BufferedWatch[Source]):
     """Changes as they are committed: iterate over it. close(), or `with`, ends it."""
 
     __slots__ = ()
@@ -78,7 +78,7 @@ class Watch(Watched[Source]):
         self.close()
 
 
-def place_of(after: str | Position | None) -> FeedPosition | None:
+def parse_after(after: str | Position | None) -> FeedPosition | None:
     """Where a feed is to begin; None, and "", for none. Raises InvalidArgument."""
     if after is None or after == "":
         return None

@@ -41,8 +41,8 @@ from marram.api.client.foreign.watch import AsyncForeignSource
 from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.opening import Opening, Wanted
-from marram.api.handles.watch import place_of
+from marram.api.handles.opening import Opening, ScanArguments
+from marram.api.handles.watch import parse_after
 from marram.api.recipes.counting import added
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, Conflict, Error, InvalidArgument, NotFound, Unsupported
@@ -323,7 +323,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         self._keys.need("watch")
         prefix = to_bytes(prefix, "prefix")
         return AsyncForeignSource(
-            self._keys, prefix, place_of(after), copies=copies, timeout_s=self.timeout_s
+            self._keys, prefix, parse_after(after), copies=copies, timeout_s=self.timeout_s
         )
 
     # -- the engine --------------------------------------------------------------------------------
@@ -415,7 +415,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         if acks and checked_acks(acks).replicas:
             self._refuse("acks")
 
-    def _chunks(self, wanted: Wanted, at_least: Position | None) -> _Reached:
+    def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> _Reached:
         return _Reached(Pages(self._keys, Slices(*wanted), view := View()), view, at_least)
 
     async def _modify(

@@ -15,7 +15,7 @@ from marram.api.client.foreign.keys import Changes, Keys, Pages, View, value_of
 from marram.api.client.reads import ReadsAndWrites
 from marram.api.client.views import Overlaid
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
-from marram.api.handles.opening import Wanted
+from marram.api.handles.opening import ScanArguments
 from marram.foundation.arguments import checked_count, ended, scan_bounds, to_bytes
 from marram.foundation.coding.position import Position
 
@@ -76,7 +76,7 @@ class AsyncForeignSnapshot(AsyncSnapshot):
         (value,) = await self.get_many([key])
         return value
 
-    def _chunks(self, wanted: Wanted) -> Pages:
+    def _chunks(self, wanted: ScanArguments) -> Pages:
         return Pages(self._keys, Slices(*wanted), self.view)
 
 
@@ -150,7 +150,7 @@ class AsyncForeignTransaction(AsyncTransaction):
         self._shown[key] = 0 if row is None else row.changed
         return value_of(row)
 
-    def _chunks(self, wanted: Wanted) -> _Noted:
+    def _chunks(self, wanted: ScanArguments) -> _Noted:
         prefix, start, stop, reverse, limit, chunk = wanted
         left = checked_count(limit, "limit")
         low, high = scan_bounds(prefix, start, stop)
