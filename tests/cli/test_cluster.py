@@ -92,7 +92,7 @@ def recovers(cli: Cli, folder: Path) -> None:
         assert db[b"key"] == b"value"
         db[b"key"] = b"new"
         assert left(cli, f"127.0.0.1:{server.ports['resp']}") == 1
-    with pytest.raises(marram.InvalidArgument, match="member's of an elected group"):
+    with pytest.raises(marram.InvalidArgument, match="belongs to a cluster node"):
         marram.open(best)
     with marram.open(best, read_only=True) as store:
         assert store[b"key"] == b"new"

@@ -214,4 +214,4 @@ def test_a_replicas_directory_opened_by_hand_is_warned_of(
     replica.stop()
     with marram.open(directory) as db:
         assert db[b"k"] == b"v"
-    assert "is a replica's" in caplog.text
+    assert "belongs to a replica" in caplog.text

@@ -1,13 +1,17 @@
-"""open_async(): the embedded store for asyncio.
+"""marram.open_async() and AsyncDB: the embedded store for asyncio.
 
-Owns the asynchronous face of DB; every promise is DB's (embedded/db.py).
+AsyncDB has no logic of its own: it calls the methods of a DB, directly on the event loop. Those
+methods apply their changes at once, and end by waiting for the commit. This DB is given a wait
+function that does not block, but only notes the position (LoopCommitter.note()). AsyncDB then
+awaits that position before it returns the result. So the loop never blocks on a sync, and a read of
+a committed key does not suspend at all.
 
-A1  no method blocks the loop on the disk: changes are applied at once, on the loop, and only the
-    wait for their durability is awaited (worker.py). Reads of settled keys wait for nothing.
-A2  a method that was cancelled while it waited has done what it does: its change is in the store,
-    and other tasks are not affected.
+A method that is cancelled while it waits has already taken effect: its change is in the store.
+Other tasks are not affected. Long operations, such as checkpoint(), run on a thread.
 
-Threading: everything on the loop that opened it. The DB itself may be used by threads besides.
+Not here: the guarantees, which are DB's (db.py); increment(), expire() and similar methods, which
+are generated (aio_key_methods.py).
+Threading: everything on the loop that opened it. Threads may use `blocking` at the same time.
 """
 
 from __future__ import annotations
@@ -47,7 +51,7 @@ P = ParamSpec("P")
 
 _MISSING: Any = object()
 _STALL_POLL_S = 0.01
-"""How often a writer that waits for the engine looks whether it may go on."""
+"""How often a stalled writer checks whether the engine has caught up."""
 
 
 def open_async(
@@ -83,19 +87,19 @@ def open_async(
         try:
             await worker.run(work)
         except BaseException:
-            # Cancelled, it may open yet: then the directory must be given up again.
+            # After a cancellation the worker may still open the store, which must then be closed.
             worker.submit(lambda: made[0].close() if made else None)
             worker.stop()
             raise
         store = made[0].store
-        store.writer.may_block = False  # _AsyncWrapper does
+        store.writer.may_block = False  # _AsyncWrapper._wait_for_engine() stalls writers instead
         return AsyncDB(made[0], worker, store, LoopCommitter(store, worker))
 
     return Opening(opened)
 
 
 class _AsyncWrapper:
-    """What the asynchronous classes share: running a method of DB's, and awaiting its position."""
+    """Base of the asynchronous classes: runs a blocking object's method, then awaits its commit."""
 
     __slots__ = ("_committer", "_store")
 
@@ -107,7 +111,7 @@ class _AsyncWrapper:
         try:
             return method(*args, **kwargs)
         finally:
-            # Also where it raised: a refusal tells of the state as much as an answer does.
+            # Also after an exception: an error reveals the state as much as a result does.
             if self._committer.noted:
                 await self._await_commit()
 
@@ -117,14 +121,14 @@ class _AsyncWrapper:
             await self._wait_for_engine()
 
     async def _wait_for_engine(self) -> None:
-        """Wait while the engine cannot keep up; the store itself would hold up the whole loop."""
+        """Wait while the engine can't keep up. The store's own stall would block the whole loop."""
         store = self._store
         started_ns = store.env.monotonic_ns()
         while (
             store.closed is None
             and store.failure is None
             and store.engine.throttle() >= 1.0
-            and not store.checkpointer.stats()["last_error"]  # waiting does not help: it refuses
+            and not store.checkpointer.stats()["last_error"]  # then writes are refused anyway
         ):
             await asyncio.sleep(_STALL_POLL_S)
         figures = store.group_commit.figures
@@ -133,7 +137,7 @@ class _AsyncWrapper:
 
 
 class _LocalChunks(_AsyncWrapper):
-    """The chunks of a scan; dropped, it releases its snapshot at once (opening.py Q1)."""
+    """The chunks of a scan. Dropping this releases the scan's snapshot at once."""
 
     __slots__ = ("_lists",)
 
@@ -142,14 +146,14 @@ class _LocalChunks(_AsyncWrapper):
         self._lists = lists
 
     async def fetch(self) -> list[Pair] | None:
-        """One slice: the loop gets its turn between two of them where a commit is awaited."""
+        """Return the next chunk. This suspends only if a commit has to be awaited."""
         return await self._run(next, self._lists, None)
 
 
 class AsyncDB(
     AsyncElements, _AsyncWrapper, AsyncDBKeyMethods, AsyncScans, AsyncRecipes[AsyncTransaction]
 ):
-    """An open store, or one of its sixteen keyspaces, on an event loop."""
+    """A handle on one of the sixteen keyspaces of an open store, for asyncio."""
 
     __slots__ = ("_blocking", "_db", "_worker")
 
@@ -162,7 +166,7 @@ class AsyncDB(
         self._db = DB(store, blocking.number, committer.note)
         self._worker = worker
 
-    # -- points ------------------------------------------------------------------------------------
+    # -- single keys -------------------------------------------------------------------------------
 
     @overload
     async def get(self, key: bytes, *, at_least: Position | None = None) -> bytes | None: ...
@@ -173,7 +177,7 @@ class AsyncDB(
     async def get(
         self, key: bytes, default: Any = None, *, at_least: Position | None = None
     ) -> Any:
-        """The value of `key`, or `default` where there is none."""
+        """Return the value of `key`, or `default` if the key is missing."""
         try:
             return self._db.get(key, default, at_least=at_least)
         finally:
@@ -183,22 +187,25 @@ class AsyncDB(
     async def put(
         self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0
     ) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never."""
+        """Set `key` to `value`. ttl: the time to live in seconds; None for no expiry."""
         await self._run(self._db.put, key, value, ttl, acks=acks)
 
     async def delete(self, key: bytes, *, acks: int = 0) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Delete `key`; return whether it existed."""
         return await self._run(self._db.delete, key, acks=acks)
 
     async def contains(self, key: bytes) -> bool:
-        """Whether `key` is there."""
+        """Return whether `key` exists."""
         try:
             return await self.get(key, _MISSING) is not _MISSING
         except WrongType:
             return True
 
     async def popitem(self) -> Pair:
-        """Remove and return the first pair in key order. Raises NotFound where there is none."""
+        """Delete the first key in order, and return it with its value.
+
+        Raises NotFound if the keyspace is empty.
+        """
         return await self._run(self._db.popitem)
 
     def _runs(self, key: bytes) -> tuple[AsyncRun, bytes]:
@@ -224,23 +231,23 @@ class AsyncDB(
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """The values of `keys`, in their order, None for those that hold no string."""
+        """Return the values of `keys` in order; None for a key that is missing or not a string."""
         return await self._run(self._db.get_many, keys, at_least=at_least)
 
     async def count(self) -> int:
-        """How many keys there are."""
+        """Return the number of keys."""
         return await self._run(self._db.__len__)
 
     async def clear(self) -> None:
-        """Remove every key of this keyspace, in one step."""
+        """Delete every key of this keyspace, atomically."""
         await self._run(self._db.clear)
 
     def batch(self, *, acks: int = 0) -> AsyncBatch:
-        """`async with db.batch() as b`: its puts and deletes become one atomic batch."""
+        """`async with db.batch() as b`: collect puts and deletes, and commit them atomically."""
         return _LocalBatch(self._store, self._committer, self._db.batch(acks=acks))
 
     def snapshot(self, *, at_least: Position | None = None) -> Opening[AsyncSnapshot]:
-        """`async with db.snapshot() as s`: a read view of the state now."""
+        """`async with db.snapshot() as s`: a read-only view of the current state."""
 
         async def opened() -> AsyncSnapshot:
             snapshot = await self._run(self._db.snapshot, at_least=at_least)
@@ -251,14 +258,17 @@ class AsyncDB(
     def source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncLocalSource:
-        """What a watch() reads."""
+        """Return the source of events for watch()."""
         scope = Scope(self._blocking.number, to_bytes(prefix, "prefix"))
         return AsyncLocalSource(
             self._store, scope, parse_after(after), LoopListener(), copies=copies
         )
 
     def transaction(self, *, acks: int = 0) -> Opening[AsyncTransaction]:
-        """`async with db.transaction() as t`; raises Conflict at its end where it lost a race."""
+        """`async with db.transaction() as t`: read from a snapshot, and commit at the end.
+
+        The commit raises Conflict if something that the transaction read has changed since.
+        """
 
         async def opened() -> AsyncTransaction:
             transaction = await self._run(self._db.transaction, acks=acks)
@@ -267,18 +277,18 @@ class AsyncDB(
         return Opening(opened)
 
     def keyspace(self, number: int) -> AsyncDB:
-        """Another of the sixteen keyspaces of this store; it shares this handle's life."""
+        """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
         other = self._blocking.keyspace(number)
         return AsyncDB(other, self._worker, self._store, self._committer)
 
     # -- the store ---------------------------------------------------------------------------------
 
     async def position(self) -> Position:
-        """The newest committed position: (epoch, sequence)."""
+        """Return the newest committed position: (epoch, sequence)."""
         return self._db.position
 
     async def checkpoint(self, progress: Progress | None = None) -> None:
-        """Write the present state to a new generation. progress is called on a thread."""
+        """Write the current state to a new generation. `progress` is called on another thread."""
         await self._in_thread(lambda: self._blocking.checkpoint(progress))
 
     async def compact(
@@ -287,29 +297,32 @@ class AsyncDB(
         stop: bytes | None = None,
         progress: Progress | None = None,
     ) -> None:
-        """Take everything that is of no use any more out of the tables. progress: on a thread."""
+        """Drop deleted and overwritten data, as DB.compact() does.
+
+        `progress` is called on another thread.
+        """
         await self._in_thread(lambda: self._blocking.compact(start, stop, progress))
 
     async def sync(self) -> None:
-        """Make everything written so far durable, whatever the durability."""
+        """Make all writes so far durable, whatever the durability setting."""
         await self._in_thread(self._blocking.sync)
 
     async def backup(
         self, target: str | os.PathLike[str], progress: Progress | None = None
     ) -> Position:
-        """Write a consistent copy of the store, as of now, into the new directory `target`."""
+        """Write a consistent copy of the current state into the new directory `target`."""
         return await self._in_thread(lambda: self._blocking.backup(target, progress))
 
     async def verify(self, progress: Progress | None = None) -> Report:
-        """Read every byte of every file and check it; the report tells."""
+        """Read and check every byte of every file. Damage is reported in the result, not raised."""
         return await self._in_thread(lambda: self._blocking.verify(progress))
 
     async def stats(self) -> dict[str, Any]:
-        """Figures about the store, nested, with units in the names."""
+        """Return statistics of the store, as nested dicts; the names include units."""
         return self._db.stats()
 
     async def close(self) -> None:
-        """Make everything durable and give the directory up; idempotent."""
+        """Make all writes durable, and release the directory; idempotent."""
         if self._store.closed is None:
             try:
                 await self._worker.run(self._blocking.close)
@@ -331,7 +344,7 @@ class AsyncDB(
 
     @property
     def blocking(self) -> DB:
-        """The same keyspace for threads."""
+        """A DB on the same keyspace, for threads."""
         return self._blocking
 
     # -- private -----------------------------------------------------------------------------------
@@ -413,6 +426,6 @@ class _LocalTransaction(_AsyncWrapper, AsyncTransaction):
 
 
 def _sliced(pairs: Iterator[Pair], chunk: int) -> Iterator[list[Pair]]:
-    """An iterator of pairs as one of lists, at most `chunk` long."""
+    """Group an iterator of pairs into lists of at most `chunk`."""
     while found := list(islice(pairs, chunk)):
         yield found

@@ -35,39 +35,43 @@ class AsyncDBKeyMethods(ABC):
     async def compare_and_set(
         self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int = 0
     ) -> bool:
-        """Set `key` to `new` if it holds `expected`; returns whether it did.
+        """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
-        expected None: the key must be missing; new None: delete it. The deadline goes.
+        expected: None means that the key must be missing.
+        new: None deletes the key. A new value has no time to live.
         """
         return await self._run(self._db.compare_and_set, key, expected, new, acks=acks)
 
     async def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
-        """Add to the integer that `key` holds as text, 0 if it is missing; atomic. Returns the sum.
+        """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        The deadline stays. create: False to raise NotFound if the key is missing. Raises
-        InvalidArgument: it holds no integer, or the sum has more than 64 bits.
+        A missing key counts as 0, or raises NotFound with create=False. The time to live is kept.
+        Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
         return await self._run(self._db.increment, key, by, create=create)
 
     async def ttl(self, key: bytes) -> float | None:
-        """Seconds until `key` stops existing, or None where it has no deadline.
+        """Return the seconds until `key` expires, or None if it has no time to live.
 
-        Raises NotFound.
+        Raises NotFound if the key is missing.
         """
         return await self._run(self._db.ttl, key)
 
     async def expire(self, key: bytes, seconds: float) -> bool:
-        """Let `key` stop existing in `seconds`; returns whether it was there."""
+        """Make `key` expire in `seconds`; return whether the key exists."""
         return await self._run(self._db.expire, key, seconds)
 
     async def persist(self, key: bytes) -> bool:
-        """Drop the deadline of `key`; returns whether it had one."""
+        """Remove the time to live of `key`; return whether it had one."""
         return await self._run(self._db.persist, key)
 
     async def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
+        """Delete `key` and return its value, atomically.
+
+        If the key is missing, return `default`, or raise NotFound if no default is given.
+        """
         return await self._run(self._db.pop, key, default)
 
     async def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
+        """Set `key` to `default` if it is missing, atomically; return the key's value."""
         return await self._run(self._db.setdefault, key, default)

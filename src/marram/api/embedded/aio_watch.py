@@ -16,7 +16,7 @@ from marram.foundation.coding.event import Event
 
 
 class LoopListener:
-    """A ThreadListener for a task. loop: where it waits; None before it does."""
+    """A commit listener that wakes a task. loop: the task's loop; None until it first waits."""
 
     __slots__ = ("event", "loop")
 
@@ -25,19 +25,19 @@ class LoopListener:
         self.event: asyncio.Event = asyncio.Event()
 
     def notify(self) -> None:
-        """As ThreadListener.notify()."""
+        """Set the event; from any thread."""
         if self.loop is not None:
-            with suppress(RuntimeError):  # it has ended, and who waited with it
+            with suppress(RuntimeError):  # the loop is closed, so no task waits any more
                 self.loop.call_soon_threadsafe(self.event.set)
 
 
 class AsyncLocalSource(LocalFeed[LoopListener]):
-    """A store's feed, for a task."""
+    """The source for a task."""
 
     __slots__ = ()
 
     async def more(self, wait_s: float | None) -> list[Event]:
-        """Source's."""
+        """See Source in handles/watch.py."""
         self._listener.loop = loop = asyncio.get_running_loop()
         until_s = None if wait_s is None else loop.time() + wait_s
         while self._is_open:

@@ -1,13 +1,18 @@
-"""DB: the embedded API, a mapping from bytes to bytes that survives.
+"""marram.open() and DB: the embedded API, a durable mapping from bytes to bytes.
 
-Owns what users of the library touch; every promise it makes is kept below, in store.py.
+DB checks the arguments, turns each method into reads and batches of the Store, and waits for their
+commit. The Store (store/store.py) keeps the guarantees:
 
-D1  a method that writes returns after its batch is as durable as the options ask.
-D2  a read shows nothing that a crash could still undo: of a key whose newest value is not settled
-    it waits for it.
-D3  iteration shows the state at one position, whatever is written meanwhile.
+* A method that writes returns once its batch is as durable as the options require.
+* A read returns only what a crash can no longer undo. If the key's newest value is not committed
+  yet, the read waits for it.
+* An iteration shows the state at one position, whatever is written meanwhile.
 
-Threading: every method from any thread. Not for use after fork(): the child's handle raises.
+To add a method on a single key to all handles, write it here and in client/key_methods.py, and run
+`python tools/generate.py`.
+
+Not here: get(), put() and delete() (key_methods.py).
+Threading: every method from any thread. After fork() the child's handle raises.
 """
 
 from __future__ import annotations
@@ -62,9 +67,9 @@ from marram.storage.tools.verify import Report, verify_store
 
 _logger = logging.getLogger("marram.store")
 
-_ALL = 1 << 30  # fields, at most
+_ALL = 1 << 30  # as a limit on the number of fields: no limit
 
-# What a key holds that is nothing but its value.
+# The types of entries that need no unwrapping: a plain value, or None for a missing key.
 _STRINGS = frozenset((bytes, type(None)))
 
 
@@ -77,15 +82,17 @@ def open_db(
     env: Env | None = None,
     **options: Any,
 ) -> DB:
-    """Open the store in `directory`, making it where there is none, and return it.
+    """Open the store in `directory`, creating it if necessary.
 
-    engine: "memory" or "lsm", of a new store, and what an existing one must have; None for
-    whichever that has, and "memory" for a new one. durability: "sync", "interval" or "none";
-    create: make a missing store.
-    env: a stand-in for the operating system; the real one by default.
-    max_bytes, eviction: make it a cache that holds so much at most ("lru", "lfu", "ttl", "none");
-    Options says what counts.
-    options: these and the other fields of marram.foundation.options.Options, by name.
+    engine: "memory" or "lsm". A new store gets this engine, and an existing one must have it. None
+    accepts either, and creates a "memory" store.
+    durability: "sync", "interval" or "none".
+    create: whether to create a missing store.
+    env: a replacement for the operating system; the real one by default.
+    max_bytes, eviction: make the store a cache with this memory limit and eviction policy ("lru",
+    "lfu", "ttl" or "none"). marram.Options says what the limit counts.
+    options: these two and the other fields of marram.Options, by name.
+
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
     if env is None:
@@ -100,30 +107,31 @@ def open_db(
     if not store.read_only and store.env.exists(f"{path}/{MEMBER}"):
         store.close()
         raise InvalidArgument(
-            f"{path} is a member's of an elected group: what is written to it here would not be "
-            "the group's. Serve it, and connect; or open it with read_only=True"
+            f"{path} belongs to a cluster node: writes made here would not reach its shard. "
+            "Serve it, and connect; or open it with read_only=True"
         )
     if not store.read_only and store.env.exists(f"{path}/{ROLE}"):
         _logger.warning(
-            "%s is a replica's, or a deposed primary's: what is written to it here is set aside "
-            "when it follows its primary again", path,
+            "%s belongs to a replica or a deposed primary: writes made here are moved to "
+            "diverged-*.log when it follows its primary again", path,
         )  # fmt: skip
     return DB(store)
 
 
 class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
-    """An open store, or one of its sixteen keyspaces (keyspace())."""
+    """A handle on one of the sixteen keyspaces of an open store. It is a mapping."""
 
     __slots__ = ("__weakref__",)
 
-    # -- points: get(), put() and delete() are Points' ---------------------------------------------
+    # -- single keys; get(), put() and delete() are in KeyMethods ----------------------------------
 
     def compare_and_set(
         self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int = 0
     ) -> bool:
-        """Set `key` to `new` if it holds `expected`; returns whether it did.
+        """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
-        expected None: the key must be missing; new None: delete it. The deadline goes.
+        expected: None means that the key must be missing.
+        new: None deletes the key. A new value has no time to live.
         """
         if acks:
             raise no_replicas_error()
@@ -143,10 +151,10 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         return self._modify(key, change)
 
     def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
-        """Add to the integer that `key` holds as text, 0 if it is missing; atomic. Returns the sum.
+        """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        The deadline stays. create: False to raise NotFound if the key is missing. Raises
-        InvalidArgument: it holds no integer, or the sum has more than 64 bits.
+        A missing key counts as 0, or raises NotFound with create=False. The time to live is kept.
+        Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
         sums: list[int] = []
 
@@ -164,9 +172,9 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
     @shielded_if_plain
     def ttl(self, key: bytes) -> float | None:
-        """Seconds until `key` stops existing, or None where it has no deadline.
+        """Return the seconds until `key` expires, or None if it has no time to live.
 
-        Raises NotFound.
+        Raises NotFound if the key is missing.
         """
         key = check_key(key, self._max_key)
         store = self._store
@@ -180,7 +188,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         return (deadline_ms - now_ms) / 1000 if deadline_ms else None
 
     def expire(self, key: bytes, seconds: float) -> bool:
-        """Let `key` stop existing in `seconds`; returns whether it was there."""
+        """Make `key` expire in `seconds`; return whether the key exists."""
         key = check_key(key, self._max_key)
         deadline_ms = self._store.now_ms() + check_seconds(seconds, "seconds")
 
@@ -190,7 +198,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         return self._modify(key, change)
 
     def persist(self, key: bytes) -> bool:
-        """Drop the deadline of `key`; returns whether it had one."""
+        """Remove the time to live of `key`; return whether it had one."""
         key = check_key(key, self._max_key)
 
         def change(entry: Stored | None) -> list[Change] | None:
@@ -209,7 +217,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         *,
         acks: int = 0,
     ) -> None:
-        """Set many keys in one atomic batch."""
+        """Set many keys in one atomic batch. ttl: the time to live of each, in seconds."""
         if acks:
             raise no_replicas_error()
         pairs = items.items() if isinstance(items, Mapping) else items
@@ -229,9 +237,9 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
     def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
     ) -> list[bytes | None]:
-        """The values of `keys`, in their order, None for those that hold no string.
+        """Return the values of `keys` in order; None for a key that is missing or not a string.
 
-        Together they are one snapshot only within snapshot().
+        The values need not be from one point in time; use snapshot() for that.
         """
         if at_least is not None:
             self._check_reached(at_least)
@@ -257,7 +265,10 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         ]
 
     def batch(self, *, acks: int = 0) -> WriteBatch:
-        """A context whose puts and deletes become one atomic batch when it ends without error."""
+        """`with db.batch() as b`: collect puts and deletes, and commit them atomically.
+
+        Nothing is written if the block ends with an exception.
+        """
         if acks:
             raise no_replicas_error()
         return DBBatch(self)
@@ -272,8 +283,13 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         *,
         at_least: Position | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """The pairs with start <= key < stop and the prefix, in key order, at one position (D3)."""
-        # In C from here on: a generator would cost 0.1 us a pair.
+        """Iterate over the pairs with start <= key < stop and the prefix, in key order.
+
+        The scan is point-in-time consistent. It skips keys whose value is not a string.
+
+        reverse: descending order. limit: the most pairs to return. at_least: as for get().
+        """
+        # chain() runs in C; a generator would cost 0.1 us a pair.
         chunks = self.scan_chunks(prefix, start, stop, reverse, limit, at_least=at_least)
         return chain.from_iterable(chunks)
 
@@ -288,7 +304,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         *,
         at_least: Position | None = None,
     ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """scan(), in lists of at most `chunk` pairs: a call a list instead of a call a pair."""
+        """Like scan(), but yield lists of at most `chunk` pairs, which costs fewer calls."""
         left = checked_count(limit, "limit")
         if left is None or left > (checked_count(chunk, "chunk") or 1):
             with self.snapshot(at_least=at_least) as snapshot:
@@ -303,7 +319,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
             yield pairs
 
     def snapshot(self, *, at_least: Position | None = None) -> Snapshot:
-        """A read view of the state now, until it is closed; use it as a context."""
+        """`with db.snapshot() as s`: a read-only view of the current state, until it is closed."""
         if at_least is not None:
             self._check_reached(at_least)
         return Snapshot(self._store, self._keyspace, self._wait)
@@ -316,12 +332,15 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         snapshot: bool = False,
         timeout_s: float | None = None,
     ) -> Watch:
-        """Changes of keys with the prefix as they are committed, in order, each once; for ever.
+        """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
-        after: an event's position, or db.position, to go on from; None for from now on.
-        snapshot: begin with all there is, if `after` is None or the log does not go on from there
-        any more; a "delete_range" comes before it. timeout_s: end when nothing came for so long.
-        Iterating raises LogGone: what follows `after` is not kept (replica_log_bytes).
+        after: resume after this position, which is an event's or db.position. None starts now.
+        snapshot: if `after` is None or no longer in the log, start with a copy of all keys. A
+        "delete_range" event comes before the copy.
+        timeout_s: end the iteration if no event arrives for so many seconds; None waits for ever.
+
+        Iterating raises LogGone if the changes after `after` are no longer kept; the option
+        replica_log_bytes sets how much is.
         """
         scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
         source = LocalSource(
@@ -330,16 +349,17 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         return Watch(source, timeout_s)
 
     def transaction(self, *, acks: int = 0) -> Transaction:
-        """A context that reads one snapshot and commits only if nothing it read has changed.
+        """`with db.transaction() as t`: read from a snapshot, and commit at the end.
 
-        Raises Conflict at its end where another writer came first; run it again then.
+        The commit raises Conflict if something that the transaction read has changed since. Run it
+        again then, or use run(), which retries.
         """
         if acks:
             raise no_replicas_error()
         return Transaction(self._store, self._keyspace, self.snapshot(), self._wait)
 
     def keyspace(self, number: int) -> DB:
-        """Another of the sixteen keyspaces of this store, 0 .. 15; it shares this handle's life."""
+        """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
         return DB(self._store, check_keyspace(number), self._wait)
 
     # -- mapping -----------------------------------------------------------------------------------
@@ -359,11 +379,14 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         return size
 
     def clear(self) -> None:
-        """Remove every key of this keyspace, in one step."""
+        """Delete every key of this keyspace, atomically."""
         self.commit([delete_range(self._keyspace, b"", None)])
 
     def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
+        """Delete `key` and return its value, atomically.
+
+        If the key is missing, return `default`, or raise NotFound if no default is given.
+        """
         taken: list[bytes] = []
 
         def change(entry: Stored | None) -> list[Change] | None:
@@ -380,7 +403,10 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         return default
 
     def popitem(self) -> tuple[bytes, bytes]:
-        """Remove and return the first pair in key order. Raises NotFound where there is none."""
+        """Delete the first key in order, and return it with its value.
+
+        Raises NotFound if the keyspace is empty.
+        """
         while True:
             first = next(self.scan(limit=1), None)
             if first is None:
@@ -390,7 +416,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
                 return first[0], value
 
     def setdefault(self, key: bytes, default: bytes = b"") -> bytes:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
+        """Set `key` to `default` if it is missing, atomically; return the key's value."""
         while True:
             value = self.get(key)
             if value is not None:
@@ -407,7 +433,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
     @property
     def number(self) -> int:
-        """Which keyspace this handle reads and writes."""
+        """The number of the keyspace that this handle reads and writes."""
         return self._keyspace
 
     @property
@@ -424,7 +450,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
     @shielded
     def checkpoint(self, progress: Progress | None = None) -> None:
-        """Write the present state to a new generation, so that the log starts anew."""
+        """Write the current state to a new generation, and start a new log."""
         self._store.checkpoint(progress)
 
     @shielded
@@ -434,12 +460,14 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         stop: bytes | None = None,
         progress: Progress | None = None,
     ) -> None:
-        """Flush, and take everything that is of no use any more out of the tables (engine "lsm").
+        """Flush, and compact the store: drop deleted and overwritten data (engine "lsm").
 
-        start, stop: only keys of [start, stop), None for no bound; without either all keyspaces.
-        Blocks the caller, not readers and writers; what is written meanwhile may be left out.
-        The memory engine has nothing to compact: it makes a checkpoint. Raises Interrupted:
-        compactions are paused.
+        start, stop: compact only the keys in [start, stop); None for no bound. Without either, all
+        keyspaces are compacted.
+
+        This blocks the caller, but not other readers and writers. Concurrent writes may be left
+        out. The memory engine makes a checkpoint instead. Raises Interrupted if compactions are
+        paused.
         """
         if start is None and stop is None:
             self._store.compact(None, progress)
@@ -451,30 +479,30 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
     @shielded
     def sync(self) -> None:
-        """Make everything written so far durable, whatever the durability. Raises StoreFailed."""
+        """Make all writes so far durable, whatever the durability setting. Raises StoreFailed."""
         self._store.sync()
 
     @shielded
     def backup(self, target: str | os.PathLike[str], progress: Progress | None = None) -> Position:
-        """Write a consistent copy of the store, as of now, into the new directory `target`.
+        """Write a consistent copy of the current state into the new directory `target`.
 
-        Writers go on meanwhile. Returns the position the copy holds.
+        Writers are not blocked. Returns the position of the copy.
         """
         return backup_store(self._store, os.path.abspath(os.fspath(target)), progress)
 
     @shielded
     def verify(self, progress: Progress | None = None) -> Report:
-        """Read every byte of every file and check it. Raises nothing: the report tells."""
+        """Read and check every byte of every file. Damage is reported in the result, not raised."""
         return verify_store(self._store, progress)
 
     def stats(self) -> dict[str, Any]:
-        """Figures about the store, nested, with units in the names."""
+        """Return statistics of the store, as nested dicts; the names include units."""
         self._store.check_open()
         return self._store.stats()
 
     @shielded
     def close(self) -> None:
-        """Make everything durable and give the directory up; idempotent."""
+        """Make all writes durable, and release the directory; idempotent."""
         self._store.close()
 
     def __enter__(self) -> Self:
@@ -495,7 +523,11 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
     @signal_safe
     def _modify(self, key: bytes, change: Callable[[Stored | None], list[Change] | None]) -> bool:
-        """Read, decide and write as one step; `change` returns None to leave things as they are."""
+        """Read, decide and write under the lock; return False if `change` returned None.
+
+        change: gets the key's entry, or None if the key is missing, and returns the changes to
+        write.
+        """
         store = self._store
         store.group_commit.check_outermost()
         with store.lock:

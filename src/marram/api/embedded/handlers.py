@@ -1,13 +1,12 @@
-"""The commands' handlers over a store in this process: what a server does, without one.
+"""Run the server's command handlers on a store in this process, for db.hash() and the like.
 
-Owns the step from a call (commands/call.py) to its value: handlers run under the store's lock, and
-what they change is written there and then. What a handler does is commands/'s.
+The commands of one call run under the store's lock, and their changes are written at once. So no
+other thread sees the store between two of them. A crash can't separate them either, because at most
+one of them writes (rule one-write-per-call). The result, or the error, is returned only once all
+that it depends on is committed.
 
-H1  nobody sees a store between two commands of a call. Only one of them may write, so that no crash
-    parts them either (element_calls.py M1).
-H2  a value, and a refusal, is given away once no crash can undo what it tells of.
-
-Threading: by any thread.
+Not here: what a handler does (marram.commands).
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ T = TypeVar("T")
 
 @cache
 def _rows() -> dict[bytes, Command]:
-    """The commands of collections: loaded when the first is asked for."""
+    """Return the commands of collections by name. They are imported on first use."""
     from marram.commands import hash_deadlines, hashes, lists, sets, sorted_sets
 
     families = hashes, hash_deadlines, lists, sets, sorted_sets
@@ -61,7 +60,7 @@ class Handlers:
 
     @signal_safe
     def run(self, call: Call[T]) -> T:
-        """The value of a call. Raises WrongType, what the call's replies mean, as db.put()."""
+        """Return the value of a call. Raises WrongType, the call's own errors, and as db.put()."""
         if not call.commands:
             return call.read([])
         store = self._store
@@ -84,7 +83,7 @@ class Handlers:
         return call.read(replies)
 
     def append(self, changes: list[Change]) -> None:
-        """Write what a handler found to be changed."""
+        """Write a handler's changes as one batch."""
         if changes:
             self._depend_on(self._store.write(Batch(None, changes)))
 
@@ -108,8 +107,10 @@ class Handlers:
         return None if isinstance(reply, NullArray) else reply
 
     def _delete_expired(self) -> None:
-        """Delete what was found expired, before anything is written there: seen as gone, it stays
-        gone. A store that takes no writes now just hides it.
+        """Delete the keys that a handler found expired, before its own changes are written.
+
+        A key that was seen as expired must stay expired. A store that can't write at present just
+        hides the key.
         """
         found, store = dict.fromkeys(self.view.expired), self._store
         if found and not store.read_only:
@@ -123,7 +124,7 @@ class Handlers:
 
 
 class LocalElements(Elements):
-    """db.hash(key) and its like, of a store in this process."""
+    """db.hash() and the other collections, for a store in this process."""
 
     __slots__ = ()
 

@@ -1,11 +1,13 @@
-"""Points: reading and writing single keys, the part of the embedded API whose calls are counted.
+"""DB's get(), put() and delete(): the hot path of the embedded API.
 
-Owns what DB (db.py) says of one key, its promises D1 and D2; not ranges, nor what is done in one
-step with more than one key.
+They are in a base class of their own because DB is a MutableMapping. That makes DB a Python class,
+which slows compiled methods down, while this base compiles to a C type.
 
-Apart from db.py because DB is a MutableMapping, a Python class, which slows compiled methods down:
-this is its base, compiled to a C type.
+get() reads without the store's lock. If any batch is uncommitted at that time, committed_entry()
+waits until the value that was read can no longer be lost. put() and delete() return once their
+batch is committed.
 
+Not here: all other methods (db.py).
 Threading: every method from any thread.
 """
 
@@ -57,7 +59,7 @@ S = TypeVar("S", bound=_OfStore)
 
 
 class KeyMethods:
-    """The keys of one keyspace, one at a time."""
+    """get(), put() and delete() on one keyspace."""
 
     __slots__ = ("_keyspace", "_max_key", "_max_value", "_positions", "_store", "_wait", "_writer")
 
@@ -81,11 +83,12 @@ class KeyMethods:
     @overload
     def get(self, key: bytes, default: T, *, at_least: Position | None = None) -> bytes | T: ...
     def get(self, key: bytes, default: Any = None, *, at_least: Position | None = None) -> Any:
-        """The value of `key`, or `default` where there is none.
+        """Return the value of `key`, or `default` if the key is missing.
 
-        at_least: of a state that holds this position; for replicas (connect()), here it does, or
-        Behind is raised. Raises InvalidType for a key that is not bytes; WrongType for a value that
-        is no string.
+        at_least: raise Behind unless the store has reached this position. It is meant for replicas
+        (see connect()), which wait for it; an embedded store does not wait.
+
+        Raises InvalidType if the key is not bytes, and WrongType if the value is not a string.
         """
         if at_least is not None:
             self._check_reached(at_least)
@@ -103,10 +106,13 @@ class KeyMethods:
         return default if entry is None else self._unwrap(key, entry, default)
 
     def put(self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never.
+        """Set `key` to `value`, and return once that is as durable as the options require.
 
-        acks: replicas that have to have it; 0 here, where there are none. Raises InvalidType,
-        InvalidArgument, StoreFull (nothing changed), OutcomeUnknown.
+        ttl: the time to live in seconds; None for no expiry.
+        acks: how many replicas must have the write. An embedded store has none, so it must be 0.
+
+        Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
+        if the write may have happened.
         """
         if acks:
             raise no_replicas_error()
@@ -119,7 +125,7 @@ class KeyMethods:
             self._wait(sequence)
 
     def delete(self, key: bytes, *, acks: int = 0) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Delete `key`; return whether it existed."""
         if acks:
             raise no_replicas_error()
         key = check_key(key, self._max_key)
@@ -137,26 +143,27 @@ class KeyMethods:
         return found
 
     def _check_reached(self, position: Position) -> None:
-        """Raises Behind."""
+        """Raise Behind unless the store has reached a position."""
         reached = self._store.position
         if reached < position:
             raise Behind(f"the store is at {reached}, and {position} was asked for")
 
     def _unwrap(self, key: bytes, entry: Stored, default: Any) -> Any:
+        """Return the string in an entry that is not plain bytes; `default` if it has expired."""
         if not is_gone(entry, self._store.now_ms()):
             return string_of(entry)
-        # Seen as gone, it must stay gone: so its end goes into the log. A store that takes no
-        # writes now just hides it.
+        # A key that was seen as expired must stay expired, so its deletion is logged. A store that
+        # can't write at present just hides the key.
         with suppress(StoreFull, StoreFailed, Reentered):
             self._wait(self._store.expire_key(self._keyspace, key))
         return default
 
 
 def _shield() -> None:
-    """Keep signal handlers out of plain methods (foundation/env/uninterrupted.py); compiled ones
-    are C.
+    """Keep signal handlers from interrupting the interpreted methods (env/uninterrupted.py).
 
-    A look-up in memory alone takes no lock and changes nothing, and stays as quick as it is.
+    Compiled methods need no shield, because handlers don't run in C code. Nor does get() on the
+    memory engine, which takes no lock and changes nothing, so it stays fast.
     """
     get, get_shielded = KeyMethods.get, shielded(KeyMethods.get)
 
@@ -174,9 +181,10 @@ if not cython.compiled:
 
 
 def signal_safe(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
-    """A method that reads under the store's lock, and that signal handlers must not interrupt.
+    """Shield a method that reads under the store's lock from signal handlers.
 
-    The memory engine's is C where it is compiled; the lsm engine may have to open a table.
+    Compiled, it needs no shield on the memory engine, where it runs in C throughout. The lsm engine
+    may have to open a table, which runs Python code.
     """
     call_shielded = shielded(method)
     if not cython.compiled:
@@ -191,7 +199,7 @@ def signal_safe(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[
 
 
 def newest_entry(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
-    """What a key holds now, expired or not, settled or not."""
+    """Return a key's newest entry, even if it has expired or is not committed yet."""
     engine = writer.engine
     if type(engine) is MemoryEngine:
         memory: MemoryEngine = engine
@@ -203,13 +211,14 @@ def newest_entry(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
 def committed_entry(
     store: Store, wait: Wait, keyspace: int, key: bytes, entry: Stored | None, committed: int
 ) -> Stored | None:
-    """What a key holds, once no crash can undo it (db.py D2).
+    """Return a key's entry once no crash can undo it.
 
-    held: what was read without the lock; committed: positions.committed from before that.
+    entry: what was read without the lock.
+    committed: positions.committed from before that read.
     """
     positions: LogPositions = store.positions
     if positions.stepwise > committed:
-        # It may be from between two steps of a batch (positions.py), which never was a state.
+        # The entry may come from a half-applied batch (store/positions.py), so read it again.
         entry, position = store.env.apart(partial(_read_locked, store, keyspace, key))
     else:
         position = positions.committed_at(key)
@@ -219,17 +228,17 @@ def committed_entry(
 
 
 def _read_locked(store: Store, keyspace: int, key: bytes) -> tuple[Stored | None, int]:
-    """What a key holds, and the position that settles it, of one moment."""
+    """Return a key's entry, and the position that commits it, both read under the lock."""
     with store.lock:
         return newest_entry(store.writer, keyspace, key), store.committed_at(key)
 
 
 def live_entry(store: Store, keyspace: int, key: bytes) -> Stored | None:
-    """What a key holds now, None where it is expired. Under the lock."""
+    """Return a key's newest entry; None if it has expired. Call it under the lock."""
     entry = newest_entry(store.writer, keyspace, key)
     return None if entry is None or is_gone(entry, store.now_ms()) else entry
 
 
 def no_replicas_error() -> InvalidArgument:
-    """What asking an embedded store for acks comes to."""
+    """Return the error for a non-zero `acks` on an embedded store."""
     return InvalidArgument("acks is for servers (connect()): an embedded store has no replicas")

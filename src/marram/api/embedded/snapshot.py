@@ -1,11 +1,10 @@
-"""Snapshot: what DB.snapshot() gives, the state at one position as a readable object.
+"""Snapshot: the read-only view of one position that DB.snapshot() returns.
 
-Owns the public read view and its scans; the pinning itself is the engine's.
+Every answer is as of one position and one time: keys expire by the clock at which the snapshot was
+taken. That position is committed before anything is returned.
 
-N1  every answer is as of one position and one time: deadlines are judged by the time it was taken.
-N2  the position is one no crash can undo before anything is shown.
-
-Threading: any thread; each slice of a scan takes the store's lock for a moment.
+Not here: keeping old versions, which the engine does (Pin).
+Threading: any thread. Each slice of a scan briefly takes the store's lock.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from marram.storage.store.store import Store
 T = TypeVar("T")
 
 CHUNK_ROWS = SLICE_KEYS
-"""Rows a scan yields at a time, if not told otherwise."""
+"""The number of rows that a scan yields at a time, by default."""
 
 _EXAMINED_MIN = 4
 
@@ -37,12 +36,15 @@ _MISSING: Any = object()
 
 
 class Snapshot(Ordered):
-    """The state at one position, as of the time it was taken; close it to let old versions go."""
+    """A read-only view of the store at one point in time.
+
+    Close it, so that old versions can be dropped.
+    """
 
     __slots__ = ("_keyspace", "_now_ms", "_pin", "_store", "is_closed")
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
-        """Use DB.snapshot(). Returns once the position is one no crash can undo."""
+        """Use DB.snapshot(). Returns once the snapshot's position is committed."""
         self.is_closed: bool = True  # until there is something to release
         self._store = store
         self._keyspace = keyspace
@@ -66,7 +68,7 @@ class Snapshot(Ordered):
 
     @property
     def position(self) -> Position:
-        """The position it shows."""
+        """The position that the snapshot shows."""
         return self._store.position_at(self._pin.position)
 
     @overload
@@ -74,7 +76,7 @@ class Snapshot(Ordered):
     @overload
     def get(self, key: bytes, default: T) -> bytes | T: ...
     def get(self, key: bytes, default: Any = None) -> Any:
-        """The value of `key` at the position, or `default`."""
+        """Return the value of `key` in the snapshot, or `default` if the key is missing."""
         entry = self.held(to_bytes(key, "key"))
         if entry is None:
             return default
@@ -82,14 +84,14 @@ class Snapshot(Ordered):
 
     @shielded_if_plain
     def held(self, key: bytes) -> Stored | None:
-        """get(), with deadline and type: a value as the store holds it (entry.py), or None."""
+        """Like get(), but return the stored entry, with its deadline and type (entry.py)."""
         self._check()
         entry = self._pin.get(self._keyspace, key)
         return None if entry is None or is_gone(entry, self._now_ms) else entry
 
     @shielded_if_plain
     def get_many(self, keys: Iterable[bytes]) -> list[bytes | None]:
-        """The values of `keys` at the position, None for missing ones. Raises WrongType."""
+        """Return the values of `keys`, with None for missing ones. Raises WrongType."""
         wanted = [to_bytes(key, "key") for key in keys]
         self._check()
         now_ms = self._now_ms
@@ -110,7 +112,7 @@ class Snapshot(Ordered):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """As DB.scan(), at the snapshot's position."""
+        """Like DB.scan(), at the snapshot's position."""
         return chain.from_iterable(self.scan_chunks(prefix, start, stop, reverse, limit))
 
     def scan_chunks(
@@ -122,11 +124,11 @@ class Snapshot(Ordered):
         limit: int | None = None,
         chunk: int = CHUNK_ROWS,
     ) -> Iterator[list[tuple[bytes, bytes]]]:
-        """scan(), in lists of at most `chunk` pairs."""
+        """Like scan(), but yield lists of at most `chunk` pairs."""
         left = checked_count(limit, "limit")
         for rows in self.entries(prefix, start, stop, reverse, left, chunk):
             pairs = _strings(rows)
-            if left is not None:  # of pairs: collections do not count
+            if left is not None:  # the limit counts pairs, not the collections that were skipped
                 pairs = pairs[:left]
                 left -= len(pairs)
             if pairs:
@@ -137,7 +139,10 @@ class Snapshot(Ordered):
     def first(
         self, count: int, prefix: bytes, start: bytes | None, stop: bytes | None, reverse: bool
     ) -> list[tuple[bytes, bytes]]:
-        """The first `count` pairs of scan(), at once: a short scan costs less than a generator."""
+        """Return the first `count` pairs of scan().
+
+        For a short scan this is cheaper than a generator.
+        """
         low, high = scan_bounds(prefix, start, stop)
         self._check()
         found: list[tuple[bytes, bytes]] = []
@@ -157,10 +162,11 @@ class Snapshot(Ordered):
         chunk: int = CHUNK_ROWS,
         **former: int | None,
     ) -> Iterator[list[tuple[bytes, Stored]]]:
-        """All rows of a range, with deadlines and types: values as the store holds them (entry.py).
+        """Yield lists of all rows in a range, as stored: with deadlines and types (entry.py).
 
-        wanted: how many the caller is likely to take, None for all; a list has not many more.
-        limit: how many there are at most, by name.
+        wanted: how many rows the caller is likely to take, or None for all. It only sizes the
+        lists.
+        limit: the most rows to yield; keyword only.
         """
         low, high = scan_bounds(prefix, start, stop)
         left = checked_count(former.pop("limit", None), "limit")
@@ -169,7 +175,7 @@ class Snapshot(Ordered):
         wanted = left if wanted is None else wanted
         size = checked_count(chunk, "chunk") or 1
         if wanted is not None:
-            # Not below some: a key may turn out deleted or expired, and a list costs a lock.
+            # Keep a minimum: some keys may be deleted or expired, and each list takes the lock.
             size = min(size, max(wanted, _EXAMINED_MIN))
         self._check()
         scan = self._begin(low, high, reverse, size)
@@ -195,7 +201,7 @@ class Snapshot(Ordered):
         return next(scan, None)
 
     def close(self) -> None:
-        """Let go of the position; idempotent."""
+        """Release the snapshot; idempotent."""
         if not self.is_closed:
             self.is_closed = True
             if self._store.closed is None:
@@ -208,7 +214,7 @@ class Snapshot(Ordered):
         self.close()
 
     def __del__(self) -> None:
-        if hasattr(self, "is_closed"):  # else a signal handler raised before it was made
+        if hasattr(self, "is_closed"):  # else a signal handler raised before __init__() set it
             self.close()
 
     def _check(self) -> None:
@@ -219,7 +225,7 @@ class Snapshot(Ordered):
 
 
 def _strings(rows: Rows) -> list[tuple[bytes, bytes]]:
-    """The rows with the strings alone: the same list where they are nothing else."""
+    """Return the rows whose values are strings; the same list if all are plain bytes."""
     for row in rows:
         if type(row[1]) is not bytes:
             return [(key, string_of(entry)) for key, entry in rows if is_string(entry)]

@@ -1,15 +1,15 @@
-"""Batch and Transaction: many changes, one commit.
+"""WriteBatch and Transaction: many changes in one atomic commit.
 
-Owns collecting changes and, for a transaction, noting what was read; the check itself is
-Store.changed_since().
+Both collect changes in memory. They commit all of them when their `with` block ends normally, and
+none after an exception. Once ended they refuse further changes, which would otherwise be lost
+silently.
 
-X1  a batch or transaction commits whole or not at all, and only when its context ends normally.
-X2  a transaction commits only if no key it read and no range it scanned was written since its
-    snapshot, and nothing it was shown has come to its deadline: so what it wrote is as if it had
-    run alone at its end.
-X3  what has ended takes no more changes: they would be lost without a word.
+A transaction is optimistic. It reads from a snapshot, and records the keys and ranges that it
+reads. It commits only if none of them was written since the snapshot, and no value that it read has
+expired. So the result is as if it had run alone at the time of its commit.
 
-Threading: one thread at a time each.
+Not here: the check for conflicts (Store.changed_since()).
+Threading: each object by one thread at a time.
 """
 
 from __future__ import annotations
@@ -66,12 +66,12 @@ class WriteBatch:
         self._add(put(self._keyspace, key, value, deadline_ms))
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the batch commits; a missing one is fine."""
+        """Delete a key when the batch commits. The key need not exist."""
         key = check_key(key, self._store.options.max_key_bytes)
         self._add(delete(self._keyspace, key))
 
     def delete_range(self, start: bytes, stop: bytes | None) -> None:
-        """Remove every key of [start, stop) when the batch commits; None: to the end."""
+        """Delete the keys in [start, stop) when the batch commits. stop=None: no upper bound."""
         start = to_bytes(start, "start")
         if stop is not None:
             stop = to_bytes(stop, "stop")
@@ -88,7 +88,7 @@ class WriteBatch:
         self.end(commits=kind is None)
 
     def end(self, *, commits: bool) -> None:
-        """Commit what was collected, or forget it."""
+        """Commit the collected changes, or discard them."""
         changes, self._changes = self._changes, []
         self._has_ended = True
         if commits:
@@ -101,20 +101,20 @@ class WriteBatch:
 
 
 class DBBatch(WriteBatch):
-    """A WriteBatch of a handle; `marram.Batch(db)` is what `db.batch()` gives."""
+    """A WriteBatch on a handle. `marram.Batch(db)` is the same as `db.batch()`."""
 
     __slots__ = ()
 
     def __init__(self, db: DB) -> None:
-        """Changes to the handle's keyspace."""
+        """Start a batch on the handle's keyspace."""
         super().__init__(db.store, db.number, db.commit)
 
 
 class Transaction(Writable):
-    """Reads one snapshot, collects writes, commits if nothing it read has changed since.
+    """An optimistic transaction: it commits only if nothing that it read has changed since.
 
-    Reads see the transaction's own writes. Ranges count as read too: a key that another writer
-    adds to a scanned range is a conflict.
+    Reads see one snapshot, and the transaction's own writes. A scanned range counts as read: if
+    another writer adds a key to it, that is a conflict.
     """
 
     __slots__ = (
@@ -132,7 +132,7 @@ class Transaction(Writable):
         self._ranges: list[tuple[int, bytes, bytes | None]] = []
         self._changes: list[Change] = []
         self._written: dict[bytes, bytes | None] = {}
-        self._until_ms = 0  # the earliest deadline of what it was shown, or 0
+        self._until_ms = 0  # the earliest deadline of the values that it read, or 0
 
     @property
     def _env(self) -> Env:
@@ -140,7 +140,7 @@ class Transaction(Writable):
 
     @property
     def position(self) -> Position:
-        """The position the reads see."""
+        """The position that reads see."""
         return self._snapshot.position
 
     @overload
@@ -148,7 +148,7 @@ class Transaction(Writable):
     @overload
     def get(self, key: bytes, default: T) -> bytes | T: ...
     def get(self, key: bytes, default: Any = None) -> Any:
-        """The value of `key` as this transaction sees it."""
+        """Return the value of `key` as this transaction sees it, or `default` if it is missing."""
         key = to_bytes(key, "key")
         if key in self._written:
             value = self._written[key]
@@ -165,7 +165,7 @@ class Transaction(Writable):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[bytes, bytes]]:
-        """As DB.scan(), with this transaction's own writes in place."""
+        """Like DB.scan(), including this transaction's own writes."""
         low, high = scan_bounds(prefix, start, stop)
         self._ranges.append((self._keyspace, low, high))
         written = sorted(
@@ -199,7 +199,7 @@ class Transaction(Writable):
         self._written[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Remove a key when the transaction commits; a missing one is fine."""
+        """Delete a key when the transaction commits. The key need not exist."""
         self._check_open()
         key = check_key(key, self._store.options.max_key_bytes)
         self._changes.append(delete(self._keyspace, key))
@@ -207,7 +207,10 @@ class Transaction(Writable):
 
     @signal_safe
     def commit(self) -> None:
-        """Commit now; the context does it at its end. Raises Conflict: nothing was written."""
+        """Commit now. A `with` block does this when it ends normally.
+
+        Raises Conflict; nothing is written then.
+        """
         store = self._store
         changes, self._changes = self._changes, []
         try:
@@ -232,12 +235,12 @@ class Transaction(Writable):
             raise ended("transaction")
 
     def _string_seen(self, entry: Stored) -> bytes:
-        """The string that a key holds, whose deadline counts from now on (X2)."""
+        """Return the string in an entry, and record its deadline for the check in commit()."""
         self._until_ms = lasts_until(self._until_ms, entry)
         return string_of(entry)
 
     def rollback(self) -> None:
-        """Forget the writes; the context does it when an exception leaves it."""
+        """Discard the writes. A `with` block does this when it ends with an exception."""
         self._changes = []
         self._snapshot.close()
 

@@ -22,24 +22,24 @@ from marram.storage.store.store import Store
 from marram.storage.store.wait_queue import CommitListener, ThreadListener
 
 AT_ONCE: Final = 1000
-"""Events that are read together."""
-_DUE_KEYS: Final = 1000  # that are deleted together
+"""The most events that are read from the feed at once."""
+_DUE_KEYS: Final = 1000  # the most expired keys that are deleted in one batch
 _NEVER_NS: Final = -(10**18)
-_EXPIRY_CHECK_S: Final = 0.1  # between two looks at deadlines
+_EXPIRY_CHECK_S: Final = 0.1  # between two checks for expired keys
 
 
 B = TypeVar("B", bound=CommitListener)
 
 
 class LocalFeed(Generic[B]):
-    """A store's feed, and the bell that tells of more."""
+    """A store's change feed, and the listener that commits notify. Base of both sources."""
 
     __slots__ = ("_checked_ns", "_feed", "_is_open", "_listener", "_store")
 
     def __init__(
         self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
     ) -> None:
-        """copies: begin with a copy of what there is, if nothing else is possible."""
+        """copies: start with a copy of all keys if `after` is None or no longer in the log."""
         self._store = store
         self._is_open = True
         self._checked_ns = _NEVER_NS
@@ -48,7 +48,7 @@ class LocalFeed(Generic[B]):
         store.group_commit.wait_queue.listeners[listener] = None
 
     def close(self) -> None:
-        """Source's. The feed goes with whoever reads it."""
+        """Stop listening, and wake the reader. The feed itself is released with this object."""
         self._is_open = False
         self._store.group_commit.wait_queue.listeners.pop(self._listener, None)
         self._listener.notify()
@@ -58,7 +58,7 @@ class LocalFeed(Generic[B]):
         return any(space.may_expire for space in self._store.engine.spaces)
 
     def _is_time_to_expire(self) -> bool:
-        """Whether it is time to see which keys are due."""
+        """Return whether it is time to check for expired keys again."""
         now_ns = self._store.env.monotonic_ns()
         if now_ns - self._checked_ns < _EXPIRY_CHECK_S * 1e9 or not self._has_deadlines:
             return False
@@ -66,9 +66,9 @@ class LocalFeed(Generic[B]):
         return True
 
     def _expire(self) -> None:
-        """Delete keys that are due: in a store of this process nobody does so as time goes by."""
+        """Delete the keys that are due, and wait until that is committed."""
         store = self._store
-        with suppress(StoreFull):  # they are told of later
+        with suppress(StoreFull):  # they are deleted and reported later
             count = store.expire_due(_DUE_KEYS)
             if count:
                 store.wait(store.last)
@@ -76,19 +76,22 @@ class LocalFeed(Generic[B]):
                 self._checked_ns = _NEVER_NS  # there may be more
 
     def _sleep_limit_s(self, left_s: float | None) -> float | None:
-        """How long to wait for the bell, of the time that is left: a deadline rings none."""
+        """Return how long to sleep, of the time that is left. An expiry notifies no listener."""
         if not self._has_deadlines:
             return left_s
         return _EXPIRY_CHECK_S if left_s is None else min(left_s, _EXPIRY_CHECK_S)
 
     def __del__(self) -> None:
-        listener = getattr(self, "_listener", None)  # W2
+        listener = getattr(self, "_listener", None)
         if listener is not None:
             self._store.group_commit.wait_queue.listeners.pop(listener, None)
 
 
 class LocalSource(LocalFeed[ThreadListener]):
-    """A store's feed, for a thread. What a signal handler interrupts is told later (apart.py)."""
+    """The source for a thread.
+
+    Events that were read when a signal handler raised are kept for later.
+    """
 
     __slots__ = ("_ready",)
 
@@ -101,7 +104,7 @@ class LocalSource(LocalFeed[ThreadListener]):
         *,
         copies: bool,
     ) -> None:
-        """As Heard's."""
+        """See LocalFeed."""
         super().__init__(store, scope, after, listener, copies=copies)
         self._ready: list[Event] = []
 
@@ -111,20 +114,19 @@ class LocalSource(LocalFeed[ThreadListener]):
         self._ready = self._feed.read(AT_ONCE)
 
     def more(self, wait_s: float | None) -> list[Event]:
-        """Source's."""
+        """See Source in handles/watch.py."""
         env = self._store.env
         until_ns = None if wait_s is None else env.monotonic_ns() + int(wait_s * 1e9)
         while self._is_open:
             self._listener.clear()
             if not self._ready:
                 env.apart(self._read)
-            events, self._ready = self._ready, []  # no call comes up to who gets them
+            events, self._ready = self._ready, []  # no call until the return, so no interrupt
             if events:
                 return events
             left_s = None if until_ns is None else max(0, until_ns - env.monotonic_ns()) / 1e9
-            if (
-                left_s == 0 or not self._is_open
-            ):  # after clear(), which may have missed close()'s ring
+            # Check _is_open again: clear() may have discarded the notification from close().
+            if left_s == 0 or not self._is_open:
                 break
             self._listener.listen(self._sleep_limit_s(left_s))
         return []

@@ -1,13 +1,13 @@
-"""Threads that an event loop hands blocking work to, and the one that commits for it.
+"""Worker threads for an event loop, and the committer that syncs the log on one of them.
 
-Owns a worker thread's queue, and who is told when a position is committed; not what the work is.
+The loop never blocks on a sync. A task that needs a commit registers a future with the
+LoopCommitter, which has its worker wait for the log. Batches that arrive meanwhile share the next
+sync.
 
-K1  no call of the loop's blocks on a sync: a worker makes it, and what arrives meanwhile shares
-    the next one.
-K2  a waiter that is cancelled takes nothing with it: neither the batch nor the other waiters.
-K3  after the log failed every waiter, present and future, gets OutcomeUnknown.
+Cancelling a waiting task affects neither its batch nor the other tasks. After the log has failed,
+every task that waits, then or later, gets OutcomeUnknown.
 
-Threading: Worker.run() and Commits on the loop's thread; the jobs on the worker's.
+Threading: Worker.run() and LoopCommitter on the loop's thread; the jobs on the worker's.
 """
 
 from __future__ import annotations
@@ -27,33 +27,35 @@ T = TypeVar("T")
 
 
 class Worker:
-    """One thread that does its jobs in order; it ends with stop(), or when nobody has this."""
+    """A thread that runs jobs in order. It ends after stop(), or when this object is dropped."""
 
     __slots__ = ("_jobs", "_loop")
 
     def __init__(self, env: Env, name: str) -> None:
-        """Start the thread; the running loop is the one that is told of results."""
+        """Start the thread. Results are delivered to the running loop."""
         self._loop = asyncio.get_running_loop()
         self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        env.start(name, partial(_work, self._jobs))  # not of self, which would never go then
+        env.start(
+            name, partial(_work, self._jobs)
+        )  # no reference to self, or __del__ would never run
 
     def submit(self, job: Callable[[], None]) -> None:
-        """Do `job` after those before it; it must not raise."""
+        """Queue a job, which must not raise."""
         self._jobs.put(job)
 
     def call_on_loop(self, callback: Callable[[], None]) -> None:
-        """From a job: run `callback` on the loop."""
-        with suppress(RuntimeError):  # the loop was closed: nobody waits any more
+        """From a job: schedule `callback` on the loop."""
+        with suppress(RuntimeError):  # the loop is closed, so no task waits any more
             self._loop.call_soon_threadsafe(callback)
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Do `work` after the jobs before it; return or raise what it does."""
+        """Queue `work`, and return its result or raise its exception."""
         future: asyncio.Future[T] = self._loop.create_future()
 
         def job() -> None:
             try:
                 result = work()
-            except BaseException as error:  # whatever it is: carried over to the loop
+            except BaseException as error:  # of any kind: it is raised on the loop
                 failure = error
                 self.call_on_loop(lambda: None if future.done() else future.set_exception(failure))
             else:
@@ -63,7 +65,7 @@ class Worker:
         return await future
 
     def stop(self) -> None:
-        """End the thread after the jobs it has."""
+        """End the thread after the jobs that are queued."""
         self._jobs.put(None)
 
     def __del__(self) -> None:
@@ -73,11 +75,11 @@ class Worker:
 def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
     while (job := jobs.get()) is not None:
         job()
-        del job  # it may be what holds the worker
+        del job  # it may have the last reference to the Worker
 
 
 async def run_in_thread(env: Env, name: str, work: Callable[[], T]) -> T:
-    """Do one long piece of work on a thread of its own."""
+    """Run one long piece of work on a thread of its own."""
     worker = Worker(env, name)
     try:
         return await worker.run(work)
@@ -86,7 +88,7 @@ async def run_in_thread(env: Env, name: str, work: Callable[[], T]) -> T:
 
 
 class LoopCommitter:
-    """Gets positions of a store committed, and resolves those who wait for them."""
+    """Gets positions of a store committed, and wakes the tasks that wait for them."""
 
     __slots__ = ("_armed", "_busy", "_loop", "_store", "_waiting", "_worker", "noted")
 
@@ -111,7 +113,7 @@ class LoopCommitter:
         future: asyncio.Future[None] = self._loop.create_future()
         self._waiting.append((position, future))
         if not self._armed and not self._busy:
-            # After this turn of the loop: what other tasks write in it shares the sync.
+            # Flush after this iteration of the loop, so that other tasks' writes share the sync.
             self._armed = True
             self._loop.call_soon(self._flush)
         await future
@@ -126,7 +128,7 @@ class LoopCommitter:
         if not group_commit.sync_each and group_commit.flush():
             # Without a sync it is one write to the page cache: cheaper than two thread switches.
             self._release()
-            if self._waiting:  # for what another thread wrote meanwhile
+            if self._waiting:  # they depend on what another thread wrote meanwhile
                 self._armed = True
                 self._loop.call_soon(self._flush)
             return
@@ -136,10 +138,8 @@ class LoopCommitter:
     def _commit(self, position: int) -> None:
         try:
             self._store.wait(position)
-        except Exception as error:  # whatever it is: nobody may wait for ever
-            self._store.group_commit.fail(
-                error
-            )  # changes nothing where the store has failed before
+        except Exception as error:  # of any kind: no task may be left waiting for ever
+            self._store.group_commit.fail(error)  # no effect if the store has already failed
         self._worker.call_on_loop(self._committed)
 
     def _committed(self) -> None:
@@ -152,7 +152,7 @@ class LoopCommitter:
         waiting, self._waiting = self._waiting, []
         for position, future in waiting:
             if future.done():
-                continue  # cancelled (K2)
+                continue  # cancelled
             if position <= committed:
                 future.set_result(None)
             elif failure is not None:

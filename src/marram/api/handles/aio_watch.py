@@ -1,6 +1,6 @@
-"""db.watch() for asyncio; see watch.py.
+"""AsyncWatch: the iterator that watch() returns on an asyncio handle. See watch.py.
 
-Threading: everything on its loop.
+Threading: everything on its event loop.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from marram.foundation.coding.event import Event
 
 
 class AsyncSource(Closable, Protocol):
-    """Where changes come from; as Source."""
+    """Where an AsyncWatch gets its events."""
 
     async def more(self, wait_s: float | None) -> list[Event]:
-        """As Source.more()."""
+        """Return the next events; [] if none came within wait_s, or the source was closed."""
         ...
 
 
 class AsyncWatch(BufferedWatch[AsyncSource]):
-    """Watch, for `async for`."""
+    """Like Watch, for `async for`."""
 
     __slots__ = ()
 

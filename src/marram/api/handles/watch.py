@@ -1,12 +1,11 @@
-"""db.watch(): changes as they are committed.
+"""Watch: the iterator that db.watch() returns, for every kind of handle.
 
-Owns iterating, its time limit and its end, also for a server's store; and how one in this process
-is waited for. aio_watch.py has the same for asyncio, client/watch.py what a server is asked.
+It takes events from a Source in batches, and hands them out one by one. The iteration ends when it
+is closed, or when the source has had no event for timeout_s.
 
-W1  whoever waits is woken by the next commit: only for what expires does it look now and then.
-W2  an iteration that is dropped lets go of all it held.
-
-Threading: a Watch by one thread at a time; close() from any.
+Not here: the sources (embedded/watch.py, client/watch.py, client/foreign/watch.py), and the
+iterator for asyncio (aio_watch.py).
+Threading: a Watch by one thread at a time; close() from any thread.
 """
 
 from __future__ import annotations
@@ -20,18 +19,18 @@ from marram.foundation.coding.position import Position
 
 
 class Closable(Protocol):
-    """Where changes come from, for threads (Source) or for tasks (aio_watch.py)."""
+    """What the sources for threads (Source) and for tasks (AsyncSource) have in common."""
 
     def close(self) -> None:
-        """Let go of everything; idempotent, from any thread."""
+        """Release everything, and wake a waiting reader; idempotent, from any thread."""
         ...
 
 
 class Source(Closable, Protocol):
-    """Where changes come from."""
+    """Where a Watch gets its events."""
 
     def more(self, wait_s: float | None) -> list[Event]:
-        """The next ones; [] if none came in that time, or it was closed meanwhile."""
+        """Return the next events; [] if none came within wait_s, or the source was closed."""
         ...
 
 
@@ -39,25 +38,25 @@ S = TypeVar("S", bound=Closable)
 
 
 class BufferedWatch(Generic[S]):
-    """Changes that were read, and those to come from a source."""
+    """Base of Watch and AsyncWatch: a source, and the events that were not handed out yet."""
 
     __slots__ = ("_events", "_is_open", "_source", "_timeout_s")
 
     def __init__(self, source: S, timeout_s: float | None) -> None:
-        """timeout_s: the iteration ends when nothing came for so long; None for no end."""
+        """timeout_s: end the iteration if no event arrives for so long; None waits for ever."""
         self._source = source
         self._timeout_s = checked_timeout(timeout_s)
         self._events: deque[Event] = deque()
         self._is_open = True
 
     def close(self) -> None:
-        """End it, also for whoever waits for the next event; idempotent."""
+        """End the iteration, also for a reader that waits for the next event; idempotent."""
         self._is_open = False
         self._source.close()
 
 
 class Watch(BufferedWatch[Source]):
-    """Changes as they are committed: iterate over it. close(), or `with`, ends it."""
+    """An iterator over changes as they are committed. close() or a `with` block ends it."""
 
     __slots__ = ()
 
@@ -79,7 +78,7 @@ class Watch(BufferedWatch[Source]):
 
 
 def parse_after(after: str | Position | None) -> FeedPosition | None:
-    """Where a feed is to begin; None, and "", for none. Raises InvalidArgument."""
+    """Parse the `after` argument of watch(); None for None and "". Raises InvalidArgument."""
     if after is None or after == "":
         return None
     if isinstance(after, tuple) and len(after) == 2:
@@ -93,7 +92,7 @@ def parse_after(after: str | Position | None) -> FeedPosition | None:
 
 
 def checked_timeout(timeout_s: float | None) -> float | None:
-    """How long an iteration bears silence. Raises InvalidArgument."""
+    """Return the `timeout_s` argument of watch(). Raises InvalidArgument."""
     if timeout_s is not None and (isinstance(timeout_s, bool) or not timeout_s >= 0):
         raise InvalidArgument(f"timeout_s must be a number of seconds, not {timeout_s!r}")
     return timeout_s
