@@ -185,7 +185,7 @@ def test_what_was_never_sent_is_sent_again(tmp_path):
         run(lambda: main(running))
 
 
-def test_a_message_that_nobody_waits_for_is_no_answer():
+def test_an_unrequested_message_is_no_answer():
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -215,7 +215,7 @@ def test_bytes_that_are_no_answer_end_the_connection(answer):
     run(main)
 
 
-def test_nobody_there_is_connection_lost():
+def test_no_server_is_connection_lost():
     async def main() -> None:
         server = await asyncio.start_server(lambda r, w: None, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]

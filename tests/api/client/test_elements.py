@@ -364,7 +364,7 @@ def test_text_is_no_key_and_no_element(db, kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_what_has_expired_is_empty_and_begins_anew(db, kind):
+def test_what_has_expired_is_empty_and_starts_again(db, kind):
     found = held(db, kind)
     add = {"hash": "put", "list": "append", "set": "add", "sorted_set": "put"}[kind]
     second = {"hash": (b"1",), "sorted_set": (1,)}.get(kind, ())

@@ -119,7 +119,7 @@ KEYS = st.binary(min_size=1, max_size=2)
     model=st.dictionaries(KEYS, st.just(b"old")),
     ops=st.lists(st.tuples(st.sampled_from(["put", "delete", "range"]), KEYS, KEYS), max_size=12),
 )
-def test_a_batch_comes_to_the_same_though_each_key_is_told_once(model, ops: list[Op]) -> None:
+def test_a_batch_comes_to_the_same_though_each_key_is_sent_once(model, ops: list[Op]) -> None:
     expected, changes = dict(model), Changes()
     for kind, key, other in ops:
         if kind == "put":
@@ -182,7 +182,7 @@ def test_a_range_has_the_same_keys_as_in_a_store_of_marrams_own(tmp_path):
 # -- history ---------------------------------------------------------------------------------------
 
 
-def test_a_compacted_snapshot_says_so_and_a_feed_begins_anew_if_it_may(db):
+def test_a_compacted_snapshot_says_so_and_a_feed_restarts_if_it_may(db):
     db.put(b"a", b"1")
     begin = db.position
     with db.snapshot() as snapshot:

@@ -115,7 +115,7 @@ def test_a_job_is_put_and_is_over_if_and_only_if_the_data_is(db):
         job.done(on=plain(batch))
 
 
-def test_whoever_lost_its_job_cannot_end_it(db):
+def test_a_worker_that_lost_its_job_cannot_end_it(db):
     jobs = queue(db, "x", "str", attempts=2)
     id_ = jobs.put("a")
     lost = jobs.take()
@@ -228,7 +228,9 @@ def test_who_is_cancelled_while_it_takes_a_job_has_not_had_it(tmp_path):
     asyncio.run(main())
 
 
-def test_a_job_whose_end_is_in_doubt_is_given_again_to_whoever_has_it_yet(tmp_path, monkeypatch):
+def test_a_job_whose_end_is_in_doubt_is_given_again_to_the_worker_that_has_it(
+    tmp_path, monkeypatch
+):
     async def lost(*_: object) -> None:
         raise marram.OutcomeUnknown("nobody answers")
 

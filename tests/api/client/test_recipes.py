@@ -323,7 +323,7 @@ def test_a_lock_is_renewed_while_it_is_held(face, tmp_path):
         assert (renewal.kind, renewal.key) == ("expire", lock.key)
 
 
-def test_whoever_lost_its_place_while_it_waited_takes_another_one(db):
+def test_a_waiter_that_lost_its_place_takes_another_one(db):
     with db.lock("x"):
         waiting = db.lock("x")
         waiter = threading.Thread(target=waiting.acquire)
@@ -363,7 +363,7 @@ def test_tokens_grow_over_restarts_and_after_clear(tmp_path):
     assert tokens[0] < tokens[1]
 
 
-def test_whoever_is_cancelled_while_it_waits_leaves_the_queue(tmp_path):
+def test_a_waiter_that_is_cancelled_leaves_the_queue(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data") as db, db.lock("x"):
             waiter = asyncio.create_task(db.lock("x").acquire())
@@ -378,7 +378,7 @@ def test_whoever_is_cancelled_while_it_waits_leaves_the_queue(tmp_path):
     asyncio.run(main())
 
 
-def test_whoever_is_cancelled_while_it_gives_a_lock_back_has_done_so(tmp_path):
+def test_a_holder_that_is_cancelled_while_it_releases_a_lock_has_done_so(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data", durability="none") as db:
             for turns in range(1, 12):  # at each of its steps
@@ -394,7 +394,7 @@ def test_whoever_is_cancelled_while_it_gives_a_lock_back_has_done_so(tmp_path):
     asyncio.run(main())
 
 
-def test_whoever_gives_up_leaves_the_place_of_a_faster_one_alone(tmp_path):
+def test_a_waiter_that_gives_up_leaves_the_place_of_a_faster_one_alone(tmp_path):
     async def main() -> None:
         async with marram.open_async(tmp_path / "data") as db:
             await db.put(b"marram-locks/{x}", b"%d" % 10**15)  # later than any clock
@@ -604,7 +604,7 @@ def test_what_was_being_computed_when_it_was_forgotten_is_not_kept(db):
     assert [found(0), found(0), found(0)] == [1, 2, 2]
 
 
-def test_a_result_that_other_code_has_kept_is_computed_anew(db):
+def test_a_result_that_other_code_has_kept_is_computed_again(db):
     def old() -> str:
         return "ada"
 
@@ -617,7 +617,7 @@ def test_a_result_that_other_code_has_kept_is_computed_anew(db):
     assert remembered(db, new)() == User("ada", 36)
 
 
-def test_a_function_that_needs_its_own_result_is_told_so(tmp_path):
+def test_a_function_that_needs_its_own_result_gets_an_error(tmp_path):
     with marram.open(tmp_path / "data") as db:
 
         @db.memoize()

@@ -119,7 +119,7 @@ SET = b"$1\r\nv\r\n"
 # -- broken connections ----------------------------------------------------------------------------
 
 
-def test_nobody_there_is_connection_lost_for_reads_and_writes():
+def test_no_server_is_connection_lost_for_reads_and_writes():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     with pytest.raises(marram.ConnectionLost, match="refused"):
@@ -231,7 +231,7 @@ def test_a_value_of_another_type_is_refused_as_by_the_embedded_store():
         db.get(b"k")
 
 
-def test_a_server_that_reads_on_only_when_it_is_read_locks_nobody_up():
+def test_a_server_that_reads_on_only_when_it_is_read_causes_no_deadlock():
     # More than the buffers of both sockets hold, in both directions.
     large = b"x" * (16 << 20)
 
@@ -427,7 +427,7 @@ def test_who_waits_for_a_connection_is_served_before_who_comes_later(running):
     finished(pool.close())
 
 
-def test_all_connections_in_use_for_too_long_is_told():
+def test_all_connections_in_use_for_too_long_is_an_error():
     entered = threading.Event()
 
     def script(connection: socket.socket) -> None:
@@ -457,7 +457,7 @@ def test_all_connections_in_use_for_too_long_is_told():
         db.close()
 
 
-def test_an_error_that_somebody_keeps_keeps_no_connection():
+def test_an_error_that_the_caller_keeps_keeps_no_connection():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
     db = handle(Target("127.0.0.1", port), 0.2, 1)

@@ -129,7 +129,7 @@ def test_closing_the_handle_ends_a_wait_at_once(db):
     assert ended == ["closed"]
 
 
-def test_what_a_signal_handler_interrupts_is_told_later(tmp_path, monkeypatch):
+def test_what_a_signal_handler_interrupts_is_delivered_later(tmp_path, monkeypatch):
     # Once: the watch ended, without an error and without what it had read.
     read = Feed.read
 
@@ -179,7 +179,7 @@ def test_what_is_interrupted_while_it_asks_is_asked_again(face, where, tmp_path,
         assert step().key == b"k"
 
 
-def test_it_tells_what_expires_though_nobody_reads_it(own):
+def test_it_reports_a_key_that_expires_unread(own):
     own.put(b"k", b"v", ttl=0.01)
     watch = own.watch(after=own.position())
     assert next(watch)[:2] == ("delete", b"k")
@@ -191,7 +191,7 @@ def test_a_deadline_of_any_key_takes_nothing_from_a_look(db):
     assert told(db, after=begin)[0][:2] == ("put", b"k")
 
 
-def test_it_ends_for_whoever_waits_though_it_is_closed_in_between(tmp_path, monkeypatch):
+def test_it_ends_for_a_waiting_reader_though_it_is_closed_in_between(tmp_path, monkeypatch):
     # Once: who had just looked whether it was open slept for ever.
     with marram.open(tmp_path / "data") as db:
         watch = db.watch(after=db.position)

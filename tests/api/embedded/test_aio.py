@@ -103,7 +103,7 @@ def test_a_refusal_that_tells_of_an_unsettled_state_waits_as_well(tmp_path):
     run(main)
 
 
-def test_a_write_that_is_cancelled_is_done_and_disturbs_nobody(tmp_path):
+def test_a_write_that_is_cancelled_is_done_and_disturbs_no_other_task(tmp_path):
     env = GatedEnv()
 
     async def main() -> None:

@@ -123,7 +123,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         if home is None or home.shards.slots is not None or not call.commands:
             return block_on(self._db.call(call))
         try:
-            return home.run_blocking(call)  # as Links.run() does, without its coroutines
+            return home.run_blocking(call)  # as Router.run() does, without its coroutines
         except LOST as error:
             return block_on(self._own().again(call, error))
 
