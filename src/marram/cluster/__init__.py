@@ -3,5 +3,7 @@
     replication/  log shipping from a primary to its replicas, and Raft's election
     sharding/     which shard serves which slots, and which slots should move
 
-marram.server.cluster connects these machines to sockets and to a store.
+A machine's methods take an event and the time, and return effects such as "send this message" or
+"make this vote durable". The code that carries the effects out is the machine's *shell*: in a
+server that is marram.server.cluster, in tests a simulation. docs/raft.md shows the loop.
 """

@@ -1,10 +1,22 @@
-"""Replication: the machines on both ends of a replica's connection, and the election of a leader;
-no sockets, no files, no clock.
+"""Log shipping and Raft's election, as state machines without sockets, files or a clock.
 
-Read in this order: messages.py (what the two ends say), codec.py (its bytes), effects.py (what a
-machine asks of its shell), primary.py (Feed: one replica's connection), agreement.py (where two
-histories part), replica.py (Follower), acks.py (when a write has reached its ack level), lag.py.
-Then the elected group: quorum.py (majorities), members.py (who votes), election.py (who leads),
-words.py (what members say to each other). The documents are docs/protocols/replication.md and
-members.md.
+Log shipping, between a replica and its upstream (docs/protocols/replication.md):
+
+    messages.py         the messages of the two ends
+    codec.py            their bytes
+    effects.py          what the two machines ask of their shell
+    primary.py          ReplicaFeed: the upstream's end of a link
+    replica.py          Follower: the replica's end
+    credentials.py      how both ends prove that they know the password
+    agreement.py        the search for the position at which two histories diverge
+    flow.py             flow control: a window, and a rate limit for full syncs
+    acks.py             when a write has reached its ack level, and so is committed
+    lag.py              how far a replica is behind
+
+Raft, among the members of a shard (docs/raft.md, docs/protocols/members.md):
+
+    quorum.py           majorities
+    members.py          voters and learners, and joint consensus
+    election.py         votes and heartbeats: which member leads
+    member_messages.py  the other messages between members, and the bytes of all of them
 """

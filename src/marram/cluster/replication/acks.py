@@ -1,25 +1,29 @@
-"""Ack levels: when a position has reached the replicas it was to reach.
+"""Ack levels: when a write has reached enough replicas to be committed.
 
-Owns the replicas' acknowledged positions, the bound they put on `committed`, and those who wait for
-a write's replicas; not the store's own durability (store/commit.py) nor how acknowledgements
-arrive (primary.py).
+AckRules records how far each replica has acknowledged the primary's log. From that it computes the
+*bound*, the highest position that the store may commit. It also keeps the waits of clients for a
+number of replicas, as by WAIT, or by a write that asks for its own ack level.
 
-A1  the bound never goes past a position that fewer than `need` replicas, each counted once, have
-    acknowledged at the level; it takes back nothing it gave, for a replica that has gone still had
-    its disk when it acknowledged.
-A2  while a write is held, the bound stays below it: until its own level is met or its time is over.
-A3  only connected replicas count, a replica of a replica never.
-A4  who asked is told once: met, or how many there were when the time was over. Nothing is ever
-    told to have reached a level it did not reach.
-A5  the bound stays at 0 until a batch of this reign has its level. Batches of earlier reigns count
-    only with it: so many disks may have them, and yet a failover would prefer a shorter history
-    that ends in a later epoch (Raft, section 5.4.2).
-A6  in an elected group the bound is what a majority of the voters has on disk: the leader sends
-    nothing that is not on its own.
+* The bound never passes a position that fewer than `need` replicas have acknowledged at the level.
+  It never moves back: a replica that has disconnected still had the data when it acknowledged.
+* A write with its own ack level is *held*: the bound stays below it until that level is met or the
+  wait times out.
+* Each connected replica counts once. Replicas of replicas don't count.
+* Each wait gets one Verdict: met, or how many replicas there were when it timed out. A level that
+  was not reached is never reported as met.
 
-Acknowledgements belong to one reign: after a promotion, or an install, there is a new AckRules.
+Rule commit-own-epoch-first: the bound stays at 0 until a batch of the leader's own epoch has
+reached the level. Batches of earlier epochs are committed only together with that one. However many
+disks have them, a failover would still prefer a shorter log that ends in a later epoch (Raft,
+section 5.4.2).
 
-Threading: the owner's.
+Rule commit-by-majority: in a shard, the bound is what a majority of the voters has on disk. The
+leader counts as having all of that, because it sends only batches that are on its own disk.
+
+Acknowledgements belong to one leadership: after a promotion or an install there is a new AckRules.
+
+Not here: durability on this node (store/commit.py); how acknowledgements arrive (primary.py).
+Threading: one thread.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ class Level(IntEnum):
 
 
 class Verdict(NamedTuple):
-    """What became of a wait. replicas: how many are at the level; met: whether that is enough."""
+    """The outcome of a wait. replicas: how many are at the level; met: whether that is enough."""
 
     ticket: int
     met: bool
@@ -55,11 +59,12 @@ class _Wait(NamedTuple):
 
 
 class AckRules:
-    """The acknowledged positions of one reign, and what follows from them.
+    """The positions that replicas have acknowledged to one leader, and the bound that follows.
 
-    need: replicas that every write has to reach before it is committed (--min-acks), 0: none;
-    level: what they have to have done with it; since: a batch of the reign's own epoch (A5).
-    voters: of an elected group, in which `me` leads (A6); see quorum.reached().
+    need: how many replicas every write must reach before it is committed (--min-acks); 0 for none.
+    level: what they must have done with it.
+    since: a batch of the leader's own epoch (rule commit-own-epoch-first).
+    voters: those of the shard that `me` leads, if it leads one; see quorum.reached().
     """
 
     def __init__(
@@ -77,21 +82,22 @@ class AckRules:
         self._me = me
         self._voters = voters
         self.is_bounded: bool = self._needs_others()
-        """Whether a write needs anybody else before it is committed."""
+        """Whether a write needs another node before it is committed."""
         self._positions: dict[bytes, tuple[int, int]] = {}  # node id: received, durable
-        self._reached = 0  # by `need` replicas at `level` (A1)
+        self._reached = 0  # the newest position that has the level which every write needs
         self._waits: dict[int, _Wait] = {}  # by ticket
         self._tickets = 0
-        # Heaps of tickets, whose waits may have ended meanwhile: by what they ask for, those that
-        # hold, those with a deadline. So an acknowledgement looks at the waits that it ends only.
+        # Heaps of tickets, so that an acknowledgement looks only at the waits that it ends: all
+        # waits by (replicas, level), those that hold a write, and those with a deadline. Tickets of
+        # waits that have ended are dropped when they come to the top.
         self._asked: dict[tuple[int, Level], list[tuple[int, int]]] = {}
         self._held: list[tuple[int, int]] = []
         self._timed: list[tuple[int, int]] = []
 
-    # -- what replicas say -------------------------------------------------------------------------
+    # -- replicas ----------------------------------------------------------------------------------
 
     def acked(self, replica: bytes, received: int, durable: int) -> list[Verdict]:
-        """A replica, by its node id, has come so far. Returns the waits this ends."""
+        """Record the positions of a replica, given by node id. Returns the waits that this ends."""
         before = self._positions.get(replica, (0, 0))
         self._positions[replica] = (max(before[0], received), max(before[1], durable))
         self._count()
@@ -105,21 +111,21 @@ class AckRules:
         return met
 
     def left(self, replica: bytes) -> None:
-        """A replica's link is gone (A3)."""
+        """A replica has disconnected, and no longer counts."""
         self._positions.pop(replica, None)
 
     def set_voters(self, voters: tuple[Collection[bytes], ...], committed: int) -> None:
-        """The members of the group are others now; committed: by the ones before."""
+        """Count by other voters from here on. committed: what the earlier ones had committed."""
         self._reached = max(self._reached, committed)
         self._voters = voters
         self.is_bounded = self._needs_others()
         self._count()
 
-    # -- what follows ------------------------------------------------------------------------------
+    # -- the bound ---------------------------------------------------------------------------------
 
     @property
     def bound(self) -> int | None:
-        """Up to where positions may be committed (CommitQueue.set_bound); None: no bound."""
+        """The highest position that may be committed; None: there is no bound."""
         bound = self._reached if self.is_bounded else None
         held = self._first(self._held)
         if held is None:
@@ -128,10 +134,10 @@ class AckRules:
 
     @property
     def is_known(self) -> bool:
-        """Whether `since` has reached the level every write needs.
+        """Whether `since` has reached the level that every write needs.
 
-        A node that opens, or is promoted, with a level set answers no readers before: its log may
-        end in batches that never reached their level. So does the leader of a group.
+        Until then a primary with an ack level, or the leader of a shard, answers no reads: its log
+        may end in batches that never reached their level.
         """
         return not self.is_bounded or self._reached >= self.since
 
@@ -140,7 +146,7 @@ class AckRules:
         index = level - 1
         return sum(position[index] >= sequence for position in self._positions.values())
 
-    # -- who waits ---------------------------------------------------------------------------------
+    # -- waits -------------------------------------------------------------------------------------
 
     def wait(
         self,
@@ -151,11 +157,14 @@ class AckRules:
         *,
         holds: bool = False,
     ) -> int | Verdict:
-        """Wait until so many `replicas` have `sequence` at a level; at once where they have.
+        """Begin to wait until so many `replicas` have `sequence` at a level.
 
-        deadline_ns: on the clock that tick() is told; None: for ever. holds: keep the bound below
-        the write meanwhile (A2); only right after it was appended, before its group is written.
-        Returns a ticket that a Verdict will name, or the Verdict, whose ticket is then 0.
+        deadline_ns: on the clock that is passed to tick(); None for no limit.
+        holds: keep the bound below the write meanwhile. That is possible only right after the write
+        was appended, before its commit group is written.
+
+        Returns the ticket that a later Verdict will carry. If the level is met already, returns the
+        Verdict itself, with ticket 0.
         """
         have = self.count(sequence, level)
         if have >= replicas:
@@ -164,7 +173,7 @@ class AckRules:
         ticket = self._tickets
         self._waits[ticket] = _Wait(sequence, replicas, level, deadline_ns)
         asked = self._asked.setdefault((replicas, level), [])
-        self._first(asked)  # those that have ended go
+        self._first(asked)  # drops the waits at the top that have ended
         heapq.heappush(asked, (sequence, ticket))
         if holds:
             heapq.heappush(self._held, (sequence, ticket))
@@ -173,11 +182,11 @@ class AckRules:
         return ticket
 
     def forget(self, ticket: int) -> None:
-        """Whoever waits has gone: the write is not held any longer; unknown tickets are none."""
+        """Cancel a wait, and stop holding its write. An unknown ticket is ignored."""
         self._waits.pop(ticket, None)
 
     def tick(self, now_ns: int) -> list[Verdict]:
-        """End the waits whose time is over (A4)."""
+        """End the waits that have timed out."""
         late: list[Verdict] = []
         while (deadline_ns := self.deadline_ns) is not None and deadline_ns <= now_ns:
             late.append(self._end(heapq.heappop(self._timed)[1]))
@@ -189,7 +198,7 @@ class AckRules:
         return self._first(self._timed)
 
     def end(self) -> list[Verdict]:
-        """The reign is over: end all waits as they are."""
+        """End all waits as they stand: this node no longer leads."""
         return [self._end(ticket) for ticket in list(self._waits)]
 
     # -- private -----------------------------------------------------------------------------------
@@ -198,7 +207,7 @@ class AckRules:
         return self.need > 0 or reached({self._me: 1}, *self._voters) == 0
 
     def _count(self) -> None:
-        """Work out what every write's level has reached (A1, A5, A6)."""
+        """Find the newest position that has the level which every write needs."""
         if not self.is_bounded:
             return
         if self._voters:
@@ -216,7 +225,7 @@ class AckRules:
         return positions[count - 1] if len(positions) >= count else 0
 
     def _first(self, heap: list[tuple[int, int]]) -> int | None:
-        """What the first ticket of a heap that still waits is there for."""
+        """Drop ended waits from the top of a heap; return the sort key of the first live one."""
         while heap and heap[0][1] not in self._waits:
             heapq.heappop(heap)
         return heap[0][0] if heap else None

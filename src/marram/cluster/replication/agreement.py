@@ -1,13 +1,12 @@
-"""Where two histories part: a search for the last place they have in common.
+"""The search for the last position that two histories have in common.
 
-Owns the search; not how marks are looked up or carried (primary.py).
+A mark's checksum covers all batches before it, so two histories that agree at a position agree at
+all earlier ones. That allows a search like bisection: each round asks about up to MARKS_MAX evenly
+spaced positions, and keeps the interval between the last one that agrees and the next. A billion
+batches take about six rounds.
 
-G1  histories that agree at a sequence agree at every earlier one, for marks run over all before
-    them; so the places are sorted: first those that agree, then those that do not.
-G2  a round asks about at most MARKS_MAX places and leaves a MARKS_MAX-th of the range: a billion
-    batches take six rounds.
-
-Threading: one search, one owner.
+Not here: how marks are looked up and sent (primary.py).
+Threading: one thread for each search.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ class Search:
 
         while not search.done: search.answer(<index of the last of search.probes that agrees>)
 
-    low, high: where both ends can look their histories up; low <= high.
+    low, high: the range in which both ends can look up their marks; low <= high.
     """
 
     __slots__ = ("_agreed", "_high", "common", "done", "probes")
@@ -29,21 +28,21 @@ class Search:
     """The sequences to ask about next, ascending; empty when done."""
 
     common: int | None
-    """When done: the last sequence in common; None: they differ in all of the range."""
+    """When done: the last sequence in common; None if the histories differ in the whole range."""
 
     def __init__(self, low: int, high: int) -> None:
         assert low <= high
-        self._agreed: int | None = None  # the highest place known to agree
-        self._high = high  # the highest place that may agree
+        self._agreed: int | None = None  # the highest sequence known to agree
+        self._high = high  # the highest sequence that may agree
         self.common = None
         self.done: bool = False
         self.probes = _spread(low, high)
 
     def answer(self, index: int | None) -> None:
-        """Which of the probes was the last to agree; None: none did. Raises ValueError."""
+        """Take the index of the last probe that agreed; None if none did. Raises ValueError."""
         if index is None:
             if self._agreed is None:
-                return self._end(None)  # the first probe was the lowest place there is
+                return self._end(None)  # the first probe was the lowest sequence of the range
             self._high = self.probes[0] - 1
         else:
             if not 0 <= index < len(self.probes):
@@ -63,7 +62,7 @@ class Search:
 
 
 def _spread(low: int, high: int) -> tuple[int, ...]:
-    """Up to MARKS_MAX places of [low, high], evenly spaced, both ends among them."""
+    """Up to MARKS_MAX sequences of [low, high], evenly spaced, including both ends."""
     count = min(MARKS_MAX, high - low + 1)
     if count == 1:
         return (low,)

@@ -1,20 +1,19 @@
-"""Messages to bytes and back: docs/protocols/replication.md is the document of these bytes.
-
-Owns layout, checksums and limits; not what a message means (messages.py), not the request frame
-that the first one rides in (the framed protocol's, docs/protocols/frames.md).
+"""The bytes of the replication messages, as docs/protocols/replication.md specifies them.
 
     frame   := size u32 (of what follows) | kind u8 | checksum u32 | body
 
-X1  decode(encode(message)) == message.
-X2  What feed() returns and the final error do not depend on how the bytes were cut; messages before
-    bad bytes are handed out, nothing after them.
-X3  Memory follows the bytes received, never a declared length; every length is checked before it is
-    used, and a message above the limit is refused by its first bytes.
-X4  A checksum covers size, kind and body; of Batches and Rows without their payload, which the
-    chain, and the checksum in SnapshotEnd, cover: a payload is summed once.
-X5  No number above NUMBER_MAX is handed out.
+* Decoding an encoded message gives an equal message.
+* Decoder.feed() returns the same messages, and ends in the same error, however the bytes are split
+  into reads. Messages before bad bytes are returned, and nothing after them.
+* Memory grows with the bytes received, never with a declared length. Every length is checked before
+  it is used, and a message above the limit is refused by its first bytes.
+* The checksum covers size, kind and body, but not the payload of Batches and Rows. The chain and
+  the checksum in SnapshotEnd cover those, so a payload is summed only once.
+* No decoded number is above NUMBER_MAX.
 
-Threading: one decoder, one link, no lock; the encoders are pure functions.
+Not here: what a message means (messages.py); the request frame that carries the first message
+(docs/protocols/frames.md).
+Threading: one decoder for each link, without a lock. The encoders are pure functions.
 """
 
 from __future__ import annotations
@@ -102,9 +101,9 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def decode_hello(value: bytes) -> Hello:
-    """The other way. Raises ProtocolError: no replica of marram's says that.
+    """The inverse of encode_hello(). Raises ProtocolError if the sender is no marram replica.
 
-    Bytes after the known ones are a newer version's, and skipped.
+    Bytes after the known fields belong to a newer version, and are skipped.
     """
     if len(value) < _HELLO.size or not value.startswith(_MAGIC):
         raise ProtocolError("this is no replica of marram")
@@ -118,7 +117,7 @@ def refusal_line(refusal: Refusal) -> str:
 
 
 def refusal_of(line: str) -> Refusal | None:
-    """The other way; None where the server answered with an error of its own."""
+    """The inverse of refusal_line(); None if the line is some other error of the server."""
     name, _, rest = line.partition(" ")
     epoch, _, text = rest.partition(" ")
     code = _CODES.get(name)
@@ -144,7 +143,7 @@ def encode(message: Message) -> list[bytes]:
 
 
 def frame(kind: int, head: bytes, payload: bytes = b"") -> list[bytes]:
-    """A frame's bytes, in one or two pieces; the checksum leaves the payload out (X4)."""
+    """A frame's bytes, in one or two pieces. The checksum leaves the payload out."""
     size = _FIXED + len(head) + len(payload)
     if size > _U32_MAX:
         raise InvalidArgument(f"a frame cannot hold {size} bytes")
@@ -154,7 +153,7 @@ def frame(kind: int, head: bytes, payload: bytes = b"") -> list[bytes]:
 
 
 def encode_text(text: str) -> bytes:
-    """A text with its length before it, cut where it is too long; see text_at()."""
+    """A text after its length, truncated to TEXT_BYTES_MAX; see text_at()."""
     printable = "".join(char if char.isprintable() else "?" for char in text)
     data = printable.encode()[:TEXT_BYTES_MAX].decode("utf-8", "ignore").encode()
     return struct.pack("<H", len(data)) + data
@@ -220,7 +219,7 @@ _ENCODERS: Final[dict[type[Message], Callable[..., tuple[int, bytes]]]] = {
 # -- decoding --------------------------------------------------------------------------------------
 
 Decode = Callable[[bytes], Any]
-"""Makes a message of a frame's body. Raises ValueError: it is none."""
+"""Makes a message of a frame's body. Raises ValueError if the body is malformed."""
 
 
 def exact(layout: struct.Struct, make: Callable[..., Any]) -> Decode:
@@ -233,14 +232,14 @@ def exact(layout: struct.Struct, make: Callable[..., Any]) -> Decode:
 
 
 def fields_of(layout: struct.Struct, body: bytes, size: int) -> tuple[Any, ...]:
-    """The fixed fields at the start of a body of which they have to take `size` bytes."""
+    """Unpack the fixed fields at the start of a body. Raises ValueError unless they take `size`."""
     if layout.size != size or len(body) < size:
         raise ValueError(f"{len(body)} bytes, of which {layout.size} are fixed")
     return _checked(layout.unpack_from(body))
 
 
 def _checked(fields: tuple[Any, ...]) -> tuple[Any, ...]:
-    """The fields. Raises ValueError: one is a number that no store can hold (X5)."""
+    """Return the fields. Raises ValueError if one is a number that no store can hold."""
     for field in fields:
         if field.__class__ is int and field > NUMBER_MAX:
             raise ValueError(f"the number {field}")
@@ -248,7 +247,7 @@ def _checked(fields: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def _rest(body: bytes, at: int) -> bytes:
-    """What follows a length of two bytes, which has to be all the rest."""
+    """The bytes after the two-byte length at `at`. They must reach exactly to the body's end."""
     if len(body) - at < 2:
         raise ValueError("cut short")
     size = int.from_bytes(body[at : at + 2], "little")
@@ -258,7 +257,7 @@ def _rest(body: bytes, at: int) -> bytes:
 
 
 def text_at(body: bytes, at: int) -> str:
-    """A text, which goes into logs and replies: nothing in it may pretend to be a line of its own.
+    """The text at `at`. It ends up in logs and replies, so it must not be able to forge a line.
 
     Raises ValueError: it is not UTF-8, or has characters that cannot be printed.
     """
@@ -313,7 +312,7 @@ def _decode_welcome(body: bytes) -> Message:
         proof, store_id, epoch, mark_epoch, sequence, chain, plan, has_aside, aside, beat, count,
     ) = fields_of(_WELCOME, body, _WELCOME.size)  # fmt: skip
     if has_aside > 1 or (aside and not has_aside):
-        raise ValueError("a flag that is none")
+        raise ValueError("an invalid flag")
     newest = Mark(mark_epoch, sequence, chain)
     left = aside if has_aside else None
     at, stop = _WELCOME.size, _WELCOME.size + count * ID_BYTES
@@ -348,7 +347,7 @@ DECODERS: Final[dict[int, Decode]] = {
     _END_KIND: exact(_END, SnapshotEnd),
     _REFUSAL_KIND: _decode_refusal,
 }
-# Bytes of the body before the payload, which the frame's checksum leaves out (X4).
+# By kind: the layout of the fields before the payload. The frame's checksum covers only these.
 _WITH_PAYLOAD: Final[dict[int, tuple[struct.Struct, Callable[..., Message]]]] = {
     _BATCHES_KIND: (_BATCHES, Batches),
     _ROWS_KIND: (_NUMBER, Rows),
@@ -366,9 +365,9 @@ def _message(
     decoders: Mapping[int, Decode],
     rest: Sequence[bytes | memoryview | bytearray] = (),
 ) -> Any:
-    """The message of the frame at data[start:stop]. Raises ValueError: the bytes are none.
+    """The message of the frame at data[start:stop]. Raises ValueError if it is malformed.
 
-    rest: pieces of its payload that follow.
+    rest: further pieces of its payload.
     """
     _, kind, checksum = _FRAME.unpack_from(data, start)
     at = start + _FRAME.size
@@ -393,9 +392,9 @@ def _message(
 class Decoder:
     """Turns a link's bytes into messages.
 
-    max_frame_bytes: the largest frame size taken, bytes; it may be changed between calls, once
-    the other end is known. decoders: by kind, of messages without a payload; large: those of them
-    that may be longer than a few fields. `error` says why nothing follows.
+    max_frame_bytes: the largest frame that is accepted. It may be raised between calls, once the
+    other end is authenticated. decoders: by kind, for the messages without a payload. large: those
+    of these kinds that may be longer than a few fields. Once `error` is set, nothing is decoded.
     """
 
     __slots__ = (
@@ -417,7 +416,7 @@ class Decoder:
         self.error: str | None = None
         self.too_large: bool = False
         """Whether the error is a frame above the limit."""
-        self._head = b""  # of a frame, cut by the end of a read
+        self._head = b""  # the start of a frame's header, if a read ended inside it
         # A frame that is still arriving, from its head on. Views: a payload is copied once.
         self._pieces: list[memoryview | bytearray] = []
         self._missing = 0
@@ -460,7 +459,7 @@ class Decoder:
         return messages
 
     def _is_sane(self, data: bytes, at: int) -> bool:
-        """Whether a frame may have this size, which is known before its kind is."""
+        """Check a frame's declared size, as soon as it has arrived; set `error` if it is wrong."""
         size = int.from_bytes(data[at : at + 4], "little")
         if size < _FIXED:
             self.error = f"a frame of {size} bytes is too short"
@@ -472,7 +471,7 @@ class Decoder:
         return self.error is None
 
     def _keep(self, taken: memoryview) -> None:
-        """Keep a piece of a frame: small ones in one buffer, as each object has its own size."""
+        """Keep a piece of a frame. Small pieces share a buffer, as every object has an overhead."""
         self._missing -= len(taken)
         if len(taken) >= _SMALL:
             self._pieces.append(taken)

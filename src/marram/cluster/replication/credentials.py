@@ -1,15 +1,14 @@
-"""Proofs that both ends know the password, without sending it.
+"""Challenge-response authentication: both ends prove that they know the password, unsent.
 
-Owns what is proved and how; not where the secret comes from: the upstream keeps it as the digest
-of its password hash, the replica derives it from the password and the parameters in Challenge.
+A proof is an HMAC, keyed with a secret that is derived from the password. It covers both nonces,
+both run ids and the prover's side, so it cannot be replayed on another link or in the other
+direction. Proofs are compared in constant time.
 
-K1  a proof is of use on no other link and in no other direction: both nonces, both run ids and the
-    prover's side go into it.
-K2  proofs are compared in constant time.
+An attacker who steals an upstream's secret can log in as a replica, so the secret is worth as much
+as the password. The proofs neither encrypt the traffic nor are bound to it (SECURITY.md).
 
-Whoever steals an upstream's secret can log in as a replica: it is worth a password here. Traffic
-is neither encrypted nor bound to the proofs (SECURITY.md).
-
+Not here: where the secret comes from. The upstream has it as the digest of its password hash; the
+replica derives it from the password and the parameters in Challenge.
 Threading: pure functions, frozen values.
 """
 
@@ -23,7 +22,7 @@ from marram.cluster.replication.messages import PROOF_BYTES
 from marram.foundation.values import value
 
 NO_PROOF: Final = bytes(PROOF_BYTES)
-"""Stands for a proof where no password is asked for."""
+"""Sent in place of a proof if no password is asked for."""
 
 
 @value
@@ -36,7 +35,7 @@ class Secret:
 
 @value
 class Greeting:
-    """What the two ends told each other first: nonces and run ids, 16 bytes each."""
+    """The nonces and run ids that the two ends exchanged first, 16 bytes each."""
 
     replica_nonce: bytes
     replica_run: bytes
@@ -45,17 +44,17 @@ class Greeting:
 
 
 def prove_replica(digest: bytes, greeting: Greeting) -> bytes:
-    """The replica's proof, PROOF_BYTES (K1)."""
+    """The replica's proof; it has PROOF_BYTES."""
     return _prove(digest, b"marram replica", greeting)
 
 
 def prove_upstream(digest: bytes, greeting: Greeting) -> bytes:
-    """The upstream's proof, PROOF_BYTES (K1)."""
+    """The upstream's proof; it has PROOF_BYTES."""
     return _prove(digest, b"marram upstream", greeting)
 
 
 def is_right(given: bytes, wanted: bytes) -> bool:
-    """Whether a proof is the wanted one (K2)."""
+    """Compare two proofs, in constant time."""
     return hmac.compare_digest(given, wanted)
 
 

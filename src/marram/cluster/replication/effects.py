@@ -1,10 +1,11 @@
-"""What a machine asks of its shell: the shell does it and reports back through a method.
+"""The effects of log shipping: what ReplicaFeed and Follower ask their shell to do.
 
-Owns the effects of both ends; not their order, which the machines keep. A method of a machine
-returns a list of effects, to be done in that order. Those that read or write files may be done
-elsewhere and later; each names the method that wants its outcome. A machine asks for one reading
+Each method of the two machines returns a list of effects, which the shell carries out in that
+order. An effect that reads or writes files may run later, on another thread. Its docstring names
+the methods of the machine that take the outcome: "then found()". A machine asks for only one read
 of its files at a time.
 
+Not here: when each effect is asked for (primary.py, replica.py); the effects of election.py.
 Threading: frozen values.
 """
 
@@ -17,13 +18,13 @@ from marram.cluster.replication.messages import Batches, FromReplica, FromUpstre
 from marram.foundation.values import value
 
 Row = tuple[int, bytes, bytes, int, int]
-"""(keyspace, key, value, deadline in ms or 0, type): what a store's snapshot is made of."""
+"""(keyspace, key, value, deadline in ms or 0, type): one row of a store's snapshot."""
 
 
 class LogFrame(Protocol):
-    """What a log's tail is read in: `count` batches from sequence `first_sequence` on.
+    """A frame as it is read from the log: `count` batches from sequence `first_sequence` on.
 
-    chain: the history checksum behind them; None where it has to be worked out.
+    chain: the history checksum after them; None if it has to be computed.
     """
 
     @property
@@ -40,36 +41,36 @@ class LogFrame(Protocol):
     def chain(self) -> int | None: ...
 
 
-# -- both ends' ------------------------------------------------------------------------------------
+# -- of both ends ----------------------------------------------------------------------------------
 
 
 @value
 class Send:
-    """Put a message on the link."""
+    """Send a message on the link."""
 
     message: FromReplica | FromUpstream | Hello
 
 
 @value
 class Close:
-    """Close the link once what was sent before is out, and let go of what it held. why: to log."""
+    """Close the link once earlier messages are sent, and free its resources. why: for the log."""
 
     why: str
 
 
 @value
 class FindMarks:
-    """Look these places of one's own history up, then found()."""
+    """Look up this node's marks at these sequences, then found()."""
 
     sequences: tuple[int, ...]
 
 
-# -- the upstream's --------------------------------------------------------------------------------
+# -- of the upstream -------------------------------------------------------------------------------
 
 
 @value
 class Admit:
-    """The replica logged in: close the link it may have had before, and its row in AckRules."""
+    """The replica has logged in: close any earlier link of the same replica."""
 
     node_id: bytes
     address: str
@@ -77,14 +78,14 @@ class Admit:
 
 @value
 class Hold:
-    """Keep the log after this position for the replica (history.hold)."""
+    """Keep the log after this position on disk, for the replica (history.hold)."""
 
     after: int
 
 
 @value
 class Acked:
-    """The replica's position moved: for AckRules, and for the hold on the log."""
+    """The replica has acknowledged new positions: pass them to AckRules."""
 
     received: int
     durable: int
@@ -99,42 +100,42 @@ class OpenTail:
 
 @value
 class ReadTail:
-    """Read about so much of the log, then frames(), or log_gone(), or failed()."""
+    """Read about so many bytes of the log, then frames(), or log_gone(), or failed()."""
 
     max_bytes: int
 
 
 @value
 class PinState:
-    """Pin the state and wait until its position is durable here, then pinned(), or failed().
+    """Pin a snapshot and wait until its position is durable here, then pinned(), or failed().
 
-    Durable, not committed: with an ack level the replica may be what commitment waits for.
+    Don't wait until it is committed: with an ack level, that may need this very replica.
     """
 
 
 @value
 class ReadRows:
-    """Read about so much of the pinned state, expired rows too, then rows(), or failed()."""
+    """Read about so many bytes of the snapshot, with expired rows, then rows(), or failed()."""
 
     max_bytes: int
 
 
 @value
 class ReleaseState:
-    """Unpin the state."""
+    """Unpin the snapshot."""
 
 
 @value
 class HigherEpoch:
-    """Somebody knows of an epoch above ours: a primary that hears it has been deposed.
+    """The replica knows of an epoch above ours. If this node is a primary, it has been deposed.
 
-    It must take no more writes until it was promoted anew, or follows another.
+    It must then refuse writes until it is promoted again, or follows another primary.
     """
 
     epoch: int
 
 
-# -- the replica's ---------------------------------------------------------------------------------
+# -- of the replica --------------------------------------------------------------------------------
 
 
 @value
@@ -146,7 +147,7 @@ class Connect:
 class Derive:
     """Derive the secret from the password and these parameters, then derived().
 
-    They come from a stranger: refuse other costs than one's own, with failed().
+    The sender is not authenticated yet: answer failed() if the costs differ from this server's own.
     """
 
     parameters: bytes
@@ -154,24 +155,23 @@ class Derive:
 
 @value
 class RaiseEpoch:
-    """Make the epoch one's own, durably, then epoch_raised(), or failed()."""
+    """Raise the store's epoch to this one, durably, then epoch_raised(), or failed()."""
 
     epoch: int
 
 
 @value
 class SetAside:
-    """Copy one's own batches after this position to a file, then was_set_aside(), or failed()."""
+    """Copy the batches after this position to a file, then diverged_saved(), or failed()."""
 
     after: int
 
 
 @value
 class Cut:
-    """Take one's own batches after this position back (storage/store/rollback.py), then was_cut(),
-    or failed().
+    """Roll back the batches after this position, then rolled_back(), or failed().
 
-    They are in a file of their own then, as by SetAside.
+    They are saved to a file first, as by SaveDiverged. See storage/store/rollback.py.
     """
 
     after: int
@@ -179,23 +179,23 @@ class Cut:
 
 @value
 class Append:
-    """Append the batches to one's own log, then appended(), or failed()."""
+    """Append the batches to this node's log, then appended(), or failed()."""
 
     batches: Sequence[Batches]
 
 
 @value
 class Committed:
-    """The upstream's committed sequence: readers here may see no more (commit.set_bound)."""
+    """The upstream has committed up to this sequence: readers here may see nothing newer."""
 
     sequence: int
 
 
 @value
 class FollowTime:
-    """The upstream's store clock: the replica's must not be behind it, ms since 1970.
+    """Advance the store's clock to the upstream's, `time_ms` since 1970, if it is behind that.
 
-    ahead_ms: how far the primary's is ahead of its wall clock.
+    ahead_ms: how far the primary's store clock is ahead of its wall clock.
     """
 
     time_ms: int
@@ -204,7 +204,7 @@ class FollowTime:
 
 @value
 class BeginInstall:
-    """Begin to write a next generation from a snapshot at `mark` (store/install.py)."""
+    """Begin to write the store's next generation from a snapshot at `mark` (store/install.py)."""
 
     store_id: bytes
     epoch: int
@@ -214,19 +214,19 @@ class BeginInstall:
 
 @value
 class InstallRows:
-    """Add rows to it, then rows_added(), or failed()."""
+    """Add rows to the new generation, then rows_added(), or failed()."""
 
     rows: Sequence[Row]
 
 
 @value
 class FinishInstall:
-    """All rows are there: switch to it, then installed(), or failed()."""
+    """All rows have arrived: switch to the new generation, then installed(), or failed()."""
 
 
 @value
 class AbortInstall:
-    """Forget it; the old state stays."""
+    """Discard the new generation; the old state stays."""
 
 
 Effect = (

@@ -1,32 +1,49 @@
-"""Who leads a group: votes, and the pulse between a leader and its members.
+"""Raft's leader election, for one member of a shard. An epoch is what Raft calls a term.
 
-Owns the epoch that is known here, the vote given in it, and what this member is; not the log, whose
-newest batch it is told of, nor who the voters are, nor the links that carry batches, which its
-shell begins and ends.
+The leader sends heartbeats. A follower that gets none for an election timeout becomes a
+pre-candidate, and asks the voters whether they would vote for it. If a majority would, it becomes a
+candidate: it raises its epoch, votes for itself and requests their votes. With the votes of a
+majority it is the leader. A member that learns of a higher epoch becomes a follower again.
 
-V1  an epoch has one leader at most: a member votes once in an epoch, and its vote is durable before
-    anybody hears of it.
-V2  a vote is for a history that is no older than the one here, by epoch and sequence of the newest
-    batch. So whoever leads has all that a majority had on disk. An empty store has no history: it
-    neither votes nor stands.
-V3  a member that hears a leader neither votes nor stands. So one that comes back after a while
-    disturbs nobody. It asks first whether it could win, which changes nothing anywhere.
-V4  a leader that no majority answered for `patience_ns` leads no longer.
-V5  when a majority has answered a pulse, nobody else led when that pulse was sent: who reads waits
-    for a pulse that was sent after the read began. Pulses have numbers, and equal times prove
-    nothing.
-V6  a member that takes over a higher epoch leaves its leader first (Rest): it acknowledges nothing
-    more in the old epoch once somebody may be elected without it.
-V7  learners stand, too, after a long while: one that was a voter until the newest row of members
-    may be the only one that has that row, and the old voters need its vote. (Thesis, section
-    4.2.2.)
-V8  with a lease a leader answers readers for `lease_ns` after a pulse that was answered. So no
-    member with a lease forgets a leader because a connection broke, or votes right after it
-    started, and a leader that hands over gives its lease up first. A lease trusts that clocks run
-    at about the same rate; without one no clock matters for what is right.
+    FOLLOWER --timeout--> PRE_CANDIDATE --majority--> CANDIDATE --majority--> LEADER
 
-Threading: one owner; every method returns effects, to be done in order. Times are of one monotonic
-clock, ns. Source: Raft, sections 5.2 and 5.4.1; thesis, sections 3.10, 6.4 and 9.6.
+Rule persist-vote-before-reply: a member votes once in an epoch, and the vote is durable before it
+is sent or counted. So an epoch has at most one leader.
+
+Rule up-to-date-log: a member votes only for a candidate whose log is at least as new as its own, by
+the epoch and then the sequence number of the newest batch. So a leader has every batch that a
+majority had on disk. A member with an empty store neither votes nor campaigns.
+
+Rule pre-vote: after a timeout, a member raises its epoch only if a majority says that it could win.
+Asking changes no epoch and no vote, so a member that returns from a partition disturbs nothing.
+
+Rule leader-stickiness: a member that has had a heartbeat within the election timeout neither votes
+nor campaigns, unless the leader itself asks for the election (TimeoutNow).
+
+Rule check-quorum: a leader steps down if no majority has answered it for an election timeout.
+
+Rule confirm-reads-by-heartbeat: once a majority has answered a heartbeat, no later leader existed
+when it was sent. So the reply to a read waits for a heartbeat that was sent after the read began
+(ReadIndex). Heartbeats are numbered for this, because two equal times would prove no order.
+
+Rule step-down-first: a member that adopts a higher epoch leaves its leader before it does anything
+else. It acknowledges nothing more in the old epoch once another leader may be elected.
+
+Rule learners-may-campaign: a learner campaigns too, after a longer timeout. Say that leader A
+appends the membership row that makes it a learner, and crashes before B gets that row. B still
+needs A's vote, but A refuses it, because A's log is newer. Only A can be elected (thesis, 4.2.2).
+
+Rule leader-lease: with a lease, a leader answers reads without a heartbeat for `lease_ns` after it
+sent one that a majority answered. So a member with a lease does not forget its leader when a
+connection breaks, and does not vote right after it started; and a leader gives up its lease before
+it transfers leadership. A lease trusts that clocks run at about the same rate. Without a lease,
+safety depends on no clock.
+
+Not here: the log, whose newest batch is passed in as `tip`; the set of voters (members.py); the
+links that carry batches, which the shell opens and closes.
+Threading: one thread. Methods return effects, to be carried out in order. Times are in ns, of one
+monotonic clock.
+Source: Raft, sections 5.2 and 5.4.1; thesis, sections 3.10, 6.4 and 9.6. See docs/raft.md.
 """
 
 from __future__ import annotations
@@ -42,28 +59,32 @@ from marram.foundation.values import value
 
 NOBODY: Final = b""
 SOMEBODY: Final = b"?"
-"""A vote that was given, and not kept to whom: there is none left for the epoch."""
+"""The vote of this epoch may have been given, to an unknown candidate: none is left to give."""
 
 Tip = tuple[int, int]
 """(epoch, sequence) of the newest batch in the log."""
 _NO_HISTORY: Final[Tip] = (0, 0)
-_LEARNERS_WAIT: Final = 4  # times as long as voters (V7)
+_LEARNERS_WAIT: Final = 4  # a learner waits for so many election timeouts before it campaigns
 
 
 @value
 class ElectionOptions:
-    """patience_ns: how long a leader may be silent. lease_ns: see V8; 0 for none."""
+    """timeout_ns: the election timeout. lease_ns: see rule leader-lease; 0 for no lease."""
 
     patience_ns: int = 1_000_000_000
     lease_ns: int = 0
 
 
-# -- what members say to each other ----------------------------------------------------------------
+# -- messages between members ----------------------------------------------------------------------
 
 
 @value
 class Ask:
-    """Vote for me. is_trial: would you? is_sent: the leader wants it, so V3 does not hold."""
+    """A candidate asks for a vote.
+
+    is_pre_vote: only ask whether the vote would be granted. is_transfer: the leader asked for this
+    election, so rule leader-stickiness does not apply.
+    """
 
     epoch: int
     tip: Tip
@@ -73,7 +94,7 @@ class Ask:
 
 @value
 class Answer:
-    """To Ask. epoch: the one asked for if the vote is granted, else the one known here."""
+    """Answers RequestVote. epoch: the requested one if the vote is granted, else the voter's."""
 
     epoch: int
     is_granted: bool
@@ -82,7 +103,7 @@ class Answer:
 
 @value
 class Pulse:
-    """I lead. number: higher than that of any pulse before."""
+    """The sender leads in this epoch. number: higher than that of its earlier heartbeats."""
 
     epoch: int
     number: int
@@ -90,7 +111,10 @@ class Pulse:
 
 @value
 class Beat:
-    """To Pulse: I follow; or, in a higher epoch, I do not. has_lease: whether V8 binds me."""
+    """Answers LeaderHeartbeat: the sender follows, or, if `epoch` is higher, it refuses to.
+
+    has_lease: whether the sender keeps to rule leader-lease.
+    """
 
     epoch: int
     number: int
@@ -99,7 +123,7 @@ class Beat:
 
 @value
 class Handover:
-    """The leader wants you to stand at once: your log is as long as its own."""
+    """The leader tells a member that has its whole log to campaign at once."""
 
     epoch: int
 
@@ -107,7 +131,7 @@ class Handover:
 Word = Ask | Answer | Pulse | Beat | Handover
 
 
-# -- what the shell is asked for -------------------------------------------------------------------
+# -- effects: what the shell is asked to do --------------------------------------------------------
 
 
 @value
@@ -120,7 +144,7 @@ class Tell:
 
 @value
 class Keep:
-    """Make epoch and vote durable, both at once, then kept()."""
+    """Make epoch and vote durable, atomically, and call persisted(). That releases `then`."""
 
     epoch: int
     vote: bytes
@@ -129,14 +153,14 @@ class Keep:
 
 @value
 class Lead:
-    """Take the writes, in that epoch."""
+    """Become the primary: accept writes, in this epoch."""
 
     epoch: int
 
 
 @value
 class Follow:
-    """Follow that member's log."""
+    """Replicate the log of this leader."""
 
     leader: bytes
     epoch: int
@@ -144,23 +168,23 @@ class Follow:
 
 @value
 class Rest:
-    """Neither lead nor follow, from this moment on: nobody is known to lead."""
+    """Stop leading or following, at once: no leader is known."""
 
 
 Effect = Tell | Keep | Lead | Follow | Rest
 
 
 class Role(Enum):
-    """What a member is."""
+    """Raft's states of a server."""
 
     FOLLOWER = auto()
-    TRYING = auto()  # asks whether it could win
+    TRYING = auto()  # asks whether it could win, without raising its epoch
     STANDING = auto()
     LEADER = auto()
 
 
 class Election:
-    """One member's part. set_members() first, and whenever the group's row changes."""
+    """One member's election state. Call set_members() first, and whenever the members change."""
 
     def __init__(
         self,
@@ -171,38 +195,39 @@ class Election:
         draw: Callable[[], float],
         now_ns: int,
     ) -> None:
-        """epoch, vote: as they were kept; SOMEBODY where the epoch is known from elsewhere.
+        """epoch, vote: as last persisted; UNKNOWN_VOTE if the epoch is known from elsewhere.
 
-        draw: gives a random number from 0 up to 1.
+        random: returns a random number in [0, 1).
         """
         self.role: Role = Role.FOLLOWER
         self.epoch: int = epoch
         self.leader: bytes = NOBODY
         self.pulses: int = 0
-        """The number of the newest pulse."""
+        """The number of the newest heartbeat that was sent."""
         self.confirmed: int = 0
-        """That of the newest one which a majority answered (V5)."""
+        """The number of the newest heartbeat that a majority has answered."""
         self._me = me
         self._sets: tuple[Collection[bytes], ...] = ()  # see quorum.reached()
-        self._voters: list[bytes] = []  # beside us
-        self._others: list[bytes] = []  # learners, too: who hears our pulse
+        self._voters: list[bytes] = []  # without this member
+        self._others: list[bytes] = []  # the receivers of heartbeats: voters and learners
         self._is_voter = self._may_stand = self._is_alone = False
         self._vote = vote
         self._options = options
         self._draw = draw
-        self._heard_ns = now_ns if options.lease_ns else now_ns - options.patience_ns  # V8
-        self._due_ns = 0  # when to try to be elected
-        self._beat_ns = 0  # when the next pulse is due
-        self._granted: dict[bytes, int] = {}  # votes for us
-        self._answered: dict[bytes, int] = {}  # by member, the newest pulse it answered
-        self._sent: deque[tuple[int, int]] = deque()  # pulses not confirmed: (number, when)
-        self._confirmed_ns = 0  # when the newest one that is was sent; at first, when we won
+        # When the leader was last heard. A lease from before a restart may still be running.
+        self._heard_ns = now_ns if options.lease_ns else now_ns - options.patience_ns
+        self._due_ns = 0
+        self._beat_ns = 0
+        self._granted: dict[bytes, int] = {}  # 1 for each member that voted for this one
+        self._answered: dict[bytes, int] = {}  # by member, the newest heartbeat it answered
+        self._sent: deque[tuple[int, int]] = deque()  # unconfirmed heartbeats: (number, when)
+        self._confirmed_ns = 0  # when heartbeat `confirmed` was sent; at first, when we won
         self._has_lease = False
         self._ticked_ns = self._excused_ns = now_ns
         self._be_patient(now_ns)
 
     def set_members(self, members: Members) -> None:
-        """Who belongs to the group, by the newest row in the log."""
+        """Set the shard's members, as the newest membership row in the log has them."""
         self._sets = members.sets
         self._voters = sorted(members.voting - {self._me})
         self._others = sorted(members.everybody - {self._me})
@@ -210,19 +235,19 @@ class Election:
         self._may_stand = self._me in members.everybody
         self._is_alone = reached({self._me: 1}, *self._sets) == 1
 
-    # -- as time goes on ---------------------------------------------------------------------------
+    # -- time and leadership -----------------------------------------------------------------------
 
     def tick(self, tip: Tip, now_ns: int) -> list[Effect]:
-        """Time has passed. Call it at deadline_ns, or every now and then."""
+        """Send heartbeats, step down or campaign if it is time. Call it at deadline_ns or often."""
         patience_ns = self._options.patience_ns
         if now_ns - self._ticked_ns > patience_ns // 2:
-            # This process stood still: the answers it waits for may be there, and not read yet.
+            # This process was paused: the replies that it waits for may have arrived, unread.
             self._excused_ns = now_ns - patience_ns // 2
         self._ticked_ns = now_ns
         if self.role is Role.LEADER:
             effects = self.pulse(now_ns) if now_ns >= self._beat_ns else []
             is_silent = now_ns - max(self._confirmed_ns, self._excused_ns) > patience_ns
-            return self._rest(now_ns) if is_silent else effects  # V4
+            return self._rest(now_ns) if is_silent else effects  # rule check-quorum
         is_early = now_ns < self._due_ns and not self._is_alone
         if is_early or not self._may_stand or tip == _NO_HISTORY:
             return []
@@ -236,7 +261,7 @@ class Election:
         return self._due_ns if self._may_stand else None
 
     def pulse(self, now_ns: int) -> list[Effect]:
-        """Ask the members whether this is still the leader: also for those who wait to read."""
+        """Send a heartbeat to all other members. Reads that wait to be confirmed call this, too."""
         self._beat_ns = now_ns + self._options.patience_ns // 5
         self.pulses += 1
         self._sent.append((self.pulses, now_ns))
@@ -245,23 +270,23 @@ class Election:
 
     @property
     def leased_until_ns(self) -> int:
-        """Up to when readers are answered without a pulse (V8); 0 for not at all."""
+        """Until when reads need no heartbeat; 0 if there is no lease."""
         is_leased = self.role is Role.LEADER and self._has_lease
         return self._confirmed_ns + self._options.lease_ns if is_leased else 0
 
     def hand_over(self, member: bytes) -> list[Effect]:
-        """Have a member that has all of the log take over; take no more writes before."""
+        """Make a member that has the whole log campaign at once. Stop accepting writes first."""
         self._has_lease = False
         return [Tell(member, Handover(self.epoch))] if self.role is Role.LEADER else []
 
     def retire(self) -> None:
-        """Take no part any more, and know of no leader."""
+        """Forget the leader and any own leadership: this member takes no part any more."""
         self.role, self.leader = Role.FOLLOWER, NOBODY
 
     def lost(self, member: bytes, now_ns: int) -> list[Effect]:
-        """The connection to a member broke. Was it the leader, it is mostly gone: one of us stands.
+        """The connection to a member broke. If that was the leader, campaign without a timeout.
 
-        One after the other, so that they do not take each other's votes.
+        Most likely its process has died. The voters take turns, so that they don't split the vote.
         """
         if member != self.leader or member == self._me or self._options.lease_ns:
             return []
@@ -274,21 +299,21 @@ class Election:
             self._due_ns = now_ns + turn * patience_ns // 40
         return effects
 
-    # -- what the shell did ------------------------------------------------------------------------
+    # -- what the shell reports --------------------------------------------------------------------
 
     def kept(self, keep: Keep, now_ns: int) -> list[Effect]:
-        """Epoch and vote are durable (V1)."""
+        """The shell has carried out a PersistVote: send the messages that waited for it."""
         if keep.epoch != self.epoch:
-            return []  # nobody asks any more
+            return []  # the epoch has moved on, so these messages are stale
         if keep.vote == self._me and self.role is Role.STANDING:
             self._granted[self._me] = 1
             return [*keep.then, *self._maybe_win(now_ns)]
         return list(keep.then)
 
-    # -- what others say ---------------------------------------------------------------------------
+    # -- messages from other members ---------------------------------------------------------------
 
     def receive(self, sender: bytes, word: Word, tip: Tip, now_ns: int) -> list[Effect]:
-        """A message came, maybe late, maybe twice."""
+        """Handle a message. It may be late, or a duplicate."""
         if isinstance(word, Ask):
             return self._asked(sender, word, tip, now_ns)
         if isinstance(word, Pulse):
@@ -303,7 +328,7 @@ class Election:
         return self._was_voted_for(sender, word, tip, now_ns)
 
     def learn(self, epoch: int, now_ns: int, then: tuple[Tell, ...] = ()) -> list[Effect]:
-        """Somebody knows of a higher epoch."""
+        """Adopt `epoch` if it is higher than ours. then: messages to send once it is durable."""
         if epoch <= self.epoch:
             return list(then)
         return [*self._leave(epoch, now_ns), Keep(epoch, self._vote, then)]
@@ -312,8 +337,8 @@ class Election:
         is_led = (
             self.role is Role.LEADER or now_ns - self._heard_ns < self._options.patience_ns
         ) and not ask.is_sent
-        is_fit = ask.tip >= tip != _NO_HISTORY  # V2
-        if ask.is_trial or is_led or tip == _NO_HISTORY:  # V3
+        is_fit = ask.tip >= tip != _NO_HISTORY  # rule up-to-date-log
+        if ask.is_trial or is_led or tip == _NO_HISTORY:  # answer, and change no state
             is_granted = ask.is_trial and is_fit and not is_led and ask.epoch > self.epoch
             epoch = ask.epoch if is_granted else self.epoch
             return [Tell(sender, Answer(epoch, is_granted, ask.is_trial))]
@@ -332,7 +357,7 @@ class Election:
         if pulse.epoch < self.epoch:
             return [Tell(sender, Beat(self.epoch, pulse.number))]
         if pulse.epoch == self.epoch and self.role is Role.LEADER:
-            return []  # our own node id on another machine: the shell looks after that
+            return []  # another machine uses our node id: that is for the shell to handle
         has_lease = self._options.lease_ns > 0
         answer = Tell(sender, Beat(pulse.epoch, pulse.number, has_lease))
         effects = self.learn(pulse.epoch, now_ns, (answer,))
@@ -352,7 +377,7 @@ class Election:
         return []
 
     def _count_answers(self) -> None:
-        """V5: the newest pulse that a majority answered; we answer our own."""
+        """Find the newest heartbeat that a majority has answered. The leader answers its own."""
         self._answered[self._me] = self.pulses
         self.confirmed = max(self.confirmed, reached(self._answered, *self._sets))
         while self._sent and self._sent[0][0] <= self.confirmed:
@@ -372,22 +397,22 @@ class Election:
 
     @property
     def _is_granted(self) -> bool:
-        """Whether a majority votes for us; without voters nobody can be elected."""
+        """Whether a majority has voted for this member. Without voters there is no majority."""
         return reached(self._granted, *self._sets) == 1
 
     def _be_patient(self, now_ns: int) -> None:
-        """Wait for a leader, each member for another time."""
+        """Wait one to two election timeouts for a leader; at random, to avoid split votes."""
         is_learner = self._may_stand and not self._is_voter
         patience_ns = self._options.patience_ns * (_LEARNERS_WAIT if is_learner else 1)
         self._due_ns = now_ns + patience_ns + int(patience_ns * self._draw())
 
     def _hurry(self, now_ns: int) -> None:
-        """Nobody leads: if this try comes to nothing, there is another one soon."""
+        """There is no leader: if this campaign fails, begin the next one soon."""
         patience_ns = self._options.patience_ns
         self._due_ns = now_ns + patience_ns // 8 + int(patience_ns * self._draw()) // 4
 
     def _try(self, tip: Tip, now_ns: int) -> list[Effect]:
-        """Ask whether a majority would vote for us, before anybody's epoch changes (V3)."""
+        """Ask whether a majority would vote for this member (rule pre-vote)."""
         effects = self._rest(now_ns)
         self.role = Role.TRYING
         self._hurry(now_ns)
@@ -419,7 +444,7 @@ class Election:
         return [Lead(self.epoch), *self.pulse(now_ns)]
 
     def _leave(self, epoch: int, now_ns: int) -> list[Effect]:
-        """Take a higher epoch over, and leave the leader of the old one (V6)."""
+        """Adopt a higher epoch, and leave the leader of the old one (rule step-down-first)."""
         self.epoch = epoch
         self._vote = NOBODY
         return self._rest(now_ns)

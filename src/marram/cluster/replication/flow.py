@@ -1,12 +1,11 @@
-"""How much may be on its way: a window a link, and a rate for full syncs.
+"""Flow control: a window for each link, and a rate limit for full syncs.
 
-Owns both counts; not what is sent (primary.py) nor what weighs how much (messages.weight_of).
+* The messages in flight, sent and not yet consumed, never weigh more than the window. The exception
+  is a message that is larger than the window, which is sent alone.
+* Over any period, a throttle lets through its rate, plus one second's worth, plus one message.
 
-L1  what is sent and not consumed never weighs more than the window, but for a single message that
-    is larger: it goes alone.
-L2  over any time a throttle lets through its rate and one second's worth on top, and one message.
-
-Threading: owned by one machine.
+Not here: what is sent (primary.py); the weight of a message (messages.weight_of).
+Threading: each object belongs to one machine.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ _SECOND_NS: Final = 1_000_000_000
 
 
 class Window:
-    """What one link lets be on its way. size_bytes: at least 1."""
+    """Limits the bytes in flight on one link. size_bytes: at least 1."""
 
     __slots__ = ("consumed", "sent", "size_bytes")
 
@@ -32,11 +31,11 @@ class Window:
         return self.size_bytes - (self.sent - self.consumed)
 
     def admits(self, weight: int) -> bool:
-        """Whether a message of that weight may be sent now (L1)."""
+        """Whether a message of that weight may be sent now."""
         return weight <= self.room_bytes or self.sent == self.consumed
 
     def consume(self, consumed: int) -> bool:
-        """The other end has dealt with so much in all; False: that is more than was sent."""
+        """Record the total that the other end has consumed; False if that is more than was sent."""
         if consumed > self.sent:
             return False
         self.consumed = max(self.consumed, consumed)
@@ -44,13 +43,13 @@ class Window:
 
 
 class Throttle:
-    """Lets about `rate` bytes a second through; 0: any number."""
+    """A token bucket that lets about `rate` bytes a second through; 0 for no limit."""
 
     __slots__ = ("_at_ns", "_left", "_rate")
 
     def __init__(self, rate: int, now_ns: int) -> None:
         self._rate = rate
-        # Bytes times 10**9, so that nothing is rounded: a second's worth first; negative: debt.
+        # The tokens, in bytes times 10**9 so that nothing is rounded. Negative: overdrawn.
         self._left = rate * _SECOND_NS
         self._at_ns = now_ns
 
@@ -61,7 +60,7 @@ class Throttle:
             self._left -= size_bytes * _SECOND_NS
 
     def open_at_ns(self, now_ns: int) -> int:
-        """From when on more may be sent: now_ns, where that is now."""
+        """When more may be sent; now_ns if that is allowed at once."""
         if not self._rate:
             return now_ns
         self._refill(now_ns)

@@ -1,14 +1,14 @@
 """How far a replica is behind: in positions, in bytes and in seconds.
 
-Owns the record of when the log reached which sequence and how many bytes that took, and the figures
-made of it; not where the replicas are (acks.py, primary.py).
+A Timeline samples when the log reached which sequence, and how many bytes that took. Between two
+samples, bytes and time are interpolated linearly. Batches before the first sample count as being as
+old as that sample.
 
-E1  memory is bounded: at POINTS_MAX points every second one is dropped, but for both ends. So what
-    is old is known more coarsely.
-E2  between two points bytes and time grow evenly; before the first one all is taken to be as old
-    as it.
+Memory is bounded: at POINTS_MAX samples every second one is dropped, except the first and the last.
+So the older part of the log is known more coarsely.
 
-Threading: the owner's.
+Not here: the positions of the replicas (acks.py, primary.py).
+Threading: one thread.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ POINTS_MAX: Final = 1024
 
 
 class Lag(NamedTuple):
-    """How far behind. seconds: the age of the oldest batch that is missing; 0.0: none is."""
+    """How far a replica is behind. seconds: the age of the oldest missing batch; 0.0 if none."""
 
     positions: int
     bytes: int
@@ -44,7 +44,7 @@ class Timeline:
         return self._sequences[-1]
 
     def note(self, sequence: int, size_bytes: int, now_ns: int) -> None:
-        """The log has come to `sequence`, in batches of size_bytes since the last note."""
+        """Add a sample: the log has reached `sequence`, and grown by size_bytes since the last."""
         if sequence <= self._sequences[-1]:
             return
         if len(self._sequences) >= POINTS_MAX:
@@ -55,12 +55,12 @@ class Timeline:
         self._times_ns.append(now_ns)
 
     def behind(self, sequence: int, now_ns: int) -> Lag:
-        """The lag of who has come to `sequence`."""
+        """The lag of a replica that has the log up to `sequence`."""
         positions = self.newest - sequence
         if positions <= 0:
             return Lag(0, 0, 0.0)
         missing = self._bytes[-1] - self._between(self._bytes, sequence)
-        # What it lacks first is the batch after `sequence`.
+        # The oldest missing batch is the one after `sequence`.
         since = self._between(self._times_ns, sequence + 1)
         return Lag(positions, missing, max(0, now_ns - since) / 1e9)
 

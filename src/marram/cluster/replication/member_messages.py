@@ -1,9 +1,10 @@
-"""What members of a group say to each other: how they meet, and the election's words as bytes.
+"""The messages between members of a cluster, and their bytes (docs/protocols/members.md).
 
-Owns the layout; not what the words mean (election.py), nor the frame around them (codec.py). The
-document is docs/protocols/members.md. Each member keeps a connection to every other one, and a
-connection carries words both ways.
+Each member of a shard keeps a connection to every other one, and a connection carries messages in
+both directions. Defined here are the messages of the handshake, of health reports, of pub/sub and
+of requests between shards. The election's messages are only encoded here.
 
+Not here: what the election's messages mean (election.py); the frame around a message (codec.py).
 Threading: pure functions, frozen values.
 """
 
@@ -30,18 +31,18 @@ from marram.cluster.replication.messages import ID_BYTES, PROOF_BYTES, Challenge
 from marram.foundation.values import value
 
 MEMBERS_VERSION: Final = 2
-"""The newest version of what is here. Version 1 ends a connection on a word that it does not know:
-so a later word is sent only to a member that speaks its version."""
+"""The newest version of this protocol. Version 1 closes the connection on an unknown message, so a
+newer message is sent only to a member that speaks its version."""
 NO_GROUP: Final = bytes(ID_BYTES)
-"""The group id of a member that has not joined one yet."""
+"""The shard id of a node that has not joined a shard yet."""
 
 
 @value
 class Introduction:
-    """Who connects: the answer to Challenge.
+    """Answers Challenge: the node that connected identifies itself.
 
-    proof: credentials.prove_replica(), or zeros where no password is asked for. group_id: as the
-    member knows it. is_joining: it asks to become a member. address: where it is reached:
+    proof: credentials.prove_replica(), or zeros if no password is asked for. group_id: its shard,
+    as far as it knows. is_joining: it asks to become a member. address: where it is reached,
     "frame=host:port resp=host:port ...".
     """
 
@@ -54,9 +55,9 @@ class Introduction:
 
 @value
 class Reception:
-    """The answer. proof: prove_upstream(). leader: where the leader is reached, or "".
+    """Answers Introduction. proof: prove_upstream(). leader: the leader's frame port, or "".
 
-    is_parted: the group went on without whoever introduced itself: somebody repaired it.
+    is_removed: the node that connected was removed, or its shard was recovered without it.
     """
 
     proof: bytes
@@ -68,15 +69,15 @@ class Reception:
 
 @value
 class Parted:
-    """To Ask: the group removed whoever asks while it was away."""
+    """Answers RequestVote: the candidate was removed from the shard while it was away."""
 
 
 @value
 class Health:
-    """Whether the member that says it could take the writes.
+    """Whether the sender could accept writes as a leader.
 
-    has_room: it could lead, and has room to spare. trouble: "cannot write: ...", that is why it can
-    take none, and what to do about it; "" if it can.
+    has_room: it could lead, and has disk space to spare. trouble: why it cannot write and what to
+    do about it, such as "cannot write: ..."; "" if it can.
     """
 
     has_room: bool
@@ -85,7 +86,7 @@ class Health:
 
 @value
 class Located:
-    """Where somebody's frame port is: "host:port". It is only a place to try."""
+    """The frame port of some node, "host:port". It is only a hint where to connect."""
 
     node_id: bytes
     address: str
@@ -93,10 +94,10 @@ class Located:
 
 @value
 class Published:
-    """A message for those who listen to a channel, wherever they are connected.
+    """A pub/sub message, for the subscribers that are connected to the receiver.
 
-    is_for_all: for the whole group of whoever gets it: it has to be passed on. is_sharded: the
-    channel is SPUBLISH's.
+    is_for_all: the receiver passes it on to the other members of its shard. is_sharded: it was
+    published by SPUBLISH.
     """
 
     channel: bytes
@@ -107,7 +108,7 @@ class Published:
 
 @value
 class Request:
-    """A command for a member of another group. number: for its answer. command: in RESP."""
+    """A command, in RESP, for a member of another shard. number: its Response has the same."""
 
     number: int
     command: bytes
@@ -133,7 +134,7 @@ _NUMBER: Final = struct.Struct("<Q")
 _ID: Final = struct.Struct(f"<{ID_BYTES}s")
 _HEALTH: Final = struct.Struct("<B")
 
-# Kinds; never reuse a number. They are none of codec.py's.
+# Kinds of messages; never reuse a number. They differ from all kinds in codec.py.
 _INTRODUCTION_KIND: Final = 64
 _RECEPTION_KIND: Final = 65
 _ASK_KIND: Final = 66
@@ -223,7 +224,7 @@ def _numbered(make: Callable[..., Any]) -> Decode:
 
 def _flag(number: int) -> bool:
     if number > 1:
-        raise ValueError("a flag that is none")
+        raise ValueError("a flag that is neither 0 nor 1")
     return bool(number)
 
 
@@ -252,4 +253,4 @@ DECODERS: Final[dict[int, Decode]] = {
 }
 """For codec.Decoder."""
 LARGE: Final = (_PUBLISHED_KIND, _REQUEST_KIND, _RESPONSE_KIND)
-"""Likewise: what carries messages, commands and replies of clients."""
+"""For codec.Decoder: the kinds that may be long, because they carry clients' data."""

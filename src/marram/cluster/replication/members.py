@@ -1,20 +1,24 @@
-"""Who belongs to a group, who of them votes, and how that changes.
+"""The members of a shard: voters and learners, and how they change (Raft's configuration).
 
-Owns the sets, their changes, and the row in which a group keeps them in its own log; not when a
-change is made (server/cluster/membership.py), nor how votes count (quorum.py).
+A shard keeps its members in its own log, as the value of MEMBERS_KEY: the *membership row*. Members
+is the sets of node ids, Roster is the whole row.
 
-J1  voters change by joint consensus: from enter() to leave() a majority of the old voters and one
-    of the new ones is needed for everything. One change at a time.
-J2  a row counts from the moment it is in the log, committed or not; if its batch is taken back, or
-    replaced by a copy, the row before it counts again. So members are a function of the log.
-    That somebody is to go is in it, too: a later leader ends what was begun.
-J3  a group keeps its id for as long as its majority decides. Who repairs a group without its
-    majority gives it a new one, and members of the old one can tell.
-J4  removed-for-good: a node id that was removed is never a member again. The row that leaves it out
-    is written only once the row by which it is leaving is committed, so no later leader takes the
-    removal back: a node that reads such a row, even an uncommitted one, was removed. To come back,
-    a node draws another id (server/cluster/membership.py G5).
+Rule joint-consensus: voters change in two steps. From enter() to leave(), every decision needs a
+majority of the old voters and a majority of the new ones. Only one change runs at a time.
 
+Rule members-from-log: a membership row counts as soon as it is in the log, committed or not. If its
+batch is rolled back, or replaced by a full sync, the row before it counts again. So the members are
+a function of the log. A pending removal is in the row too, so a later leader finishes it.
+
+Rule recovery-changes-id: a shard keeps its id for as long as its majority decides. A shard that is
+recovered without its majority gets a new id, by which the lost members can tell.
+
+Rule removed-for-good: a node id that was removed is never a member again. The row that leaves the
+node out is written only after the row that marks it as leaving is committed, so no later leader can
+undo the removal. A node that reads such a row, even an uncommitted one, therefore knows that it was
+removed. To come back it needs a new id (rule removed-node-stays-out).
+
+Not here: when the members are changed (server/cluster/reconfiguration.py); counting (quorum.py).
 Threading: frozen values, pure functions. Source: Raft thesis, section 4.3.
 """
 
@@ -30,7 +34,7 @@ from marram.errors import InvalidArgument
 
 MEMBERS_KEY: Final = b"members"
 VOTERS_MAX: Final = 7
-_REMOVED_MAX: Final = 64  # ids that the row keeps, the newest
+_REMOVED_MAX: Final = 64  # the row keeps the ids of so many removed nodes, the newest
 
 _NOBODY: Final[frozenset[bytes]] = frozenset()
 
@@ -40,7 +44,7 @@ class Kind(Enum):
 
     VOTER = "voter"
     LEARNER = "learner"
-    LEAVING = "leaving"  # a learner that is soon to be gone
+    LEAVING = "leaving"  # a learner that is about to be removed
     GONE = "gone"
 
 
@@ -49,10 +53,12 @@ Change = tuple[Kind, bytes]
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """Node ids. old: while voters change, those from before; a learner among them votes until then.
-    leaving: learners that are to be gone.
+    """The node ids of a shard's members.
 
-    Methods return a new value and raise InvalidArgument where the change is not allowed.
+    old: during a joint consensus, the previous voters. They vote until it ends, even those that
+    have become learners. leaving: the learners that are about to be removed.
+
+    Methods return a new value, and raise InvalidArgument if the change is not allowed.
     """
 
     voters: frozenset[bytes] = _NOBODY
@@ -62,12 +68,12 @@ class Members:
 
     @property
     def sets(self) -> tuple[frozenset[bytes], ...]:
-        """The sets of which a majority each is needed; see quorum.reached()."""
+        """The sets of voters, each of which needs its own majority; see quorum.reached()."""
         return (self.voters, self.old) if self.old else (self.voters,)
 
     @property
     def voting(self) -> frozenset[bytes]:
-        """Everybody who votes now."""
+        """All members that vote now."""
         return self.voters | self.old
 
     @property
@@ -76,21 +82,21 @@ class Members:
         return self.voters | self.old | self.learners
 
     def enter(self, changes: Iterable[Change]) -> Members:
-        """Begin to change voters (J1)."""
+        """Enter a joint consensus of the present voters and the changed ones."""
         if self.old:
             raise InvalidArgument("the members are being changed already")
         if not self.voters:
-            raise InvalidArgument("a group without voters cannot change them")
+            raise InvalidArgument("a shard without voters cannot change them")
         return replace(self._changed(changes), old=self.voters)
 
     def leave(self) -> Members:
-        """End it, once the row of enter() is committed."""
+        """Leave the joint consensus. Call it once the row of enter() is committed."""
         if not self.old:
-            raise InvalidArgument("no change of members is under way")
+            raise InvalidArgument("no change of members is in progress")
         return replace(self, old=_NOBODY)
 
     def change(self, changes: Iterable[Change]) -> Members:
-        """Change learners, and one voter at the most, in one step."""
+        """Change any learners, and at most one voter, in one step."""
         if self.old:
             raise InvalidArgument("the members are being changed already")
         changed = self._changed(changes)
@@ -115,11 +121,12 @@ class Members:
 
 
 def wanted(members: Members, ready: Iterable[bytes], lost: Iterable[bytes]) -> list[Change]:
-    """How the voters should change now; [] where they are well as they are.
+    """The changes of voters that are due; [] if there are none.
 
-    ready: learners that have caught up; lost: members not heard of for long. A learner takes the
-    place of a voter that is lost. Others become voters so that their number stays odd: two of two
-    would have to be there where one of one was enough.
+    ready: learners that have caught up. lost: members that have been silent for long.
+
+    A learner replaces a lost voter. Other learners become voters only so that the number stays odd:
+    with two voters both would have to be up, where one was enough before.
     """
     learners = sorted((members.learners - members.leaving) & set(ready))
     gone = sorted(members.voters & set(lost))
@@ -137,12 +144,14 @@ def wanted(members: Members, ready: Iterable[bytes], lost: Iterable[bytes]) -> l
 
 @dataclass(frozen=True, slots=True)
 class Roster:
-    """A group as its row has it.
+    """The content of the membership row.
 
-    group_id: 16 bytes; before: the ids of the groups whose data it began with. addresses: where
-    each member is reached: "frame=host:port resp=host:port ...". replaced: those of `before` whose
-    place it took, because they were repaired (J3): their members stop. removed: the node ids
-    that were removed last (J4).
+    group_id: the shard's id, 16 bytes.
+    addresses: where each member is reached, "frame=host:port resp=host:port ...".
+    before: the ids of the shards whose data this one began with.
+    replaced: those of `before` that this shard replaces, because it was recovered from them (rule
+    recovery-changes-id). Their members stop serving.
+    removed: the node ids that were removed most recently.
     """
 
     group_id: bytes
@@ -153,7 +162,7 @@ class Roster:
     removed: tuple[bytes, ...] = ()
 
     def without(self, member: bytes) -> Roster:
-        """Once it is committed that a member is leaving: remove it (J4)."""
+        """Remove a member. It must be committed that it is leaving (rule removed-for-good)."""
         addresses = {each: at for each, at in self.addresses.items() if each != member}
         return replace(
             self, members=self.members.change([(Kind.GONE, member)]), addresses=addresses,
@@ -161,7 +170,7 @@ class Roster:
         )  # fmt: skip
 
     def encode(self) -> bytes:
-        """The row's value: JSON, ids in hex. What decode() takes for granted is left out."""
+        """The row's value: JSON, with ids in hex. Fields with decode()'s default are left out."""
         sets = {
             name: sorted(member.hex() for member in getattr(self.members, name))
             for name in ("voters", "old", "learners", "leaving")
@@ -176,9 +185,9 @@ class Roster:
 
 
 def decode(value: bytes) -> Roster:
-    """The other way. Raises ValueError: this is no row of a group.
+    """The inverse of Roster.encode(). Raises ValueError if this is no membership row.
 
-    The first releases wrote neither `replaced`, which was all of `before` then, nor `removed`.
+    The first releases wrote neither `removed` nor `replaced`, which then was all of `before`.
     """
     try:
         found: dict[str, Any] = json.loads(value)
@@ -190,4 +199,4 @@ def decode(value: bytes) -> Roster:
         group_id = bytes.fromhex(found["group"])
         return Roster(group_id, Members(*sets), addresses, before, replaced, removed)
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"this is no row of a group: {error}") from None
+        raise ValueError(f"this is not a membership row: {error}") from None

@@ -1,11 +1,10 @@
-"""What a replica and its upstream say to each other, as values.
+"""The messages between a replica and its upstream (docs/protocols/replication.md).
 
-Owns the messages, the codes of refusals and what a message weighs in flow control; not their bytes
-(codec.py), not who says what when (primary.py, replica.py; docs/protocols/replication.md).
+An *upstream* is the server that feeds a replica: the primary, or another replica in a chain. A
+*link* is one connection between the two. Also here: the codes of refusals, and the weight of a
+message in flow control.
 
-An *upstream* is whoever feeds a replica: the primary, or a replica in a chain. A *link* is one
-connection between the two.
-
+Not here: the bytes (codec.py); when each message is sent (primary.py, replica.py).
 Threading: frozen values.
 """
 
@@ -17,7 +16,7 @@ from typing import Final, NamedTuple
 from marram.foundation.values import value
 
 VERSION: Final = 1
-"""The newest version of the protocol this module speaks; it speaks no older one."""
+"""The only version of the protocol that this module speaks."""
 
 ID_BYTES: Final = 16
 NONCE_BYTES: Final = 16
@@ -25,15 +24,15 @@ PROOF_BYTES: Final = 32
 MARKS_MAX: Final = 32
 """Marks in one Compare, at most."""
 ROUTE_MAX: Final = 64
-"""Run ids in a Welcome, at most: a circle of more replicas is not found."""
+"""Run ids in a Welcome, at most. A longer circle of replicas is not detected."""
 TEXT_BYTES_MAX: Final = 1024
-"""Bytes of any text in a message."""
+"""Bytes of any text in a message, at most."""
 MESSAGE_OVERHEAD_BYTES: Final = 64
-"""What a message weighs in flow control beside its payload: more than its header."""
+"""What a message weighs in flow control besides its payload; more than its header takes."""
 MAX_FRAME_BYTES: Final = 1 << 30
-"""The default limit of a frame's size: a batch of 1 GiB. The format's own is 4 GiB - 1."""
+"""The default limit of a frame's size: a batch of 1 GiB. The format allows 4 GiB - 1."""
 GREETING_FRAME_BYTES: Final = 4096
-"""The limit before both ends know each other, and always of what a replica sends."""
+"""The limit of a frame before authentication, and of every frame that a replica sends."""
 NUMBER_MAX: Final = (1 << 63) - 1
 """The largest epoch, position, time or count in a message: stores keep them as signed numbers."""
 NO_STORE: Final = bytes(ID_BYTES)
@@ -41,10 +40,11 @@ NO_STORE: Final = bytes(ID_BYTES)
 
 
 class Mark(NamedTuple):
-    """A place in a history and what the history up to there is.
+    """A position in a history, with a checksum of the history up to there.
 
-    epoch: of batch `sequence`; 0 before the first one. chain: CRC-32 over the bytes of all batches
-    up to and including it. Two histories agree up to a sequence if their marks there are equal.
+    epoch: of batch `sequence`; 0 before the first batch. chain: CRC-32 over the bytes of all
+    batches up to and including it. Two histories agree up to a sequence if their marks there are
+    equal.
     """
 
     epoch: int
@@ -53,14 +53,14 @@ class Mark(NamedTuple):
 
 
 class Code(IntEnum):
-    """Why an end refuses to go on. Numbers are never reused."""
+    """Why one end closes the link. Numbers are never reused."""
 
     UNKNOWN_VERSION = 1
     SELF = 2  # the replica is pointed at itself
     WRONG_PASSWORD = 3
     FOREIGN_STORE = 4
     LOWER_EPOCH = 5
-    BEHIND = 6  # the upstream has less than the replica: not diverged, not of use yet
+    BEHIND = 6  # the upstream has not diverged, but has less than the replica so far
     DIVERGED = 7  # batches that do not continue the replica's history
     GAP = 8  # a message, or a batch, is missing or came twice
     TOO_LARGE = 9
@@ -68,25 +68,25 @@ class Code(IntEnum):
     LOG_GONE = 11  # the upstream's log does not reach the replica's position any more
     RESTART = 12  # the upstream changed its role, its epoch or its history: shake hands again
     SILENT = 13
-    DISPLACED = 14  # the same replica has connected once more
-    BUSY = 15  # more replicas than the upstream takes
-    FAILED = 16  # the end that says so cannot read or write its own files
+    DISPLACED = 14  # the same replica has opened a newer link
+    BUSY = 15  # more replicas than the upstream accepts
+    FAILED = 16  # the sender cannot read or write its own files
 
 
 class Plan(IntEnum):
     """How a replica is brought up to date. Numbers are never reused."""
 
-    TAIL = 1  # its history is a prefix of the upstream's, whose log continues it
-    FULL = 2  # by a snapshot, and then the tail
-    CUT = 3  # it takes back what is not in the upstream's history, and then the tail
+    TAIL = 1  # its history is a prefix of the upstream's: stream the log from there
+    FULL = 2  # send a snapshot, then stream the log
+    CUT = 3  # it rolls back the batches that the upstream lacks; then stream the log
 
 
-# -- the replica's ---------------------------------------------------------------------------------
+# -- from the replica ------------------------------------------------------------------------------
 
 
 @value
 class Hello:
-    """The first message: the value of the request. oldest, newest: versions spoken.
+    """The first message, sent as the value of the request. oldest, newest: the versions spoken.
 
     nonce: 16 random bytes; run_id: 16 bytes, new with every start of the process.
     """
@@ -99,13 +99,17 @@ class Hello:
 
 @value
 class Login:
-    """Who the replica is and what it has.
+    """The replica identifies itself, and says what its store has.
 
-    proof: credentials.prove(), or zeros where no password is asked for. store_id: NO_STORE for an
-    empty store, which takes the upstream's id. node_id: 16 bytes that stay with the replica from
-    start to start. epoch: the highest it knows of; newest: its last durable batch; oldest: up to
-    which sequence its log is gone; floor: up to where it can take batches back. window_bytes: how
-    much it lets be on its way. address: where it serves others ("host:port"), or "".
+    proof: credentials.prove_replica(), or zeros if no password is asked for.
+    store_id: NO_STORE for an empty store, which adopts the upstream's id.
+    node_id: 16 bytes that stay the same across restarts.
+    epoch: the highest one that it knows of.
+    newest: its last durable batch.
+    oldest: the sequence up to which its log has been deleted.
+    floor: the lowest sequence that it can roll back to.
+    window_bytes: how much it allows to be in flight.
+    address: where it serves clients ("host:port"), or "".
     """
 
     proof: bytes
@@ -128,7 +132,7 @@ class Agreed:
 
 @value
 class Preparing:
-    """Between Welcome and Ready, which may take a while: the replica is still there."""
+    """Keeps the link alive between Welcome and Ready, which may take a while."""
 
 
 @value
@@ -138,10 +142,10 @@ class Ready:
 
 @value
 class Ack:
-    """How far the replica is; all three only ever grow within a link.
+    """The replica's progress. All three numbers only grow within a link.
 
-    received: the last batch it has applied; durable: the last one that is on its disk; consumed:
-    what it has dealt with of the stream, in weight_of(), since Ready.
+    received: the last batch that it has applied. durable: the last one on its disk. consumed: the
+    total weight_of() of the messages that it has finished with since Ready.
     """
 
     received: int
@@ -149,12 +153,12 @@ class Ack:
     consumed: int
 
 
-# -- the upstream's --------------------------------------------------------------------------------
+# -- from the upstream -----------------------------------------------------------------------------
 
 
 @value
 class Challenge:
-    """The answer to Hello. parameters: how to derive the secret from the password; b"": none asked.
+    """Answers Hello. parameters: how to derive the secret from the password; b"" for no password.
 
     Form of the parameters: "scrypt$<log2 n>$<block>$<parallel>$<salt, base64>".
     """
@@ -174,15 +178,17 @@ class Compare:
 
 @value
 class Welcome:
-    """What will happen. After it the replica answers Ready.
+    """Accepts the login, and says how the replica catches up. The replica answers Ready.
 
-    proof: the upstream's own; zeros without a password. epoch: its epoch, which the replica makes
-    its own, durably, before Ready. newest: its last durable batch. plan: see Plan. aside: the
-    replica's batches after this sequence are not known to be in the upstream's history: it sets
-    them aside before Ready; None: there are none. primary: where the primary
-    serves clients, or "". heartbeat_ms: how often it is heard of at least. route: run ids on the
-    way to the primary, the upstream's first, ROUTE_MAX at most: a replica that finds its own is in
-    a circle.
+    proof: the upstream's own; zeros without a password.
+    epoch: the upstream's. The replica adopts it, durably, before Ready.
+    newest: the upstream's last durable batch.
+    diverged_after: the replica's batches after this sequence are not known to be in the upstream's
+    history, so it saves them to a file before Ready; None if there are none.
+    primary: where the primary serves clients, or "".
+    heartbeat_ms: the longest time between two heartbeats.
+    route: the run ids from the upstream to the primary, at most ROUTE_MAX. A replica that finds its
+    own among them is in a circle.
     """
 
     proof: bytes
@@ -201,8 +207,8 @@ class Batches:
     """Batches as they are in the log: some small frames of it, or a part of a large one.
 
     They are `count` batches from sequence `first` on, written in `epoch`, the last at `time_ms`.
-    committed: the upstream's committed sequence; chain: of the mark at the last batch, which checks
-    payload and history at once.
+    committed: the upstream's committed sequence. chain: the history checksum after the last batch,
+    which verifies both the payload and the history before it.
     """
 
     first: int
@@ -216,11 +222,11 @@ class Batches:
 
 @value
 class Heartbeat:
-    """Sent every heartbeat_ms, and whenever `committed` moved and no batch tells of it.
+    """Sent every heartbeat_ms, and whenever `committed` has moved and no Batches carry it.
 
-    newest: the upstream's last durable sequence; time_ms: its store clock; stream: how many
-    messages of the stream it has sent since Ready. behind_bytes, behind_ms: what the replica has
-    not acknowledged as durable, and the age of the oldest batch of that. ahead_ms: how far the
+    newest: the upstream's last durable sequence. time_ms: its store clock. stream: how many
+    Streamed messages it has sent since Ready. behind_bytes, behind_ms: the size of the log that the
+    replica has not acknowledged as durable, and the age of its oldest batch. ahead_ms: how far the
     primary's store clock is ahead of its wall clock.
     """
 
@@ -258,7 +264,7 @@ class SnapshotEnd:
     checksum: int
 
 
-# -- either side's ---------------------------------------------------------------------------------
+# -- from either end -------------------------------------------------------------------------------
 
 
 @value
@@ -284,7 +290,7 @@ FromUpstream = (
 )
 Message = FromReplica | FromUpstream
 Streamed = Batches | SnapshotBegin | Rows | SnapshotEnd
-"""What counts for flow control."""
+"""The messages that count in flow control."""
 
 
 def weight_of(message: Streamed) -> int:

@@ -1,24 +1,25 @@
-"""One replica's link, on the upstream's side.
+"""The upstream's end of a link: it authenticates a replica, and streams the log to it.
 
-Owns the link from the replica's first message to its end: who may log in, whether its history is
-ours, tail or full sync, what may be on its way, heartbeats; not the bytes (codec.py), not what
-acknowledgements mean for commitment (acks.py), not the log and the state, which it asks its shell
-for (effects.py). A replica that feeds others uses it as well.
+A ReplicaFeed lives as long as one connection. It checks the replica's password and compares the two
+histories. If the replica's is a prefix of ours, it streams the log from there: the *tail*. If the
+replica has diverged, it tells it which batches to save and roll back. If the log cannot bring the
+replica up to date, it first sends a snapshot: a *full sync*. A replica that feeds other replicas
+uses the same class. Phase lists the steps.
 
-F1  nothing of the store leaves, and nothing the replica says is believed, before its proof.
-F2  batches leave in order and without a gap, and only what the shell read from its durable log.
-F3  histories are compared before the first batch; only a replica whose history is a prefix of ours
-    gets the tail. Where it has more, or other batches, it is told what to set aside first.
-F4  what is on its way stays within the replica's window, and within ours; one reading of the log,
-    of about a chunk, may wait beside it.
-F5  a replica that may hold a deposed primary's batches feeds nobody: what it would call the truth
-    would replace what others acknowledged.
-F6  an epoch above ours ends the link, and is reported: HigherEpoch. A lower one is the replica's to
-    raise, before it is sent anything.
-F7  after the last Close nothing is sent, asked or reported.
+* Until the replica has proved the password, no data is sent and nothing it says is believed.
+* Batches are sent in order and without a gap, and only from the durable log.
+* The bytes in flight stay within the replica's window, and within ours. One read of the log, of
+  about a chunk, may wait in memory besides.
+* A replica that may hold a deposed primary's batches feeds no other replica: its history would
+  replace writes that were acknowledged.
+* If the replica's epoch is above ours, the link ends and HigherEpoch is reported. If it is lower,
+  the replica must raise it before it is sent any data.
+* After Close, nothing is sent, asked for or reported.
 
-Threading: one owner; every method returns effects, to be done in order. Times are of one monotonic
-clock, ns.
+Not here: the bytes (codec.py); what acknowledgements commit (acks.py); reading the log and the
+snapshot, which the shell does (effects.py).
+Threading: one thread. Methods return effects, to be carried out in order. Times are in ns, of one
+monotonic clock.
 """
 
 from __future__ import annotations
@@ -90,14 +91,16 @@ _MS_NS: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """Who feeds: constant within a link; a change of it ends the links (Feed.stop).
+    """The server that feeds. If any of this changes, its links must end (ReplicaFeed.stop).
 
-    run_id: new with every start of the process. epoch: the store's. is_primary: whether it appends
-    itself, so that its history is the truth. is_verified: whether its history is that of its epoch:
-    of a primary it is; of a replica it is known once its own link has streamed (Follower). Its
-    epoch may have been raised by an operator, and its history be that of a deposed primary.
-    primary: where the primary serves clients, or "". route: on a replica, run ids from its upstream
-    to the primary.
+    run_id: new with every start of the process.
+    epoch: the store's.
+    is_primary: whether it accepts writes itself, so that its history is authoritative.
+    is_verified: whether its history is known to be that of its epoch. A primary's always is; a
+    replica's is once its own link has streamed. Before that, the replica may have a raised epoch,
+    and still the history of a deposed primary.
+    primary: where the primary serves clients, or "".
+    route: on a replica, the run ids from its upstream to the primary.
     """
 
     store_id: bytes
@@ -113,10 +116,12 @@ class Host:
 class FeedOptions:
     """Limits of a link.
 
-    window_bytes: what may be on its way, if the replica allows as much. chunk_bytes: about how much
-    is read and sent at a time. sync_rate: bytes a second of a full sync, 0 for as fast as it goes.
-    heartbeat_ns: how often the replica hears of us. silence_ns: how long it may say nothing.
-    wrong_password_ns: how long a refused login waits for its answer.
+    window_bytes: how much may be in flight, if the replica allows as much.
+    chunk_bytes: about how much is read and sent at a time.
+    sync_rate: bytes a second of a full sync; 0 for no limit.
+    heartbeat_ns: the time between two heartbeats.
+    silence_ns: how long the replica may send nothing.
+    wrong_password_ns: how long the refusal of a wrong password is delayed.
     """
 
     window_bytes: int = 8 << 20
@@ -128,12 +133,14 @@ class FeedOptions:
 
 
 class Standing(NamedTuple):
-    """Where the upstream is.
+    """The upstream's positions and clock, which the shell passes in.
 
-    newest: its last durable sequence. committed: up to where its readers are answered: what its
-    store calls committed, and not past AckRules.bound or, on a replica, Follower.committed: a store
-    that was just opened calls all it found committed. time_ms: its store's clock; ahead_ms: how far
-    the primary's is ahead of its wall clock.
+    newest: its last durable sequence.
+    committed: the newest sequence that its readers see. That is the store's `committed`, capped by
+    AckRules.bound or, on a replica, by Follower.committed. The cap is needed because a store that
+    was just opened calls everything in its log committed.
+    time_ms: its store's clock.
+    ahead_ms: how far the primary's store clock is ahead of its wall clock.
     """
 
     newest: int
@@ -143,23 +150,23 @@ class Standing(NamedTuple):
 
 
 class Phase(Enum):
-    """How far a link has come."""
+    """The states of a link, in the order in which it passes through them."""
 
-    CHALLENGED = auto()  # the challenge is out
-    REFUSING = auto()  # the password was wrong; the answer takes its time
-    JUDGING = auto()  # looking our own history up
-    COMPARING = auto()  # the replica looks its history up
-    WELCOMED = auto()  # the replica makes itself ready
-    SNAPSHOT = auto()  # rows go out
-    SWITCHING = auto()  # all rows are out; the replica switches to them
+    CHALLENGED = auto()  # waiting for Login
+    REFUSING = auto()  # the password was wrong; the refusal is being delayed
+    JUDGING = auto()  # the shell looks up our marks
+    COMPARING = auto()  # the replica looks up its marks
+    WELCOMED = auto()  # waiting for Ready
+    SNAPSHOT = auto()  # sending the rows of a full sync
+    SWITCHING = auto()  # all rows are read; waiting until the replica has switched to them
     OPENING = auto()  # the shell opens the log
-    TAIL = auto()
+    TAIL = auto()  # streaming the log
     CLOSED = auto()
 
 
 _STREAMING: Final = (Phase.SNAPSHOT, Phase.SWITCHING, Phase.OPENING, Phase.TAIL)
 _BEATING: Final = (Phase.WELCOMED, *_STREAMING)
-"""When the replica is told that we are there."""
+"""The phases in which heartbeats are sent."""
 
 
 class Feed:
@@ -173,9 +180,9 @@ class Feed:
         timeline: Timeline,
         now_ns: int,
     ) -> None:
-        """secret: what replicas have to know; None: no password. timeline: of the own log."""
+        """secret: what replicas must prove to know; None for no password. timeline: of our log."""
         self.phase: Phase = Phase.CHALLENGED
-        self.node_id: bytes = b""  # who it is, after Admit
+        self.node_id: bytes = b""  # the replica's, after Admit
         self.address: str = ""
         self.received: int = 0  # acknowledged positions, 0 before the tail
         self.durable: int = 0
@@ -189,27 +196,27 @@ class Feed:
         self._greeting = Greeting(b"", b"", b"", b"")
         self._login: Login | None = None
         self._search: Search | None = None
-        self._marks: dict[int, Mark] = {}  # of ours, that the replica was asked about
-        self._newest = Mark(0, 0, 0)  # ours, when we judged
+        self._marks: dict[int, Mark] = {}  # our marks that were sent in Compare, by sequence
+        self._newest = Mark(0, 0, 0)  # our last durable batch, when the histories were compared
         self._plan = Plan.TAIL
-        self._reading = False  # the shell was asked for more
-        self._dry = False  # the last reading came to the present end
-        self._news = False  # more became durable since the shell was asked
-        self._pending: deque[Streamed] = deque()  # read and not sent (F4)
+        self._reading = False  # the shell has been asked to read, and has not answered yet
+        self._dry = False  # the last read reached the end of the durable log
+        self._news = False  # more has become durable since the last read was asked for
+        self._pending: deque[Streamed] = deque()  # read, and waiting for room in the window
         self._lists = 0
         self._checksum = 0
         self._throttle = Throttle(options.sync_rate, 0)
-        self._open_ns = 0  # from when on it lets more through
+        self._open_ns = 0  # when the throttle lets more through
         self._told = 0  # the last `committed` that was sent
         self._standing = Standing(0, 0, 0)
         self._heard_ns = now_ns
         self._beat_ns = 0  # when the next heartbeat is due
         self._refuse_ns = 0
 
-    # -- in the order of a life --------------------------------------------------------------------
+    # -- the connection ----------------------------------------------------------------------------
 
     def hello(self, hello: Hello, nonce: bytes, now_ns: int) -> list[Effect]:
-        """The replica's first message. nonce: 16 fresh random bytes."""
+        """Handle the replica's first message. nonce: 16 fresh random bytes."""
         self._heard_ns = now_ns
         if self._greeting.replica_run or self.phase is Phase.CLOSED:
             return self._refuse(Code.MALFORMED, "a second greeting")
@@ -225,7 +232,7 @@ class Feed:
         return [Send(Challenge(VERSION, nonce, self._host.run_id, parameters))]
 
     def receive(self, message: FromReplica, now_ns: int) -> list[Effect]:
-        """Any later message of the replica's."""
+        """Handle any later message of the replica."""
         if self.phase in (Phase.CLOSED, Phase.REFUSING):
             return []
         self._heard_ns = now_ns
@@ -245,27 +252,27 @@ class Feed:
         return self._refuse(Code.MALFORMED, f"{what} while the link is {self.phase.name.lower()}")
 
     def stop(self, code: Code, text: str) -> list[Effect]:
-        """End the link from this side: Host changed, bytes came that are no messages, ..."""
+        """End the link from this side, for example because Host changed or decoding failed."""
         return self._refuse(code, text)
 
     def lost(self) -> list[Effect]:
-        """The connection is gone."""
+        """The connection was lost."""
         return self._close("the connection is gone")
 
-    # -- what the shell found ----------------------------------------------------------------------
+    # -- what the shell reports --------------------------------------------------------------------
 
     def found(
         self, marks: Sequence[Mark | None], oldest: Mark, newest: Mark, now_ns: int
     ) -> list[Effect]:
-        """The places FindMarks asked for, and how far our history can be looked up.
+        """Take the marks that FindMarks asked for; None for one that is not in the log.
 
-        oldest: up to where the log is gone; newest: the last durable batch.
+        oldest: the mark up to which our log has been deleted. newest: our last durable batch.
         """
         if self.phase is not Phase.JUDGING or self._login is None:
             return []
         self._newest = newest
         if self._search is not None:
-            if None in marks:  # the log was cut meanwhile: begin anew
+            if None in marks:  # old log was deleted meanwhile: the replica must reconnect
                 return self._refuse(Code.LOG_GONE, "the log was cut during the comparison")
             self.phase = Phase.COMPARING
             ours = tuple(mark for mark in marks if mark is not None)
@@ -286,14 +293,14 @@ class Feed:
         return self._refuse(Code.LOG_GONE, f"the log after {self.sent.sequence} is gone")
 
     def frames(self, frames: Sequence[LogFrame], standing: Standing, now_ns: int) -> list[Effect]:
-        """What ReadTail gave; nothing at the present end."""
+        """Take the result of ReadTail; it is empty at the end of the durable log."""
         if self.phase is not Phase.TAIL:
             return []
         self._reading = False
         self._standing = standing
         if frames:
             last = frames[-1]
-            # Behind the newest batch there is nothing: a reading to see that is as dear as another.
+            # If the newest batch was read, don't read again: an empty read costs as much as any.
             self._dry = last.first_sequence + last.count - 1 >= standing.newest
         else:
             self._dry = not self._news
@@ -302,7 +309,7 @@ class Feed:
         return self._pump(now_ns)
 
     def pinned(self, mark: Mark, rows: int, standing: Standing, now_ns: int) -> list[Effect]:
-        """The state is pinned at `mark`, which is durable. rows: about how many it has."""
+        """The snapshot is pinned at `mark`, which is durable. rows: about how many it has."""
         if self.phase is not Phase.SNAPSHOT:
             return [ReleaseState()]
         self._reading = False
@@ -313,7 +320,7 @@ class Feed:
         return [Hold(mark.sequence), *self._pump(now_ns)]
 
     def rows(self, rows: Sequence[Row], now_ns: int) -> list[Effect]:
-        """What ReadRows gave; nothing at the end."""
+        """Take the result of ReadRows; it is empty at the end of the snapshot."""
         if self.phase is not Phase.SNAPSHOT:
             return []
         self._reading = False
@@ -325,10 +332,10 @@ class Feed:
         return [ReleaseState(), *self._flush(now_ns)]
 
     def failed(self, why: str) -> list[Effect]:
-        """What was asked for could not be read."""
+        """The shell could not read what was asked for."""
         return self._refuse(Code.FAILED, why)
 
-    # -- as time goes on ---------------------------------------------------------------------------
+    # -- progress and time -------------------------------------------------------------------------
 
     def advanced(self, standing: Standing, now_ns: int) -> list[Effect]:
         """More is durable here, or committed."""
@@ -341,7 +348,7 @@ class Feed:
         return self._pump(now_ns)
 
     def tick(self, standing: Standing, now_ns: int) -> list[Effect]:
-        """Time has passed. Call it at deadline_ns, or every now and then."""
+        """Check timeouts, and send what is due. Call it at deadline_ns, or often."""
         if self.phase is Phase.CLOSED:
             return []
         if self.phase is Phase.REFUSING:
@@ -402,15 +409,15 @@ class Feed:
         return [Admit(login.node_id, login.address), FindMarks((login.newest.sequence,))]
 
     def _judge(self, login: Login, here: Mark | None, oldest: Mark, now_ns: int) -> list[Effect]:
-        """Compare the replica's newest mark with ours at that place (F3)."""
+        """Choose how the replica catches up. here: our mark at the replica's newest sequence."""
         if login.store_id == NO_STORE:
             return self._welcome(Plan.FULL, None, now_ns)
         theirs = login.newest
         if here == theirs:
             return self._welcome(Plan.TAIL, None, now_ns)
         if theirs.sequence < oldest.sequence:
-            # Our log does not tell any more. Within the reign that wrote our oldest batch there
-            # was one history; from an earlier one the replica may have batches of its own.
+            # Our log no longer reaches back to there. The epoch of our oldest batch had only one
+            # history, but of an earlier epoch the replica may have batches that we never had.
             is_ours = theirs.epoch == oldest.epoch
             return self._welcome(Plan.FULL, None if is_ours else login.oldest, now_ns)
         low = max(oldest.sequence, login.oldest)
@@ -435,13 +442,13 @@ class Feed:
     def _parted(
         self, login: Login, common: int | None, now_ns: int, *, is_compared: bool = True
     ) -> list[Effect]:
-        """The histories part after `common`; None: before both logs begin.
+        """The histories diverge after `common`; None: before the older of what both logs have.
 
-        is_compared: there were places that both could look up.
+        is_compared: the two logs overlapped, so that marks could be compared.
         """
         ours, theirs = self._newest, login.newest
-        # A replica that feeds others may not have come as far as they yet. But in one history
-        # epochs do not go back: a later epoch at an earlier place is another history.
+        # An upstream that is itself a replica may merely lag behind this one. But epochs never
+        # decrease within a history, so a later epoch at an earlier position means divergence.
         is_further = theirs.sequence > ours.sequence and theirs.epoch >= ours.epoch
         is_common = not is_compared if common is None else common >= ours.sequence
         if is_further and is_common and not self._host.is_primary:
@@ -472,7 +479,7 @@ class Feed:
         return [*effects, Send(message)]
 
     def _begin(self) -> list[Effect]:
-        """The replica is ready."""
+        """The replica is ready: begin the full sync or the tail."""
         if self._plan is Plan.FULL:
             self.phase = Phase.SNAPSHOT
             self._reading = True
@@ -484,18 +491,18 @@ class Feed:
     # -- private: the stream -----------------------------------------------------------------------
 
     def _pump(self, now_ns: int) -> list[Effect]:
-        """Send what may be sent, and ask for more where there is room (F4)."""
+        """Send what fits into the window, and ask the shell to read more if there is room."""
         effects = self._flush(now_ns)
         may_read = not self._reading and not self._pending and self.window.room_bytes > 0
         wanted = min(self._options.chunk_bytes, self.window.room_bytes)
         if self.phase is Phase.TAIL:
             reads = may_read and not self._dry
-            # HOT: what is read tells of `committed` as well, and if nothing is, the next pump does:
-            # a heartbeat before it doubled what is sent. Only the first one goes ahead: until it is
-            # told, a replica may have to show nothing.
+            # HOT: Batches carry `committed` too, so no heartbeat is sent before a read; that
+            # doubled the number of messages. If the read finds nothing, the next pump sends it.
+            # Only the first `committed` is sent ahead: a replica may refuse reads until it has one.
             is_told_soon = reads and self._told
             if not is_told_soon and self._told < min(self._standing.committed, self.sent.sequence):
-                # Readers of the replica wait for what it has and what was committed only now.
+                # The replica's readers wait for batches that it has, and that are committed now.
                 effects.append(self._beat(now_ns))
             if reads:
                 self._reading = True
@@ -527,13 +534,13 @@ class Feed:
         return effects
 
     def _queue(self, frame: LogFrame) -> None:
-        """Make messages of a frame of the log: in parts where it is large, a batch at the least."""
+        """Turn a frame of the log into messages. A large frame is split between its batches."""
         last = self._pending[-1] if self._pending else None
         if isinstance(last, Batches):
             sequence, chain = last.first + last.count - 1, last.chain
         else:
             sequence, chain = self.sent.sequence, self.sent.chain
-        assert frame.first_sequence == sequence + 1, "the log is read without a gap (F2)"
+        assert frame.first_sequence == sequence + 1, "the log is read without a gap"
         for count, payload in _parts(frame.payload, frame.count, self._options.chunk_bytes):
             known = frame.chain if count == frame.count else None
             chain = crc32(payload, chain) if known is None else known
@@ -568,7 +575,7 @@ class Feed:
             if not ack.durable <= ack.received <= self.sent.sequence:
                 text = f"{ack.durable} and {ack.received} of {self.sent.sequence} acknowledged"
                 return self._refuse(Code.MALFORMED, text)
-            # The first one counts the replica in, were it at position 0.
+            # The first Ack after a full sync registers the replica, even at position 0.
             if is_first or ack.received > self.received or ack.durable > self.durable:
                 self.received = max(self.received, ack.received)
                 self.durable = max(self.durable, ack.durable)
@@ -614,7 +621,7 @@ class Feed:
 
 @dataclass(frozen=True, slots=True)
 class _Joined:
-    """Frames as one. time_ms, chain: of the last of them."""
+    """Several frames as one. time_ms, chain: of the last of them."""
 
     first_sequence: int
     count: int
@@ -625,9 +632,9 @@ class _Joined:
 
 
 def _joined(frames: Sequence[LogFrame], limit: int) -> Iterator[LogFrame]:
-    """Make one of small frames that follow one another, up to `limit` bytes, of one epoch each.
+    """Join consecutive small frames of the same epoch, up to `limit` bytes.
 
-    A log of single writes has a frame for each: one message a frame costs 15 times as much.
+    A log of single writes has a frame for each. A message for each frame costs 15 times as much.
     """
     start = 0
     while start < len(frames):
@@ -651,7 +658,7 @@ def _joined(frames: Sequence[LogFrame], limit: int) -> Iterator[LogFrame]:
 
 
 def _parts(payload: bytes, count: int, limit: int) -> Iterator[tuple[int, bytes]]:
-    """Cut a frame's batches into runs of up to `limit` bytes, one batch at the least."""
+    """Split a frame's batches into runs of up to `limit` bytes, with at least one batch each."""
     if len(payload) <= limit:
         yield count, payload
         return

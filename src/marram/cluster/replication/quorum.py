@@ -1,8 +1,9 @@
-"""Majorities: the one rule by which votes, disks and pulses count.
+"""Majorities: the one function that counts votes, acknowledgements and heartbeat replies.
 
-Owns the rule; not who votes (members.py), nor what is counted. While the members of a group change
-there are two sets of voters, and a majority of each is needed (joint consensus).
+While the members of a shard change there are two sets of voters, and a majority of each is needed
+(joint consensus).
 
+Not here: which members vote (members.py).
 Threading: a pure function. Source: Raft thesis, section 4.3.
 """
 
@@ -12,14 +13,14 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 EVERYTHING: Final = (1 << 64) - 1
-"""What nobody's majority has reached: a set without voters asks for nothing."""
+"""Higher than any real value. It is the result if there are no voters, as nothing limits it."""
 
 
 def reached(values: Mapping[bytes, int], *voters: Collection[bytes]) -> int:
-    """The highest value that a majority of each set has; who is not in `values` has 0.
+    """The highest value that a majority of each set has. A member missing in `values` has 0.
 
-    Of positions on disk it is what is committed, of pulses the newest that proves who leads, of
-    votes, 1 for yes, it is 1 where the election is won.
+    For durable positions, that is what is committed. For heartbeat numbers, it is the newest
+    heartbeat that confirms the leader. For votes, with 1 for yes, it is 1 if the election is won.
 
     >>> reached({b"a": 7, b"b": 5}, [b"a", b"b", b"c"])
     5

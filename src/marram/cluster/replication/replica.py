@@ -1,29 +1,35 @@
-"""A replica's side of its link to the upstream.
+"""The replica's end of a link: it connects to the upstream, checks its batches, acknowledges them.
 
-Owns when to connect and how long to wait, the handshake, the order of what is made durable, checks
-of every batch before it is appended, acknowledgements; not the bytes (codec.py), not log and state,
-which it asks its shell for (effects.py), not who the upstream is: for another one there is another
-Follower.
+A Follower connects, logs in, and prepares as Welcome says: it raises its epoch, and saves or rolls
+back batches that the upstream lacks. Then it installs a snapshot if it needs one, and appends the
+upstream's batches as they arrive. State lists the steps, _HANDLERS the messages allowed in each.
 
-R1  nothing is changed on an upstream's word before its proof.
-R2  an upstream whose epoch is below ours is refused; a higher one is durable here before anything
-    is appended, installed or acknowledged in it.
-R3  a batch is appended only if it is the next one, its epoch does not go back, and the chain over
-    it is what the upstream says: a gap, a repetition, damage or another history ends the link.
-R4  what is acknowledged as durable, the shell has called durable (synced()) since it was appended
-    or installed; in a full sync nothing is acknowledged before installed().
-R5  the old state is served until a full sync is whole; whatever ends the link before, aborts it.
-R6  own batches that are not the upstream's are set aside, durably, before anything replaces them.
-    A member of an elected group never gives up what it knows to be committed: its leader has that,
-    or something is wrong that nobody may paper over.
-R7  an upstream that sends more than the window is refused: memory here is bounded by it.
+If the link is lost or refused, the Follower reconnects: soon at first, then at growing intervals,
+and at the longest interval if only an operator can help. `trouble` says why there is no link.
 
-A lost or refused link is tried again: soon and then at growing intervals, and at the longest
-interval where only an operator can help. `trouble` says why there is none.
+Rule persist-epoch-before-ack: an upstream with a lower epoch is refused. A higher epoch is durable
+here before anything is appended, installed or acknowledged in it.
 
-Threading: one owner; every method returns effects, to be done in order. Once a link has been closed
-its shell reports nothing more of it: what it still had to do is left, or ends before Connect. Times
-are of one monotonic clock, ns.
+Rule log-matching: a batch is appended only if it is the next one, its epoch is not lower than the
+last, and the checksum of the whole history including it equals the upstream's. A gap, a duplicate,
+damage or a different history ends the link.
+
+Rule ack-only-durable: a batch is acknowledged as durable only after the shell has reported it so,
+by synced() or installed(). During a full sync no position is acknowledged before installed().
+
+Rule keep-committed-batches: a member of a shard never discards a batch that it knows to be
+committed. Its leader must have that batch; if not, something is wrong that must not be hidden.
+
+* Nothing is changed here before the upstream has proved the password.
+* Batches that the upstream lacks are saved to a file, durably, before anything replaces them.
+* The old data is served until a full sync is complete. If the link ends first, the sync is aborted.
+* An upstream that sends more than the window is refused, so the window bounds the memory used here.
+
+Not here: the bytes (codec.py); the log and the data, which the shell changes (effects.py); the
+choice of the upstream: another upstream needs another Follower.
+Threading: one thread. Methods return effects, to be carried out in order. After Close the shell
+reports nothing more of that link: its pending jobs are dropped, or finish before the next Connect.
+Times are in ns, of one monotonic clock.
 """
 
 from __future__ import annotations
@@ -103,15 +109,15 @@ _HOPELESS: Final = frozenset(
         Code.FAILED,
     }
 )
-"""Refusals that trying again soon will not change."""
+"""Refusals that a quick retry would only meet again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Own:
-    """What the replica's store has as a link begins; see Login.
+    """What the replica's store has when a link begins; Login explains the fields.
 
-    store_id: NO_STORE where it is empty and may become any store. newest: all that was appended
-    earlier is durable by now. floor: of Cut.
+    store_id: NO_STORE if the store is empty, and may become a copy of any store. newest: its last
+    batch; everything that earlier links appended must be durable by now.
     """
 
     store_id: bytes
@@ -125,11 +131,12 @@ class Own:
 class FollowerOptions:
     """Limits of a link.
 
-    max_frame_bytes: the largest frame taken, and so about the largest batch. window_bytes: what the
-    upstream may have on its way to us. ack_bytes: how much is consumed
-    before it is acknowledged without another reason. heartbeat_ns: how often the upstream hears of
-    us. silence_ns: how long it may say nothing. retry_ns, retry_max_ns: the first and the longest
-    wait before a new try.
+    max_frame_bytes: the largest frame that is accepted, and so about the largest batch.
+    window_bytes: how much the upstream may have in flight.
+    ack_bytes: after so many consumed bytes an Ack is sent, even without another reason.
+    heartbeat_ns: the longest time between two messages to the upstream.
+    silence_ns: how long the upstream may send nothing.
+    retry_ns, retry_max_ns: the first and the longest wait before reconnecting.
     """
 
     max_frame_bytes: int = MAX_FRAME_BYTES
@@ -142,28 +149,29 @@ class FollowerOptions:
 
 
 class State(Enum):
-    """How far the link has come."""
+    """The states of a Follower, in the order in which it passes through them."""
 
     WAITING = auto()  # for the next try
     CONNECTING = auto()
-    GREETING = auto()  # Hello is out
+    GREETING = auto()  # Hello was sent
     DERIVING = auto()  # the shell computes the secret
-    LOGIN = auto()  # Login is out; marks may be compared
-    PREPARING = auto()  # the epoch is raised, own batches are set aside
-    STREAMING = auto()  # batches are appended as they come
+    LOGIN = auto()  # Login was sent; marks may be compared
+    PREPARING = auto()  # the shell raises the epoch, and saves diverged batches
+    STREAMING = auto()  # batches are appended as they arrive
     EXPECTING = auto()  # ready for a full sync that has not begun
-    SYNCING = auto()  # rows are installed
-    FINISHING = auto()  # the new generation is switched to
+    SYNCING = auto()  # the shell installs rows
+    FINISHING = auto()  # the shell switches to the new generation
     STOPPED = auto()
 
 
 class Follower:
     """The replica's end. Begin with start(); stop() ends it for good.
 
-    node_id: stays with the replica from start to start; run_id: new with each. has_password:
-    whether the shell can derive a secret. address: where this replica serves others, or "".
-    committed: what is known of its history already: of the Follower before, or of an own reign.
-    is_member: of an elected group (R6).
+    node_id: stays the same across restarts. run_id: new with each start.
+    has_password: whether the shell can derive a secret.
+    address: where this replica serves clients, or "".
+    committed: what is known to be committed already, from an earlier Follower or from leading.
+    is_member: whether this node belongs to a shard (rule keep-committed-batches).
     """
 
     def __init__(
@@ -179,8 +187,8 @@ class Follower:
     ) -> None:
         self.state: State = State.WAITING
         self.is_verified: bool = False
-        """Whether the history here is known to be of the own epoch: it was a prefix of the
-        upstream's, and no later epoch was taken over since; see Host.
+        """Whether the history here is known to be that of the store's epoch: it was a prefix of
+        the upstream's, and no later epoch has been adopted since. See primary.Host.
         """
         self.trouble: str = ""
         """Why the last link ended; "" once there is one that works."""
@@ -189,15 +197,15 @@ class Follower:
         self.route: tuple[bytes, ...] = ()
         """Run ids from the upstream to the primary, as the upstream last said."""
         self.committed: int = committed
-        """Up to where the history is known to be committed. A node that opens with an ack level set
-        answers no readers before this has come to what it opened with.
+        """Up to where the history is known to be committed. A node that starts with an ack level
+        answers no reads until this has reached the end of the log that it started with.
         """
         self.behind: Lag = Lag(0, 0, 0.0)
         """How far this replica's disk was behind at the last heartbeat, as the upstream sees it."""
         self.upstream_newest: int = 0
-        """The newest sequence the upstream told of."""
+        """The newest sequence that the upstream has reported."""
         self.heard_ns: int = 0
-        """When the upstream was last heard of."""
+        """When the upstream's last message arrived."""
         self.links: int = 0
         self.full_syncs: int = 0
         self._node_id = node_id
@@ -219,9 +227,9 @@ class Follower:
 
     def _reset_stream(self, tip: Mark) -> None:
         self.tip: Mark = tip
-        """The last batch that was taken over."""
+        """The last batch that was accepted."""
         self._received = self._durable = 0
-        self._synced = 0  # what the shell said; it may say so before it says appended()
+        self._synced = 0  # as the shell reported it, which may be before it calls appended()
         self._stream = 0  # messages of the stream taken
         self._taken = self._consumed = self._acked_bytes = 0
         self._appending: deque[tuple[int, int]] = deque()  # last sequence, weight
@@ -229,7 +237,7 @@ class Follower:
         self._lists = 0
         self._checksum = 0
 
-    # -- in the order of a life --------------------------------------------------------------------
+    # -- the connection ----------------------------------------------------------------------------
 
     def start(self, now_ns: int) -> list[Effect]:
         """Try to connect at once."""
@@ -237,13 +245,13 @@ class Follower:
         return self._connect(now_ns)
 
     def connected(self, own: Own, nonce: bytes, now_ns: int) -> list[Effect]:
-        """The connection is there. nonce: 16 fresh random bytes."""
+        """The shell has connected: send Hello. nonce: 16 fresh random bytes."""
         if self.state is not State.CONNECTING:
             return []
         self.links += 1
         self.heard_ns = now_ns
         self._own = own
-        # Of what it does not have yet the next upstream may have another version.
+        # Beyond the end of our log, the new upstream may have other batches than the last one had.
         self.committed = min(self.committed, own.newest.sequence)
         self._welcome = None
         self._compare = None
@@ -254,35 +262,35 @@ class Follower:
         return [Send(Hello(VERSION, VERSION, nonce, self._run_id))]
 
     def receive(self, message: FromUpstream, now_ns: int) -> list[Effect]:
-        """Any message of the upstream's."""
+        """Handle a message of the upstream."""
         handler = _HANDLERS.get((self.state, message.__class__))
         if handler is not None:
             self.heard_ns = now_ns
             effects: list[Effect] = handler(self, message, now_ns)
             return effects
         if self.state in (State.WAITING, State.CONNECTING, State.STOPPED):
-            return []  # of a link that is gone
+            return []  # it belongs to a link that has ended
         if isinstance(message, Refusal):
             return self._end(f"{message.code.name}: {message.text}", now_ns, message.code)
         what = type(message).__name__
         return self._refuse(Code.MALFORMED, f"{what} in state {self.state.name.lower()}", now_ns)
 
     def lost(self, why: str, now_ns: int) -> list[Effect]:
-        """There is no connection, or no longer."""
+        """Connecting failed, or the connection was lost."""
         if self.state in (State.WAITING, State.STOPPED):
             return []
         return self._end(why, now_ns, None)
 
     def not_marram(self, why: str, now_ns: int) -> list[Effect]:
-        """The other end is no marram server, or one that has no replicas."""
+        """The other end is not a marram server, or one that does not speak replication."""
         return self._end(why, now_ns, Code.UNKNOWN_VERSION)
 
     def malformed(self, code: Code, why: str, now_ns: int) -> list[Effect]:
-        """The decoder gave up: the bytes are no messages, or a frame is too large."""
+        """Decoding failed: the bytes are malformed, or a frame is too large."""
         return self._refuse(code, why, now_ns)
 
     def stop(self) -> list[Effect]:
-        """Follow no longer: to be promoted, to follow another, to close."""
+        """Stop following: the node is promoted, follows another upstream, or shuts down."""
         effects: list[Effect] = []
         if self.state not in (State.WAITING, State.STOPPED):
             effects = [*self._abort(), Close("this server follows no longer")]
@@ -290,7 +298,7 @@ class Follower:
         return effects
 
     def tick(self, now_ns: int) -> list[Effect]:
-        """Time has passed. Call it at deadline_ns, or every now and then."""
+        """Reconnect, time out or send a heartbeat if it is due. Call it at deadline_ns or often."""
         if self.state is State.STOPPED:
             return []
         if self.state is State.WAITING:
@@ -318,20 +326,20 @@ class Follower:
 
     @property
     def frame_limit_bytes(self) -> int:
-        """The largest frame to take now: little, before the upstream has proved itself (R1)."""
+        """The largest frame to accept now. It is small until the upstream is authenticated."""
         return self._options.max_frame_bytes if self.state in _BEATING else GREETING_FRAME_BYTES
 
-    # -- what the shell did ------------------------------------------------------------------------
+    # -- what the shell reports --------------------------------------------------------------------
 
     def derived(self, digest: bytes, now_ns: int) -> list[Effect]:
-        """The secret that Derive asked for."""
+        """Take the secret that Derive asked for."""
         if self.state is not State.DERIVING:
             return []
         self._digest = digest
         return self._log_in(prove_replica(digest, self._greeting), now_ns)
 
     def found(self, marks: Sequence[Mark | None], now_ns: int) -> list[Effect]:
-        """The places FindMarks asked for."""
+        """Take the marks that FindMarks asked for."""
         if self.state is not State.LOGIN or self._compare is None:
             return []
         theirs, self._compare = self._compare.marks, None
@@ -345,16 +353,16 @@ class Follower:
         return []
 
     def was_set_aside(self, after: int, now_ns: int) -> list[Effect]:
-        """Own batches after this position are durably in a file of their own, if there were any."""
+        """The batches after this position, if there were any, are durably saved to a file."""
         if self.state is State.PREPARING and self._todo and self._todo[0] == SetAside(after):
             return self._prepared(now_ns)
         return []
 
     def was_cut(self, tip: Mark, now_ns: int) -> list[Effect]:
-        """The store goes up to `tip` now, and what it had beyond is in a file of its own."""
+        """The store has been rolled back to `tip`, and the later batches are saved to a file."""
         if self.state is State.PREPARING and self._todo and self._todo[0] == Cut(tip.sequence):
             self.tip = tip
-            self.committed = min(self.committed, tip.sequence)  # what comes is another history
+            self.committed = min(self.committed, tip.sequence)  # other batches will follow `tip`
             return self._prepared(now_ns)
         return []
 
@@ -396,9 +404,9 @@ class Follower:
         return [*self._streams(), self._ack(now_ns)]
 
     def failed(self, why: str, now_ns: int, *, is_hopeless: bool = False) -> list[Effect]:
-        """What was asked for could not be done; what was done of it stays. Shakes hands anew.
+        """The shell could not finish an effect. What it did of it stays; the link starts over.
 
-        is_hopeless: only an operator can help: a full disk, a store that failed.
+        needs_operator: retrying will not help, as with a full disk or a failed store.
         """
         if self.state in (State.WAITING, State.CONNECTING, State.STOPPED):
             return []
@@ -454,7 +462,7 @@ class Follower:
         if self.has_password and not is_right(
             message.proof, prove_upstream(self._digest, self._greeting)
         ):
-            text = "the upstream does not know the password"  # (R1)
+            text = "the upstream does not know the password"
             return self._refuse(Code.WRONG_PASSWORD, text, now_ns)
         if message.epoch < own.epoch:
             text = f"the upstream is at epoch {message.epoch}, this replica at {own.epoch}"
@@ -468,7 +476,7 @@ class Follower:
             text = "the upstream follows this server, by a circle of replicas"
             return self._refuse(Code.SELF, text, now_ns)
         aside = message.aside
-        # At `oldest` the histories need not part: nobody can look further back.
+        # Rule keep-committed-batches. `oldest` proves no divergence: the search only ended there.
         is_known = message.plan is Plan.CUT or (aside is not None and aside > own.oldest)
         if self._is_member and is_known and aside is not None and aside < self.committed:
             text = f"{self.committed} was committed, and the leader has other batches after {aside}"
@@ -480,7 +488,7 @@ class Follower:
         self.state = State.PREPARING
         self._beat_ns = now_ns + self._options.heartbeat_ns
         if message.epoch > own.epoch:
-            # Until it streams: nobody may be fed what an earlier reign has in the name of a later.
+            # Until it streams, this node must not feed an older epoch's batches as the new one's.
             self.is_verified = False
             self._todo.append(RaiseEpoch(message.epoch))
         if message.aside is not None and message.aside < own.newest.sequence:
@@ -489,7 +497,7 @@ class Follower:
         return [self._todo[0]] if self._todo else self._ready()
 
     def _prepared(self, now_ns: int) -> list[Effect]:
-        """One of the things to do is durable."""
+        """One step of the preparation is durable: ask for the next one, or send Ready."""
         del self._todo[0]
         return [self._todo[0]] if self._todo else self._ready()
 
@@ -504,10 +512,10 @@ class Follower:
     def _streams(self) -> list[Effect]:
         self.state = State.STREAMING
         self.is_verified = True
-        return [Committed(self.committed)]  # nothing that comes is, until the upstream says so
+        return [Committed(self.committed)]  # new batches are uncommitted until the upstream says so
 
     def _is_well(self) -> None:
-        """The link does what it is for. Not before: one that fails at its first batch is no use."""
+        """The link has made progress. A handshake is not enough: the first batch may still fail."""
         self.trouble = ""
         self._tries = 0
 
@@ -594,7 +602,7 @@ class Follower:
         return [FinishInstall()]
 
     def _take(self, message: Batches | Rows | SnapshotBegin | SnapshotEnd) -> str:
-        """Count a message of the stream; says what is wrong where it passes the window (R7)."""
+        """Count a message of the stream. Returns an error text if it exceeds the window."""
         weight = weight_of(message)
         waiting = self._taken - self._consumed
         self._stream += 1
@@ -604,7 +612,7 @@ class Follower:
         return ""
 
     def _settle(self, now_ns: int) -> list[Effect]:
-        """Acknowledge what is applied and durable (R4)."""
+        """Acknowledge what is both applied and durable (rule ack-only-durable)."""
         durable = min(self._synced, self._received)
         if durable <= self._durable:
             return []
@@ -642,7 +650,7 @@ class Follower:
         wait_ns = min(options.retry_max_ns, options.retry_ns << doublings)
         if code in _HOPELESS:
             wait_ns = options.retry_max_ns
-        # Not all replicas of a primary that comes back at the same moment: up to a half sooner.
+        # Jitter of up to a half, so that the replicas of a primary don't all reconnect at once.
         spread = crc32(b"%d" % self.links, crc32(self._run_id)) % 1000
         self._retry_ns = now_ns + wait_ns - wait_ns * spread // 2000
         return effects
@@ -664,7 +672,7 @@ _HANDLERS: Final[dict[tuple[State, type[Any]], Callable[..., list[Effect]]]] = {
 
 
 def _rows_of(payload: bytes) -> list[Row]:
-    """The rows of a list. Raises ValueError: it is no batch of PUTs."""
+    """Decode the payload of Rows. Raises ValueError unless it is a batch of PUTs."""
     rows: list[Row] = []
     for kind, keyspace, key, value, deadline, type_ in decode(payload, 0, len(payload)):
         if kind != PUT or value is None:

@@ -1,8 +1,8 @@
-"""Many groups that share the keys: who has which slots, and who should.
+"""Sharding: which shard serves which hash slots, and which should.
 
-atlas.py      what a group knows of slots and of other groups; how hearsay is taken over
-moves.py      what of a group's slots comes and goes
-placement.py  which slots should move when groups come, go, or grow
+    slot_map.py   what a shard knows of all slots and shards, and how gossip is merged into that
+    moves.py      the slots that a shard is importing or giving away
+    placement.py  which slots should move when shards are added, removed or reweighted
 
 All of it is values and pure functions; marram.server.cluster moves the keys.
 """

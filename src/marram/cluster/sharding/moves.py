@@ -1,11 +1,12 @@
-"""Moves: what of a group's slots is on its way, and whence those that it has came, each in one row
-of its own log.
+"""The state of slot migrations, as a shard keeps it in two rows of its own log.
 
-Owns the values and their text; who moves keys is marram.server.cluster.
+Moves has the slots that are being imported or given away; Sources has where imported slots came
+from. A slot that moves passes through these fields of Moves:
 
-    wanted -> arrival -> (the group has them)         at the group that takes
-                         leaving -> stray -> gone     at the group that gives
+    at the target shard:   wanted -> arrival -> (served here)
+    at the source shard:                        leaving -> orphaned -> (keys deleted)
 
+Not here: moving the keys (server/cluster/slot_migration.py).
 Threading: frozen values, pure functions.
 """
 
@@ -20,10 +21,10 @@ from marram.foundation.coding.slots import NO_SLOTS, Slots, union
 
 
 class Arrival(NamedTuple):
-    """Slots whose keys are being copied here.
+    """One import: slots whose keys are being copied to this shard.
 
-    source: the group that has them. number: which try this is: what was copied for an earlier one
-    counts for nothing. since_ms: the store's time when it began.
+    source: the shard that has them. number: identifies this attempt; what an earlier attempt copied
+    does not count. since_ms: the store's time when it began.
     """
 
     slots: Slots
@@ -34,10 +35,14 @@ class Arrival(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Moves:
-    """wanted: slots that are to be taken, and nobody was asked yet. leaving: slots that were given
-    away, by the group that has not said yet that it has them. stray: slots served elsewhere whose
-    keys are still here. promised: slots that came to be wanted again after the group which had them
-    was asked for them, so that it may have given them.
+    """The slots of a shard that are in migration.
+
+    wanted: slots to import, whose import has not begun.
+    arrival: the import that is running.
+    leaving: slots that were given away, by target shard, until that confirms that it serves them.
+    orphaned: slots that are not served here, but still have keys here.
+    promised: slots whose import was restarted after the source may have been asked to give them
+    away. It may have done so, and then this import must not be cancelled.
     """
 
     wanted: Slots = NO_SLOTS
@@ -48,7 +53,7 @@ class Moves:
 
     @property
     def unsettled(self) -> Slots:
-        """Slots that were given away and may not be served there yet."""
+        """Slots that were given away, and that their target may not serve yet."""
         return union(self.leaving.values())
 
     def encode(self) -> bytes:
@@ -67,11 +72,11 @@ class Moves:
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """What a reader of a group's changes has to know to begin with the first of them, or to go on
-    from another group's.
+    """Where a shard's slots came from. A consumer of the change feed needs this to begin with the
+    shard's first change, or to continue here from another shard's feed.
 
-    origin: the position behind which its first slots came; "" while none has. newest: by the group
-    that gave slots, up to where its changes were taken over.
+    origin: the position after which its first slots arrived; "" until then. newest: by source
+    shard, the position up to which that shard's changes were imported.
     """
 
     origin: str = ""
@@ -84,17 +89,17 @@ class Sources:
 
 
 def read_sources(text: bytes) -> Sources:
-    """The other way. Raises ValueError: these are none."""
+    """The inverse of Sources.encode(). Raises ValueError if the text is malformed."""
     try:
         found: dict[str, Any] = json.loads(text)
         newest = {bytes.fromhex(group): str(at) for group, at in found["newest"].items()}
         return Sources(str(found["origin"]), newest)
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"these are no sources: {error}") from None
+        raise ValueError(f"this is not a row of slot sources: {error}") from None
 
 
 def decode(text: bytes) -> Moves:
-    """The other way. Raises ValueError: these are no moves."""
+    """The inverse of Moves.encode(). Raises ValueError if the text is malformed."""
     try:
         found: dict[str, Any] = json.loads(text)
         arrival = None
@@ -107,4 +112,4 @@ def decode(text: bytes) -> Moves:
         )
         return Moves(wanted, arrival, leaving, stray, promised)
     except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"these are no moves: {error}") from None
+        raise ValueError(f"this is not a row of slot moves: {error}") from None

@@ -1,15 +1,15 @@
-"""Placement: which slots should move so that every group has its share.
+"""Placement: which slots should move so that every shard has its share (docs/placement.md).
 
-Owns the plan; not who carries it out. Consistent hashing by weighted rendezvous: every pair of a
-run of slots and a group has a number, and a slot goes to the group with the highest one that has
-room.
+This is consistent hashing by weighted rendezvous. Every pair of a run of slots and a shard has a
+score, and a slot that must move is assigned to the shard with the highest score that has room.
 
-P1  a group has no more than its share and SLACK, and no less than its share without SLACK.
-P2  only what has to move does: a group that is new takes its share from those that have more than
-    theirs, and nothing moves between groups that were there.
-P3  the plan depends on its arguments alone, so whoever works it out comes to the same.
-P4  slots stay together in runs of RUN: every client keeps a list of who has which.
+* Each shard ends within SLACK of its share.
+* Only what has to move does: a new shard takes its share from those that have more than theirs, and
+  nothing moves between the old shards.
+* The plan depends on its arguments alone, so every process computes the same one.
+* Slots stay together in runs of RUN, because every client keeps a list of the slot ranges.
 
+Not here: carrying out the plan (`marram cluster rebalance`).
 Threading: pure functions. Source: Thaler and Ravishankar, "Using name-based mappings to increase
 hit rates" (1998); the bound as in Mirrokni et al., "Consistent hashing with bounded loads" (2016).
 """
@@ -29,7 +29,7 @@ RUN: Final = 64
 
 
 class Move(NamedTuple):
-    """A slot that should go to another group. source: b"" where nobody has it."""
+    """A slot that should move to another shard. source: b"" if no shard has it."""
 
     slot: int
     source: bytes
@@ -37,14 +37,15 @@ class Move(NamedTuple):
 
 
 def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]:
-    """The moves that give each group its share of the slots, in the order of slots.
+    """The moves that give each shard its share of the slots, in the order of slots.
 
-    weights: by group, >= 0; a group that is not there, or has 0, gives up what it has.
-    present: by slot, who has it; b"" for nobody. Raises InvalidArgument: no group has a weight.
+    weights: by shard id, >= 0. A shard that is missing, or has 0, gives up all its slots.
+    present: by slot, the shard that has it; b"" for none.
+    Raises InvalidArgument if no weight is positive, or one is negative.
     """
     total = sum(weights.values())
     if total <= 0 or min(weights.values()) < 0:
-        raise InvalidArgument("some group needs a weight above 0, and none may be below it")
+        raise InvalidArgument("some shard needs a weight above 0, and none may be below it")
     share = {group: len(present) * weight / total for group, weight in weights.items() if weight}
     fair = _whole(share, len(present))
     state = _State(fair, weights, present)
@@ -53,12 +54,12 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
     crowded = {group for group in share if state.count[group] > ceil(share[group] * (1 + SLACK))}
     needy = [group for group in share if state.count[group] < floor(share[group] * (1 - SLACK))]
     limits = {group: ceil(share[group] * (1 + SLACK)) for group in crowded}
-    for takers in (needy, share):  # whoever needs them goes first (P2)
+    for takers in (needy, share):  # shards that are short of slots are served first
         if any(state.count[group] > limits[group] for group in crowded):
             roomy = [group for group in takers if state.has_room(group)]
             state.place(_slots_of(state.owners, crowded), roomy, limits)
     if needy:
-        # As far down as P1 allows: more from few of them leaves longer runs than a little of each.
+        # Down to SLACK below their share: much from a few shards keeps the runs longer.
         givers = {group: floor(share[group] * (1 - SLACK)) for group in share if group not in needy}
         state.place(_slots_of(state.owners, givers), needy, givers)
     return [
@@ -69,13 +70,13 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
 
 
 def score(run: int, group: bytes, weight: float) -> float:
-    """How much a run of slots belongs to a group, rather than to one with a lower score."""
+    """The rendezvous score of a run of slots for a shard. The highest score wins the run."""
     digest = blake2b(group + run.to_bytes(2, "big"), digest_size=8).digest()
     return -weight / log((int.from_bytes(digest, "big") + 1) / (2**64 + 2))
 
 
 class _State:
-    """Who has what while the plan is made."""
+    """The owner of each slot while the plan is being made."""
 
     def __init__(
         self, fair: dict[bytes, int], weights: Mapping[bytes, float], present: Sequence[bytes]
@@ -86,15 +87,15 @@ class _State:
         self._weights = weights
 
     def has_room(self, group: bytes) -> bool:
-        """Whether it has less than its share."""
+        """Whether a shard has less than its share."""
         return self.count[group] < self._fair[group]
 
     def place(
         self, slots: Iterable[int], takers: list[bytes], least: Mapping[bytes, int] | None = None
     ) -> None:
-        """Have groups take slots, the highest score first, while they have room.
+        """Assign slots to `takers`, the highest score first, while they have room.
 
-        least: how many each giver keeps; None: the slots are nobody's.
+        least: how many slots each present owner keeps; None if the slots have no owner.
         """
         runs: dict[int, list[int]] = {}
         for slot in slots:
@@ -117,7 +118,7 @@ class _State:
 
 
 def _whole(share: dict[bytes, float], total: int) -> dict[bytes, int]:
-    """The shares as whole numbers that come to `total`: the largest parts are rounded up."""
+    """Round the shares so that they add up to `total`: the largest remainders are rounded up."""
     fair = {group: floor(part) for group, part in share.items()}
     by_rest = sorted(share, key=lambda group: (fair[group] - share[group], group))
     for group in by_rest[: total - sum(fair.values())]:

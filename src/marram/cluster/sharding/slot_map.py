@@ -1,12 +1,17 @@
-"""The atlas: which group has which slots, and how each group is reached, as far as one group knows.
+"""The slot map: which shard has which slots, and where each shard is reached.
 
-Owns how hearsay is taken over, and the text; not who tells whom.
+There is no central copy. Every shard keeps its own map, and the leaders gossip: they send each
+other their maps, and merge what they receive.
 
-A1  who has a slot gives it away, and nobody else can; that raises the slot's version by one. So the
-    versions of a slot are a chain, and of two claims the one with the higher version is newer.
-A2  that a group has a slot, only the group itself says first: what others say of it is ignored.
-A3  a group that was repaired (members.py J3) has what its former ids had.
+Rule only-owner-gives-slot: only the shard that has a slot can give it away, and that raises the
+slot's version by one. So the versions of a slot form a chain, and of two conflicting claims the one
+with the higher version is newer.
 
+* Gossip never gives a shard a slot: it ignores what others claim of it, until it has imported the
+  keys and written the claim itself.
+* A recovered shard has the slots that its former ids had (rule recovery-changes-id).
+
+Not here: when gossip is sent, and to which shard (server/cluster/shard.py).
 Threading: frozen values, pure functions.
 """
 
@@ -23,7 +28,7 @@ from marram.foundation.coding.slots import SLOTS, Slots
 
 
 class Claim(NamedTuple):
-    """Who has a slot. version: how often it changed hands."""
+    """The shard that has a slot. version: how often the slot has changed its owner."""
 
     version: int
     group: bytes
@@ -33,10 +38,10 @@ NOBODYS: Final = Claim(0, b"")
 
 
 class Neighbour(NamedTuple):
-    """Another group, as its leader told.
+    """A shard, as its leader last described it.
 
-    stamp: (epoch, changes within it); the higher one is newer. members: (node id in hex, addresses)
-    of each, the leader first; nobody: the group is gone. before: ids that it had.
+    stamp: (epoch, number of changes); the higher one is newer. members: (node id in hex, addresses)
+    of each, the leader first; empty if the shard was removed. before: its former ids.
     """
 
     stamp: tuple[int, int]
@@ -45,13 +50,15 @@ class Neighbour(NamedTuple):
 
 
 GONE: Final = Neighbour((1 << 62, 0), ())
-"""A group that was removed: newer than anything that it says itself."""
+"""Marks a removed shard. Its stamp is newer than any that the shard itself could send."""
 
 
 @dataclass(frozen=True, slots=True)
 class Atlas:
-    """starts: the first slot of each run of slots that one claim is for; claims: these claims.
-    Neighbouring ones differ. groups: all that are known, by id.
+    """The owner of every slot, in runs of slots with the same claim.
+
+    starts: the first slot of each run. claims: the claim of each run; adjacent claims differ.
+    groups: all known shards, by id.
     """
 
     starts: tuple[int, ...] = (0,)
@@ -60,40 +67,41 @@ class Atlas:
 
     @property
     def present(self) -> dict[bytes, Neighbour]:
-        """The groups that are not gone."""
+        """The shards that have not been removed."""
         return {group: about for group, about in sorted(self.groups.items()) if about.members}
 
     def claim(self, slot: int) -> Claim:
-        """Who has a slot."""
+        """The owner of a slot."""
         return self.claims[bisect_right(self.starts, slot) - 1]
 
     def slots_of(self, *groups: bytes) -> Slots:
-        """What some groups have."""
+        """The slots that any of these shards has."""
         runs = zip(pairwise((*self.starts, SLOTS)), self.claims, strict=True)
         return Slots.of(*(range(*run) for run, claim in runs if claim.group in groups))
 
     def given(self, slots: Slots, to: bytes) -> Atlas:
-        """The same with slots in other hands (A1)."""
+        """A copy in which these slots belong to shard `to`, each with its next version."""
         return self._but(slots, self.starts, lambda at: Claim(self.claim(at).version + 1, to))
 
     def taken(self, slots: Slots, told: Atlas) -> Atlas:
-        """The same, but for some slots with what another atlas has of them."""
+        """A copy that has the other map's claims for these slots."""
         return self._but(slots, (*self.starts, *told.starts), told.claim)
 
     def known_to(self, other: Atlas) -> Slots:
-        """The slots of which the other atlas has what this one has, or something newer (A1)."""
+        """The slots for which the other map has the same version as this one, or a newer one."""
         beside = self._beside(other)
         return Slots.of(*(run for run, mine, theirs in beside if theirs.version >= mine.version))
 
     def merged(self, told: Atlas, own: bytes) -> Atlas:
-        """With what another group told to `own`; the same object where that is nothing new."""
+        """Merge another shard's gossip into the map of shard `own`; self if nothing is new."""
         groups = dict(self.groups)
         for group, neighbour in told.groups.items():
             if group != own and (group not in groups or neighbour.stamp > groups[group].stamp):
                 groups[group] = neighbour
+        # By former id, the shard that continues it.
         successor = {
             old: group for group, neighbour in groups.items() for old in neighbour.before
-        }  # A3
+        }
         for old in successor:
             groups.pop(old, None)
         merged = replace(self, groups=groups)
@@ -108,7 +116,7 @@ class Atlas:
         return self if merged == self else merged
 
     def _beside(self, other: Atlas) -> Iterator[tuple[range, Claim, Claim]]:
-        """What this one and another one say, in runs that are one for both."""
+        """Yield (run, this map's claim, the other's), in runs within which neither changes."""
         own = dict(zip(self.starts, self.claims, strict=True))
         others = dict(zip(other.starts, other.claims, strict=True))
         mine = theirs = NOBODYS
@@ -117,7 +125,7 @@ class Atlas:
             yield range(start, stop), mine, theirs
 
     def _but(self, slots: Slots, starts: Iterable[int], claim: Callable[[int], Claim]) -> Atlas:
-        """The same, but for some slots with other claims; these change at `starts` alone."""
+        """A copy in which `slots` have the claims of claim(). These change only at `starts`."""
         edges = {edge for first, last in slots.runs for edge in (first, last + 1)}
         cuts = sorted({*starts, *edges} - {SLOTS})
         return _joined(
@@ -125,7 +133,7 @@ class Atlas:
         )
 
     def encode(self) -> bytes:
-        """As JSON: runs of slots as [first, last, version, which of `groups`]."""
+        """As JSON. A run of slots is [first, last, version, index into "groups"]."""
         ids = sorted({claim.group for claim in self.claims} | self.groups.keys())
         number = {group: at for at, group in enumerate(ids)}
         slots = [
@@ -142,7 +150,7 @@ class Atlas:
 
 
 def decode(text: bytes) -> Atlas:
-    """The other way. Raises ValueError: it is no atlas."""
+    """The inverse of SlotMap.encode(). Raises ValueError if the text is malformed."""
     try:
         found: dict[str, Any] = json.loads(text)
         ids = [bytes.fromhex(group[0]) for group in found["groups"]]
@@ -167,11 +175,11 @@ def decode(text: bytes) -> Atlas:
         }
         return _joined(runs, groups)
     except (KeyError, TypeError, IndexError, AttributeError) as error:
-        raise ValueError(f"this is no atlas: {error}") from None
+        raise ValueError(f"this is not a slot map: {error}") from None
 
 
 def _joined(runs: Sequence[tuple[int, Claim]], groups: Mapping[bytes, Neighbour]) -> Atlas:
-    """An atlas of runs, by their first slots; neighbours that say the same become one."""
+    """Make a map of (first slot, claim) pairs. Adjacent runs with the same claim become one."""
     before = (None, *(claim for _, claim in runs))
     kept = [run for run, last in zip(runs, before, strict=False) if run[1] != last]
     return Atlas(tuple(start for start, _ in kept), tuple(claim for _, claim in kept), groups)

@@ -1,6 +1,7 @@
-"""Addresses: "host:port", "[::1]:7381", and a server's, "resp=host:port http=host:port ...".
+"""The syntax of addresses: "host:port", "[::1]:7381", and "resp=host:port http=host:port ...".
 
-Owns the syntax. Threading: pure functions.
+Not here: which address a member has (address_book.py).
+Threading: pure functions.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ _EVERY = ("", "0.0.0.0", "[::]")
 
 
 def split_address(text: str) -> tuple[str, int]:
-    """Host and port. Raises InvalidArgument: it is no address.
+    """Split "host:port" into host and port. Raises InvalidArgument if it is malformed.
 
     >>> split_address("[::1]:7381")
     ('::1', 7381)
@@ -31,7 +32,7 @@ def split_address(text: str) -> tuple[str, int]:
 
 
 def join_address(host: str, port: int) -> str:
-    """The other way.
+    """The inverse of split_address().
 
     >>> join_address("::1", 7381)
     '[::1]:7381'
@@ -40,8 +41,7 @@ def join_address(host: str, port: int) -> str:
 
 
 def read_addresses(text: str, host: str = "") -> dict[str, str]:
-    """Where a server is reached, by protocol. host: by which it is known, if it listens on every
-    address.
+    """Parse a server's addresses, by protocol. host: replaces a wildcard such as 0.0.0.0.
 
     >>> read_addresses("resp=0.0.0.0:7379 http=b:7380", "a")
     {'resp': 'a:7379', 'http': 'b:7380'}

@@ -1,10 +1,10 @@
-"""Where the members of a group are reached, and of others, also when all have moved at once.
+"""The address book: where the nodes of the cluster are reached, even if all have moved at once.
 
-Owns which address of a member counts; not the connections to them (peers.py, membership.py).
+An address has three sources. What a connected member announces of itself comes first. Then comes
+the membership row, which the leader corrects to match. Last, members pass on where they have met
+other nodes (Located). Such a hint is only tried: the node there must still authenticate (peers.py).
 
-A1  what a connected member says of itself goes before the group's row, which a leader mends.
-A2  what a member says of another one is only tried: whoever is there proves who it is (peers.py).
-
+Not here: the connections (peers.py, mesh.py).
 Threading: the thread that owns the node.
 """
 
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 
 class Whereabouts:
-    """The addresses of a group's members, as one of them knows them."""
+    """The addresses of other nodes, as this member knows them."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
-        self._heard: dict[bytes, str] = {}  # by others: "host:port" of frame ports (A2)
+        self._heard: dict[bytes, str] = {}  # from Located: the frame port, by node id
 
     def of(self, member: bytes) -> dict[str, str]:
-        """By protocol (A1)."""
+        """A member's addresses, by protocol."""
         membership = self._membership
         host = ""
         for peer in membership.peers:  # the newest connection counts
@@ -38,26 +38,26 @@ class Whereabouts:
         return read_addresses(self.announced().get(member, ""), host)
 
     def to_try(self, member: bytes) -> set[str]:
-        """Frame ports where a member may be that there is no connection to."""
+        """The frame ports to try for a member that is not connected."""
         return {self.of(member).get("frame", ""), self._heard.get(member, "")} - {""}
 
     def announced(self) -> Mapping[bytes, str]:
-        """What each member says of itself, or did: for the group's row."""
+        """The addresses that each member announced last, as they belong in the membership row."""
         membership = self._membership
         told = {peer.node_id: peer.announced for peer in self._who_told()}
         return {**membership.roster.addresses, **told, membership.node_id: membership.part.address}
 
     def hear(self, word: Located) -> None:
-        """A member says where another one is, of whichever group."""
+        """Record another member's hint about a node, which may be of any shard."""
         self._heard[word.node_id] = word.address
 
     def heard_of(self, members: Iterable[bytes]) -> list[str]:
-        """Frame ports where members of another group may be, beside those that it told of."""
+        """Frame ports to try for members of another shard, besides those in the slot map."""
         places = {**self._heard, **self._places()}
         return [places[member] for member in members if member in places]
 
     def spread(self, met: Peer) -> None:
-        """Tell this group where somebody is who was met; and who is of it, where all others are."""
+        """After a handshake, send this shard the new peer's address, and a member all of ours."""
         places = self._places()
         if met.node_id not in places:
             return
@@ -69,7 +69,7 @@ class Whereabouts:
                 met.tell(Located(node_id, places[node_id]))
 
     def _places(self) -> dict[bytes, str]:
-        """By node id, the frame port of whoever is connected: as it says, or as it was reached."""
+        """The frame port of each connected node: the announced one, or else the one we dialled."""
         places: dict[bytes, str] = {}
         for peer in self._membership.peers:
             at = read_addresses(peer.announced, peer.host).get("frame", "")
@@ -78,7 +78,7 @@ class Whereabouts:
         return {node_id: at for node_id, at in places.items() if at}
 
     def _who_told(self) -> list[Peer]:
-        """Connections that members of this group made, the newest one last."""
+        """The connections that members of this shard opened to us, the newest one last."""
         membership = self._membership
         return [
             peer for peer in membership.peers

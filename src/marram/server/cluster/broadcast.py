@@ -1,11 +1,11 @@
-"""Messages of PUBLISH on their way to all other servers.
+"""Forwards pub/sub messages to the other nodes of the cluster.
 
-Owns who is told of a message; not subscribers, which every member has its own (node/pubsub.py), nor
-when it leaves (outbox.py). A member tells the others of its group, and one member of each other
-group, which passes it on.
+PUBLISH is sent to the other members of this shard, and to one member of each other shard, which
+passes it on. SPUBLISH stays within the shard. A node that does not read its connection misses
+messages once UNSENT_MAX bytes are waiting for it.
 
-C1  a member that does not take messages misses them: no more than UNTAKEN_MAX bytes wait for it.
-
+Not here: subscribers, which each node keeps for itself (node/pubsub.py); holding a message back
+until its position is committed (outbox.py).
 Threading: the thread that owns the node.
 """
 
@@ -25,19 +25,19 @@ UNTAKEN_MAX: Final = 16 << 20
 
 
 class Broadcast:
-    """A member's part."""
+    """Sends what is published on this node to the other nodes."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
         self._outbox = Outbox(membership.part)
 
     def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
-        """Tell the members of this group, after `position`: the channel is sharded."""
+        """SPUBLISH: send to the members of this shard, once `position` is committed."""
         published = Published(channel, message, is_sharded=True)
         self._outbox.put(position, lambda: _tell(self._membership.reached(), published))
 
     def publish(self, channel: bytes, message: bytes, position: int) -> None:
-        """Tell everybody, after `position`."""
+        """PUBLISH: send to all nodes, once `position` is committed."""
 
         def leave() -> None:
             membership = self._membership
@@ -48,12 +48,12 @@ class Broadcast:
         self._outbox.put(position, leave)
 
     def pass_on(self, published: Published) -> None:
-        """Another group told this member, for all of this group."""
+        """Pass a message from another shard on to the other members of this one."""
         _tell(self._membership.reached(), Published(published.channel, published.message))
 
 
 def _tell(peers: Iterable[Peer], published: Published) -> None:
     word = encode_word(published)
     for peer in peers:
-        if peer.untaken_bytes() < UNTAKEN_MAX:  # (C1)
+        if peer.untaken_bytes() < UNTAKEN_MAX:
             peer.write(word)

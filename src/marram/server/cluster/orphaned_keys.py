@@ -25,24 +25,28 @@ _REST_S: Final = 0.002
 
 
 class Sweep:
-    """A leader's part."""
+    """On a leader, deletes the keys of slots that are not served here, a slice at a time.
+
+    A slot stops being orphaned only after a whole pass that began while it was, so none of its keys
+    is left. The change feed skips these deletions, because the keys still exist in another shard.
+    """
 
     def __init__(self, shard: Shard) -> None:
         self._shard = shard
-        self._slots: Slots = NO_SLOTS  # of the pass under way
+        self._slots: Slots = NO_SLOTS  # of the running pass
 
     def go_on(self) -> None:
-        """Begin a pass if there is anything to delete, and none is under way."""
+        """Begin a pass if there are orphaned slots, and none is running."""
         if not self._slots and self._shard.moves.stray:
             self._slots = self._shard.moves.stray
             self._slice(b"")
 
     def rest(self) -> None:
-        """This server leads no longer, or does from now on: no pass is under way."""
+        """This node has begun or ceased to lead: drop the running pass."""
         self._slots = NO_SLOTS
 
     def _slice(self, start: bytes) -> None:
-        """Delete what there is from a key on, and go on a little later."""
+        """Delete the orphans in the slice of keys from `start` on, and schedule the next slice."""
         shard, store = self._shard, self._shard.store
         keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
         gone = [delete(0, key) for key in keys if slot_of(key) in self._slots]
@@ -51,9 +55,9 @@ class Sweep:
                 shard.write_moved(gone)
             if len(keys) < _SLICE_KEYS:
                 swept, self._slots = self._slots, NO_SLOTS
-                shard.write(moves=replace(shard.moves, stray=shard.moves.stray - swept))  # S1
+                shard.write(moves=replace(shard.moves, stray=shard.moves.stray - swept))
                 return
-        except Error:  # a full disk: there is another pass
+        except Error:  # such as a full disk; the next tick begins another pass
             self._slots = NO_SLOTS
             return
         shard.later(_REST_S, lambda: self._slice(keys[-1] + b"\0"))

@@ -1,10 +1,7 @@
-"""What leaves a member once a position is committed: messages, and answers to other servers.
+"""Holds back messages to other nodes until the position that they depend on is committed.
 
-Owns the order; not what leaves.
-
-B1  things leave in the order in which they were put, and only once the position that each depends
-    on is committed: they reveal what the one who sends them knew.
-B2  what depends on a position that will never be committed does not leave.
+Like a reply to a client, such a message reveals what its sender has read or written. Messages are
+sent in the order in which they were put. One whose position will never be committed is dropped.
 
 Threading: the thread that owns the node.
 """
@@ -22,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Outbox(Waiter):
-    """What waits to leave."""
+    """A queue of calls that wait for a position. It waits at the ReplyGate for the first one."""
 
     __slots__ = ("_part", "_waiting")
 
@@ -32,24 +29,24 @@ class Outbox(Waiter):
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
 
     def put(self, position: int, leave: Callable[[], None]) -> None:
-        """Call leave() once `position` is committed; mostly that is now."""
+        """Call send() once `position` is committed, which it often is already."""
         is_first = not self._waiting
         self._waiting.append((position, leave))
         if is_first:
             self.release(self._part.node.store.committed)
 
     def release(self, committed: int) -> None:
-        """Waiter's."""
+        """Make the calls whose position is committed."""
         while self._waiting and self._waiting[0][0] <= committed:
             self._waiting.popleft()[1]()
         self._hold()
 
     def fail(self) -> None:
-        """Waiter's."""
+        """The log has failed: drop all calls."""
         self._waiting.clear()
 
     def give_up(self, first: int, last: int) -> None:
-        """Waiter's."""
+        """Drop the calls whose position is in [first, last]."""
         self._waiting = deque(each for each in self._waiting if not first <= each[0] <= last)
         self._hold()
 

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 
 def members_of(membership: Membership) -> list[GroupMember]:
-    """All members, the leader first."""
+    """The members of this node's shard, the leader first."""
     roster, leader = membership.roster, membership.leader
     if membership.is_removed:
-        leader = b""  # what it knew will be outdated: clients and `marram cluster` ask another one
+        leader = b""  # its knowledge goes stale: clients and `marram cluster` must ask another node
     now_ns = membership.part.node.env.monotonic_ns()
     links = {
         link.feed.node_id: link for link in membership.part.replica_connections if link.feed.node_id
@@ -52,7 +52,7 @@ def members_of(membership: Membership) -> list[GroupMember]:
 
 
 def shards(membership: Membership) -> list[ShardMembers]:
-    """All groups that share the keys, this one first; of others, what their leaders told."""
+    """All shards of the cluster, this one first; the others as gossip last described them."""
     known = membership.shard.atlas
     found = [ShardMembers(membership.group_id, membership.shard.own, members_of(membership))]
     for group, neighbour in known.present.items():
@@ -68,7 +68,7 @@ def shards(membership: Membership) -> list[ShardMembers]:
 
 
 def standing(membership: Membership) -> Standing:
-    """How far this group's changes are, and whence its slots came."""
+    """The position of this shard's change feed, and where its slots came from."""
     roster, shard = membership.roster, membership.shard
     gone = [group for group, about in shard.atlas.groups.items() if not about.members]
     sources = shard.sources
@@ -78,7 +78,7 @@ def standing(membership: Membership) -> Standing:
 
 
 def status(membership: Membership) -> dict[str, Any]:
-    """The group, plain values; see CONTRACT in docs/cluster.md. lag: batches; None: not known."""
+    """The values behind `marram cluster status`. lag: in batches; None if it is not known."""
     members = members_of(membership)
     leader = next((each for each in members if each.role == "leader"), None)
     advice = _advice(membership, members, leader)
@@ -118,14 +118,14 @@ def _advice(
 ) -> list[str]:
     """What is wrong, and what to do about it."""
     if membership.trouble:
-        return [membership.trouble]  # it takes no part, and what it knows of others is old
+        return [membership.trouble]  # it takes no part, so what it knows of the others is stale
     found: list[str] = []
     if not members:
         upstream_connection = membership.part.upstream_connection
-        why = f"nobody has answered at {membership.contact}"
+        why = f"no server has answered at {membership.contact}"
         if upstream_connection is not None:
             why = (
-                upstream_connection.follower.trouble or "its copy of the group's data is under way"
+                upstream_connection.follower.trouble or "it is still copying the shard's data"
             )
         return [f"this server is no member yet: {why}"]
     voters = [each for each in members if each.role != "learner"]
@@ -142,7 +142,7 @@ def _advice(
             else "Start the others; if they are lost for ever, see `marram cluster recover --help`"
         )
         found.append(
-            f"nobody leads: {connected} of {len(voters)} voters are connected to this one. {advice}"
+            f"no leader: {connected} of {len(voters)} voters are connected to this one. {advice}"
         )
     for each in silent:
         found.append(

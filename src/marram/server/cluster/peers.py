@@ -1,18 +1,18 @@
-"""A connection between two members of a group, whichever of them made it.
+"""One connection between two nodes of a cluster: its handshake, and the dispatch of its messages.
 
-Owns how they meet: the greeting, the proofs that both know the password, who they are; not what
-they say to each other then (membership.py), nor the socket (sockets.py).
+In the handshake both ends prove that they know the password, and exchange node and shard ids.
 
-    who connects                          who is connected to
+    the node that connects                the node that accepts
     request(op 7, hello)        ->
                                 <-        OK(Challenge)
     Introduction                ->
                                 <-        Reception
-    words                       <->       words
+    messages                    <->       messages
 
-P1  nothing of what a stranger says is believed, and nothing of the group is told, before the proof.
-P2  a connection that does not get so far within MEET_S ends.
+Until the other end has proved the password, nothing that it says is believed, and no message of the
+shard is sent to it. A connection whose handshake takes longer than MEET_S is closed.
 
+Not here: what the messages do (membership.py, mesh.py); the socket (sockets.py).
 Threading: the thread that owns the node.
 """
 
@@ -72,21 +72,23 @@ _WORDS: Final = (Ask, Answer, Pulse, Beat, Handover)
 
 
 class Peer:
-    """One connection. address: "host:port" where this end made it, else ""; host: the other
-    end's.
+    """One connection to another node.
+
+    address: the "host:port" that this node dialled; "" if the other node connected.
+    host: the other node's host, in that case.
     """
 
     def __init__(self, membership: Membership, address: str = "", host: str = "") -> None:
         self.address = address
         self.host: str = address.rpartition(":")[0] or host
         self.node_id: bytes = b""
-        """Who is at the other end, once that is proved."""
+        """The other node's id, once it is authenticated."""
         self.group_id: bytes = NO_GROUP
-        """Its group, as it was when they met."""
+        """Its shard, as of the handshake."""
         self.announced: str = ""
-        """Where it is reached, by protocol, as it told if it made the connection."""
+        """Its addresses, as it announced them. Only the node that connects announces any."""
         self.version: int = VERSION
-        """The newest one that both ends speak."""
+        """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
         self._membership = membership
         self._part = membership.part
@@ -102,7 +104,7 @@ class Peer:
     # -- the connection ----------------------------------------------------------------------------
 
     def connected(self, wire: Wire) -> None:
-        """It is there, and this end made it."""
+        """This node has connected: send the hello."""
         self._wire = wire
         if not self.is_open:
             wire.close()
@@ -113,7 +115,7 @@ class Peer:
         wire.write(encode_request(Op.MEET, b"", hello))
 
     def accepted(self, wire: Wire, value: bytes) -> None:
-        """The other end made it; value: of its request. Raises ProtocolError: it is no member."""
+        """The other node has connected; value: of its request. Raises ProtocolError."""
         hello = decode_hello(value)
         self._wire = wire
         nonce = self._env.random_bytes(16)
@@ -126,32 +128,32 @@ class Peer:
         wire.write(encode_ok(b"".join(encode(challenge))))
 
     def lost(self, why: str) -> None:
-        """There is no connection, or no longer."""
+        """Connecting failed, or the connection has ended."""
         if self.is_open:
             self.is_open = False
             self._membership.left(self, why)
 
     def close(self, why: str) -> None:
-        """End it from this side."""
+        """Close the connection from this side."""
         if self._wire is not None:
             self._wire.close()
         self.lost(why)
 
     def tell(self, word: Any) -> None:
-        """Send a word."""
+        """Send a message."""
         self.write(encode_word(word))
 
     def write(self, word: bytes) -> None:
-        """Send a word that is encoded."""
+        """Send a message that is encoded already."""
         if self._wire is not None and self.is_open:
             self._wire.write(word)
 
     def untaken_bytes(self) -> int:
-        """What the other end has not taken yet."""
+        """How many bytes are waiting to be sent."""
         return 0 if self._wire is None else self._wire.untaken_bytes()
 
     def received(self, data: bytes) -> None:
-        """Bytes of the other end's."""
+        """Handle bytes from the other node."""
         if self._parser is not None:
             data = self._answer(self._parser, data)
         for message in self._decoder.feed(data):
@@ -164,9 +166,7 @@ class Peer:
     # -- private -----------------------------------------------------------------------------------
 
     def _answer(self, parser: FrameReplyParser, data: bytes) -> bytes:
-        """The first answer, which rides in a frame of the framed protocol; b"" until it is
-        whole.
-        """
+        """Unwrap the Challenge from its reply of the framed protocol; b"" while incomplete."""
         try:
             replies = parser.feed(data)
         except ProtocolError as error:
@@ -229,7 +229,7 @@ class Peer:
 
     def _introduce(self, proof: bytes) -> None:
         membership = self._membership
-        self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # the answer may have others behind it
+        self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
         self.tell(
             Introduction(
                 proof, membership.group_id, membership.node_id, membership.is_joining,
@@ -241,7 +241,7 @@ class Peer:
         proof = NO_PROOF
         if self._digest:
             if not is_right(message.proof, prove_replica(self._digest, self._greeting)):
-                self.close("wrong password")  # (P1)
+                self.close("wrong password")
                 return
             proof = prove_upstream(self._digest, self._greeting)
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES
@@ -256,13 +256,13 @@ class Peer:
         if self._digest and not is_right(
             message.proof, prove_upstream(self._digest, self._greeting)
         ):
-            self.close(f"{self.address} does not know the password")  # (P1)
+            self.close(f"{self.address} does not know the password")
             return
         self.node_id, self.group_id = message.node_id, message.group_id
         self._membership.received(self, message)
         self._membership.whereabouts.spread(self)
 
     def _give_up(self) -> None:
-        """P2."""
+        """Close the connection if the handshake has not finished."""
         if self.is_open and not self.node_id:
             self.close("it did not introduce itself in time")

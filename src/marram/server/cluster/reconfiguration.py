@@ -1,12 +1,14 @@
-"""The members of a shard, as its leader changes them: nodes that join, leave, or are replaced.
+"""How a leader changes the members of its shard: nodes join, are promoted, replaced or removed.
 
-Owns the group's row and its steps; not what a set of members means (replication/members.py), nor
-what a removed node does (membership.py).
+Each step is one new membership row. The leader's own steps wait until the row before is committed.
 
-R1  voters change in one step to an odd number, once the new ones have caught up; the row that
-    ends a change is written when the one that began it is committed.
-R2  a member is leaving, by a committed row, before it is removed (members.py J4): voter or not.
+* A new node joins as a learner. Learners that have caught up become voters together, so that the
+  number of voters is odd. That takes two rows: one enters the joint consensus, one leaves it.
+* A node that is to be removed, voter or not, is first marked as leaving. Only when that is
+  committed is it left out of the row (rule removed-for-good).
 
+Not here: the sets and their rules (replication/members.py); what a removed node does
+(membership.py).
 Threading: the thread that owns the node.
 """
 
@@ -31,14 +33,14 @@ _CAUGHT_UP: Final = 1000  # batches; a learner that lacks no more is fit to vote
 
 
 class Reconfiguration:
-    """A leader's part."""
+    """Changes the membership row. Only a leader uses it."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
         self._store = membership.part.node.store
 
     def go_on(self, now_ns: int) -> None:
-        """End a change that is committed, or begin one that is wanted (R1). Raises StoreFull."""
+        """Take the next step that is due, if the last one is committed. Raises StoreFull."""
         membership = self._membership
         members = membership.roster.members
         if self._store.committed < membership.row_at:
@@ -57,7 +59,7 @@ class Reconfiguration:
                 self._change(members.enter(changes))
 
     def admit(self, message: Introduction) -> None:
-        """A server asks to become a member: it learns first."""
+        """Add a node that asks to join, as a learner."""
         roster = self._membership.roster
         if message.node_id in roster.members.everybody or roster.members.old:
             return  # it asks again
@@ -67,24 +69,24 @@ class Reconfiguration:
         self._membership.write(replace(roster, members=members, addresses=addresses))
 
     def remove(self, node: str) -> None:
-        """Have a member leave. node: the start of its id. Raises CommandError."""
+        """Begin to remove a member. node: the start of its id, in hex. Raises CommandError."""
         members = self._membership.roster.members
         found = [each for each in members.everybody if each.hex().startswith(node)]
         if len(found) != 1:
             raise CommandError(f"ERR {len(found)} members have an id that begins with {node!r}")
         if members.old:
             raise CommandError("ERR the members are being changed: try again in a moment")
-        if found[0] not in members.leaving:  # else the next step comes by itself (R2)
+        if found[0] not in members.leaving:  # otherwise advance() takes the next step
             self._remove(found[0])
 
     # -- private -----------------------------------------------------------------------------------
 
     def _remove(self, member: bytes) -> None:
-        """The next step of it (R2)."""
+        """Take the next step of a removal."""
         membership = self._membership
         members = membership.roster.members
         if member in members.voting:
-            # First a learner: until all know that it votes no more, its vote may be needed.
+            # First make it a learner: until that change is committed, its vote may be needed.
             self._change(members.enter([(Kind.LEAVING, member)]))
         elif member not in members.leaving:
             self._change(members.change([(Kind.LEAVING, member)]))
@@ -107,7 +109,7 @@ class Reconfiguration:
         ]
 
     def _lost(self, now_ns: int) -> list[bytes]:
-        """Voters that were not heard of for long."""
+        """The voters that have been silent for _LOST_NS."""
         membership = self._membership
         return [
             member

@@ -1,25 +1,32 @@
-"""What a store's directory remembers of its server's role: the files `role` and `member`.
+"""The files `role` and `member`, in which a server's role survives a restart.
 
-Owns the files: whom the store follows, and whether it was deposed; which member of an elected group
-this is, and how it voted. Not what follows from it (role.py, membership.py). A store with neither
-file is nobody's replica.
+A server whose directory has neither file is a primary.
 
-    role     {"upstream": "host:port", "deposed_by": 0}
-    member   {"node": "<id>", "epoch": 7, "vote": "<id>", "file": 1234,
-              "joined": true, "removed_by": ""}
+`role` (Record) is for replication with manual failover:
 
-upstream: "" for none. deposed_by: an epoch above the store's that somebody told it of, 0 for none:
-it takes no writes until it is promoted anew. node: 32 hex digits, drawn at random. epoch, vote: the
-newest epoch known here, and for whom this member voted in it. file: the number that the file system
-gave the file, so that a copy of the directory is not taken for the member it was copied from.
-joined: whether it was ever committed that this node is a member; the first releases did not write
-that, but a node without an epoch was none. removed_by: the id of the shard that goes on without it,
-"" for none (membership.py G5).
+    {"upstream": "host:port", "deposed_by": 0}
 
-J1  writing either is atomic and durable: a crash leaves the old record or the new one.
-J2  a file that cannot be read stops the start: guessing could make a second primary.
+    upstream    the server that this one follows; "" for none
+    deposed_by  an epoch above the store's that a replica reported; 0 for none. The server refuses
+                writes until it is promoted again.
 
-Threading: callers serialize.
+`member` (Ballot) is for a node of a cluster. It holds Raft's currentTerm and votedFor:
+
+    {"node": "<id>", "epoch": 7, "vote": "<id>", "file": 1234, "joined": true, "removed_by": ""}
+
+    node        32 hex digits, chosen at random
+    epoch, vote the newest epoch known here, and the node that this one voted for in it
+    file        the number that the file system gave this file, so that a copy of the directory is
+                not mistaken for the member that it was copied from
+    joined      whether it was ever committed that this node is a member. The first releases did
+                not write this field; there, a node with an epoch counts as joined.
+    removed_by  the id of the shard that removed this node, or "" (rule removed-node-stays-out)
+
+Each file is replaced atomically and durably: a crash leaves the old content or the new. A file that
+cannot be read stops the server from starting, because a guess could make a second primary.
+
+Not here: what the server does about them (role.py, membership.py).
+Threading: the callers serialize their calls.
 """
 
 from __future__ import annotations
@@ -38,7 +45,7 @@ _SIZE_MAX = 4096
 
 @value
 class Record:
-    """A store's role; see above."""
+    """The content of the file `role`."""
 
     upstream: str = ""
     deposed_by: int = 0
@@ -46,7 +53,7 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Ballot:
-    """A member of an elected group; see above. node_id, vote: 16 bytes; no vote: b""."""
+    """The content of the file `member`. node_id, vote: 16 bytes; vote is b"" for none."""
 
     node_id: bytes
     epoch: int = 0
@@ -56,7 +63,7 @@ class Ballot:
 
 
 def why_removed(shard: bytes) -> str:
-    """What a node says that was removed, and what to do. shard: the one that goes on without it."""
+    """The message of a removed node, with what to do next. shard: the one that removed it."""
     return (
         f"this node was removed from its cluster: shard {shard.hex()[:8]} goes on without it. "
         "It keeps its data, and serves nothing. Delete the file `member` in its directory, then "
@@ -66,7 +73,7 @@ def why_removed(shard: bytes) -> str:
 
 
 def read_record(env: Env, directory: str) -> Record:
-    """The record of a store; of one that has none, the empty one. Raises Corruption, OSError."""
+    """Read the file `role`; the empty Record if there is none. Raises Corruption, OSError."""
     fields, _ = _read(env, f"{directory}/{ROLE}")
     if fields is None:
         return Record()
@@ -77,7 +84,7 @@ def read_record(env: Env, directory: str) -> Record:
 
 
 def write_record(env: Env, directory: str, record: Record) -> None:
-    """Replace a store's record, durably (J1). Raises OSError."""
+    """Replace the file `role` durably; the empty Record deletes it. Raises OSError."""
     if record != Record():
         fields = {"upstream": record.upstream, "deposed_by": record.deposed_by}
         write_new(env, f"{directory}/{NEW_ROLE}", lambda file: json.dumps(fields).encode())
@@ -88,7 +95,7 @@ def write_record(env: Env, directory: str, record: Record) -> None:
 
 
 def read_ballot(env: Env, directory: str) -> Ballot | None:
-    """Who this is in its group; None: nobody yet, or a copy of a member.
+    """Read the file `member`; None if there is none, or it is a copy of another node's.
 
     Raises Corruption, OSError.
     """
@@ -97,13 +104,13 @@ def read_ballot(env: Env, directory: str) -> Ballot | None:
 
 
 def copied_from(env: Env, directory: str) -> bytes:
-    """The node whose directory this is a copy of; b"" if it is none. Raises as read_ballot()."""
+    """The id of the node whose directory this is a copy of, or b"". Raises as read_ballot()."""
     ballot, is_original = _read_member(env, directory)
     return b"" if ballot is None or is_original else ballot.node_id
 
 
 def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
-    """What the file says, and whether it was written here."""
+    """The content of the file `member`, and whether it is the original and not a copy."""
     fields, identity = _read(env, f"{directory}/{MEMBER}")
     if fields is None:
         return None, False
@@ -119,7 +126,7 @@ def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
 
 
 def write_ballot(env: Env, directory: str, ballot: Ballot) -> None:
-    """Replace it, durably (J1). Raises OSError."""
+    """Replace the file `member` durably. Raises OSError."""
     fields = {
         "node": ballot.node_id.hex(), "epoch": ballot.epoch, "vote": ballot.vote.hex(),
         "joined": ballot.has_joined, "removed_by": ballot.removed_by.hex(),

@@ -1,9 +1,10 @@
-"""Repairing a group that lost its majority for ever: one survivor goes on alone.
+"""`marram cluster recover`: recover a shard that lost its majority, from one surviving node.
 
-Owns the steps, on the directory of a member that is stopped; not the decision. The group gets
-another id: members that were thought lost and come back are told that it went on without them, and
-what they alone have stays theirs (members.py J3).
+It works on the directory of a stopped node, and makes that node the only member. The shard gets a
+new id (rule recovery-changes-id). If a lost member comes back after all, it learns that it was
+removed, and the writes that only it has are not merged.
 
+Not here: the choice of the survivor, which is the operator's.
 Threading: one thread.
 """
 
@@ -24,17 +25,17 @@ from marram.storage.store.store import Store
 
 
 class Survivor(NamedTuple):
-    """What a member has. newest: its last batch; others: how many members there are beside it."""
+    """A surviving node. newest: its last batch; others: how many other members its shard has."""
 
     newest: Position
     others: int
 
 
 def recover(env: Env, directory: str, *, is_sure: bool) -> Survivor:
-    """Make a member the only one of its group, in a new epoch; is_sure: else only look.
+    """Make a node the only member of its shard, in a new epoch. Without is_sure, only inspect it.
 
-    Raises InvalidArgument: it is no member, or was removed; Locked: it runs; what opening a store
-    raises.
+    Raises InvalidArgument if it is no member or was removed, Locked if it is running, and what
+    opening a store raises.
     """
     ballot = read_ballot(env, directory)
     if ballot is None:

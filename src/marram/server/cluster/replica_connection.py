@@ -1,14 +1,13 @@
-"""A replica's connection, on its upstream: what the Feed asks for, done to the store.
+"""A replica's connection, at its upstream: the shell that carries out a ReplicaFeed's effects.
 
-Owns the link's tail, pin and hold on the log, and which reading happens where; when what is sent is
-Feed's to say (marram.cluster.replication.primary).
+It holds what the link needs of the store: a reader of the log, a pinned snapshot, and a hold that
+keeps the log from being deleted. However the link ends, all three are released.
 
-D1  the live end of the log is read on the node's thread: it was written a moment ago, so reading it
-    costs less than a thread's wake-up. Everything older, and every row, is read by the link's
-    worker.
-D2  whatever ends the link lets go of all it held.
+The end of the log is read on the node's thread: it was written a moment ago, so reading it costs
+less than waking a thread. Older log, and all rows of a snapshot, are read by the link's worker.
 
-Threading: the thread that owns the node; jobs in the link's Work.
+Not here: what is sent when (replication/primary.py).
+Threading: the thread that owns the node; reads that may block run in the link's Work.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
 
 LIVE_BYTES: Final = 1 << 20
-"""How far behind the end the log is still read on the node's thread (D1)."""
+"""How far behind its end the log is still read on the node's thread."""
 
 _STATES: Final = {
     Phase.SNAPSHOT: "send_bulk",
@@ -44,7 +43,7 @@ _STATES: Final = {
 
 
 class ReplicaConnection:
-    """One replica."""
+    """The link to one replica."""
 
     def __init__(self, part: Replication, wire: Wire, feed: Feed, name: str, peer: str) -> None:
         """name: of its hold on the log; peer: "host:port" of its end of the connection."""
@@ -67,26 +66,26 @@ class ReplicaConnection:
 
     @property
     def is_open(self) -> bool:
-        """Whether the link lives."""
+        """Whether the link has not ended."""
         return self.feed.phase is not Phase.CLOSED
 
     @property
     def state(self) -> str:
-        """How far the link is, in Redis's words."""
+        """The state of the link, by Redis's name for it."""
         return _STATES.get(self.feed.phase, "handshake")
 
     def lag(self) -> Lag:
         """How far the replica is behind, by what it has on disk."""
         return self.feed.lag(self._now())
 
-    # -- what comes in -----------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def hello(self, hello: Hello) -> None:
-        """The request that made the connection a link."""
+        """Handle the request that turned the connection into a link."""
         self.do(self.feed.hello(hello, self._part.node.env.random_bytes(16), self._now()))
 
     def received(self, data: bytes) -> None:
-        """Bytes of the replica's."""
+        """Handle bytes from the replica."""
         for message in self._decoder.feed(data):
             if not self.is_open:
                 return
@@ -96,7 +95,7 @@ class ReplicaConnection:
             self.stop(code, self._decoder.error)
 
     def lost(self) -> None:
-        """The connection is gone."""
+        """The connection was lost."""
         self.do(self.feed.lost())
 
     def advanced(self) -> None:
@@ -115,7 +114,7 @@ class ReplicaConnection:
     # -- effects -----------------------------------------------------------------------------------
 
     def do(self, todo: list[fx.Effect]) -> None:
-        """Do what the machine asks, in order; what leaves in one go, leaves in one write."""
+        """Carry out effects in order. Consecutive messages are sent in one write."""
         for effect in todo:
             if effect.__class__ is fx.Send:
                 self._send(effect.message)
@@ -140,7 +139,7 @@ class ReplicaConnection:
             self._out.clear()
 
     def _report(self, job: Callable[[], Any], then: Callable[[Any], list[fx.Effect]]) -> None:
-        """Do a job elsewhere and tell the machine of its outcome, if the link still lives."""
+        """Run a job on the worker, and pass its outcome to the machine if the link is open."""
 
         def told(outcome: Any) -> None:
             if not self.is_open:
@@ -156,11 +155,11 @@ class ReplicaConnection:
         self._work.do(job, told)
 
     def _close(self, effect: fx.Close) -> None:
-        """D2."""
+        """Release all that the link holds, and close it."""
         self._release(None)
         tail, self._tail = self._tail, None
         if tail is not None:
-            self._work.do(tail.close, lambda _: None)  # after a reading that is under way
+            self._work.do(tail.close, lambda _: None)  # after any read that is still running
         self._store.history.unhold(self.name)
         self._wire.close()
         self._part.gone(self, effect.why)
@@ -170,7 +169,7 @@ class ReplicaConnection:
 
         def find() -> tuple[list[Mark | None], Mark, Mark]:
             marks = [_mark(history.mark(sequence)) for sequence in effect.sequences]
-            # The log may be cut between the two; then what is oldest has to be asked again.
+            # Old log may be deleted between the two calls; then ask again what the oldest is.
             while (oldest := _mark(history.mark(history.oldest))) is None:
                 pass
             newest = _mark(history.newest())
@@ -199,7 +198,7 @@ class ReplicaConnection:
     def _read_tail(self, effect: fx.ReadTail) -> None:
         tail = self._tail
         assert tail is not None
-        if self._part.behind_bytes(self.feed.sent.sequence) > LIVE_BYTES:  # D1
+        if self._part.behind_bytes(self.feed.sent.sequence) > LIVE_BYTES:
             self._report(
                 lambda: tail.read(effect.max_bytes),
                 lambda frames: self.feed.frames(frames, self._part.standing(), self._now()),
@@ -232,7 +231,7 @@ class ReplicaConnection:
                 store.release(outcome[0])
 
         def told(outcome: Any) -> None:
-            # A pin that comes too late for its link must not stay.
+            # If the link has ended meanwhile, the pin must be released.
             if self.is_open and not isinstance(outcome, Exception):
                 self.do(pinned(outcome))
             else:
@@ -259,7 +258,7 @@ class ReplicaConnection:
     def _release(self, effect: fx.ReleaseState | None) -> None:
         pin, self._pin = self._pin, None
         if pin is not None:
-            # After a reading of it that is under way.
+            # On the worker, so that it comes after any read of the snapshot that is still running.
             self._work.do(partial(self._store.release, pin), lambda _: None)
         self._rows = iter(())
 
@@ -268,7 +267,7 @@ class ReplicaConnection:
 
 
 def _mark(found: Any) -> Mark | None:
-    """A mark of the store's history as the machines have it."""
+    """Convert a mark of the store's history to the type that the machines use."""
     return None if found is None else Mark(*found)
 
 

@@ -1,13 +1,13 @@
-"""What the password comes to with the parameters of other servers.
+"""A cache of the secrets by which this server authenticates to others.
 
-Owns the derived secrets, so that each is worked out once: it takes 50 ms, and a failover has no
-time for that. Not the password, which is the settings', nor what is proved
-(replication/credentials.py).
+Each server has its own salt, so the password gives another secret for each. Deriving one takes
+50 ms, which a failover cannot spare, so it is done once.
 
-A secret that is known goes on counting when the password changes: servers whose password is changed
-one after the other still meet.
+A cached secret is still used after the password has changed. So servers whose passwords are changed
+one after the other can still connect to each other.
 
-Threading: the thread that owns the node; jobs in the Work it was given.
+Not here: the password (node/settings.py); the proofs (replication/credentials.py).
+Threading: the thread that owns the node; secrets are derived in the given Work.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _KEPT_MAX: Final = 64  # servers whose secrets are kept
 
 
 class Secrets:
-    """By parameters; see messages.Challenge."""
+    """The derived secrets, by the parameters of the other server's Challenge."""
 
     def __init__(self, settings: Settings, work: Work) -> None:
         self._settings = settings
@@ -31,7 +31,7 @@ class Secrets:
         self._known: dict[bytes, bytes] = {}
 
     def derive(self, parameters: bytes, then: Callable[[bytes | Exception], None]) -> None:
-        """then(the secret, or why there is none), at once where it is known."""
+        """Call then() with the secret or an error; at once if the secret is cached."""
         known = self._known.get(parameters)
         if known is not None:
             then(known)

@@ -1,17 +1,18 @@
-"""What of the keys this group has, beside other groups that have the rest.
+"""The slots that this node's shard serves, its gossip with other shards, and giving slots away.
 
-Owns the two rows that say so in the group's own log, what is told to other groups and heard of
-them, and giving slots away. Taking them is arriving.py's, deleting what is left sweep.py's.
+A shard keeps its slot map and its migrations in rows of its own log. The leader writes them, and
+the followers read them from the log, so all members agree. Once a second the leader sends its map
+to one other shard, in turn, and merges the map in the reply (CLUSTER HEAR).
 
-H1  whoever leads writes the rows; the others read them from the log, so all of a group agree.
-H2  other groups hear only of what is committed: hearsay with a higher version is never taken back.
-H3  slots that were given away are served by nobody here from the batch on that says so. Until the
-    taker says that it has them, their commands wait here, for a while; their keys stay as long.
-H4  keys of other slots are here only while some are on their way, and ranges are searched for them
-    only then: at all other times DBSIZE and SCAN cost what they cost a group that has all slots.
-H5  groups that know the same tell it in the same words: while nothing changes, hearsay costs its
-    leaders a comparison of texts, however many groups there are.
+* Only committed state is gossiped, because a claim with a higher version can never be taken back.
+* A slot is no longer served here from the batch that gives it away. Until the target confirms that
+  it has the slot, the keys stay here, and commands on them wait, for _HOLD_NS at most.
+* Keys of foreign slots are here only during a migration, and only then are ranges filtered for
+  them. At other times DBSIZE and SCAN cost the same as in a shard that has all slots.
+* Shards that know the same encode it as the same text. So while nothing changes, gossip costs a
+  leader one comparison of texts, however many shards there are.
 
+Not here: importing slots, and deleting the keys left behind (slot_migration.py).
 Threading: the thread that owns the node.
 """
 
@@ -51,11 +52,14 @@ ATLAS_KEY: Final = b"atlas"
 MOVES_KEY: Final = b"moves"
 SOURCES_KEY: Final = b"sources"
 _TELL_NS: Final = 10**9
-_HOLD_NS: Final = 2 * 10**9  # how long commands wait for the taker (H3)
+_HOLD_NS: Final = 2 * 10**9  # how long commands on a slot that was given away wait for its target
 
 
 class Shard:
-    """A member's part. contact: "host:port" of a member of another group, for a new group; ""."""
+    """This node's view of its shard's slots.
+
+    contact: for a new shard of an existing cluster, "host:port" of a node of that; otherwise "".
+    """
 
     def __init__(self, membership: Membership, contact: str) -> None:
         self.is_new: bool = bool(contact)
@@ -65,7 +69,7 @@ class Shard:
         self.served: bytes | None = None
         """A byte for each slot, 1 where it is served here; None: all are."""
         self.reign: int = 0
-        """Counts the times that this server began to lead, or ceased to."""
+        """How often this node has begun or ceased to lead. It tells stale callbacks apart."""
         self.trouble: str = ""
         self.store: Store = membership.part.node.store
         self.now_ns: Callable[[], int] = membership.part.node.env.monotonic_ns
@@ -80,25 +84,25 @@ class Shard:
         self._row_at = 0
         self._given_ns = 0
         self._told_ns = 0
-        self._shares: dict[bytes, Slots] = {}  # what others have; as the atlas says
-        self._stamp: tuple[Any, int] = (None, 0)  # what was told of this group; changes of that
-        self._news_of: tuple[Any, Any, bytes] = (None, None, b"")  # the atlas, this group; the text
+        self._shares: dict[bytes, Slots] = {}  # a cache of slots_of()
+        self._stamp: tuple[Any, int] = (None, 0)  # (epoch, members) last sent; number of changes
+        self._news_of: tuple[Any, Any, bytes] = (None, None, b"")  # a cache: map, own info, text
 
     @property
     def group_id(self) -> bytes:
-        """This group's."""
+        """This shard's id."""
         return self._membership.group_id
 
     # -- the rows ----------------------------------------------------------------------------------
 
     def found(self) -> None:
-        """Write the rows with which a group begins: it has all slots, unless it joins others."""
+        """Write a new shard's first rows. It has all slots, unless it joins other shards."""
         known = Atlas() if self.is_new else Atlas().given(ALL_SLOTS, self.group_id)
         origin = "" if self.is_new else "0-0"
         self.write(known, Moves(), [self._row(SOURCES_KEY, Sources(origin).encode())])
 
     def look(self) -> None:
-        """Read the rows where they changed (H1)."""
+        """Read the rows if they have changed, and apply them to the store and the node."""
         rows = self._read(ATLAS_KEY), self._read(MOVES_KEY)
         if rows == self._rows:
             return
@@ -113,7 +117,7 @@ class Shard:
         if own != self.own:
             self.own, self.served = own, None if own == ALL_SLOTS else own.flags
         arrival, node = self.moves.arrival, self._membership.part.node
-        has_others = arrival is not None or self.moves.leaving or self.moves.stray  # H4
+        has_others = arrival is not None or self.moves.leaving or self.moves.stray
         self.store.serve(
             self.served if has_others else None, 0 if arrival is None else arrival.since_ms
         )
@@ -131,7 +135,7 @@ class Shard:
     def write(
         self, known: Atlas | None = None, moves: Moves | None = None, also: Sequence[Change] = ()
     ) -> None:
-        """Write a new state of the rows, as the leader, in one batch. Raises StoreFull, ..."""
+        """As the leader, write a new slot map or new moves in one batch. Raises StoreFull, ..."""
         rows = list(also)
         rows += [] if known is None else [self._row(ATLAS_KEY, known.encode())]
         if moves is not None:
@@ -143,18 +147,19 @@ class Shard:
         self.look()
 
     def write_moved(self, changes: Sequence[Change], progress: bytes | None = None) -> None:
-        """Write changes of keys that only move (coding/event.py E3). Raises StoreFull, ..."""
+        """Write changes that only move keys: the change feed skips them. Raises StoreFull, ..."""
         moved = self.moved if progress is None else progress
         self._append([self._row(MOVED_KEY, moved), *changes])
 
     @property
     def moved(self) -> bytes:
-        """How far an arrival is, by whichever leader."""
+        """The progress of the running import, as this leader or an earlier one last wrote it."""
         return self._read(MOVED_KEY) or b""
 
     def write_taken(self, known: Atlas, moves: Moves, arrival: Arrival, position: str) -> None:
-        """write() that this group has an arrival's slots by now. position: up to where it has the
-        changes of their source. Raises StoreFull, ...
+        """Write that an import is complete, and its slots are served here. Raises StoreFull, ...
+
+        position: up to where the changes of the source were imported.
         """
         before = self.sources
         newest = {**before.newest, arrival.source: position}
@@ -164,9 +169,9 @@ class Shard:
         self.write(known, moves, rows)
 
     def on_clear(self, batch: Batch) -> Batch:
-        """What is to be written of a batch that deletes ranges: with the slots that it means."""
+        """Limit a batch that deletes ranges to this shard's slots; return the batch to write."""
         if self.moves.arrival is not None:
-            self.arriving.begin_anew()  # arriving.py T5
+            self.arriving.begin_anew()  # the range may include keys that are being imported
         if self.served is None:
             return batch
         within = self._row(WITHIN_KEY, str(self.own).encode())
@@ -174,7 +179,7 @@ class Shard:
 
     @property
     def sources(self) -> Sources:
-        """Whence the slots came."""
+        """Where this shard's slots came from."""
         row = self._read(SOURCES_KEY)
         return Sources() if row is None else read_sources(row)
 
@@ -190,10 +195,10 @@ class Shard:
         held = self.store.engine.spaces[OWN_KEYSPACE].get(key)
         return None if held is None else entry_of(held).value
 
-    # -- as time goes on ---------------------------------------------------------------------------
+    # -- time and leadership -----------------------------------------------------------------------
 
     def tick(self, now_ns: int) -> None:
-        """Every 100 ms."""
+        """Keep up the connections, migrations and gossip. Called every 100 ms."""
         self.neighbours.tick(now_ns)
         if self._membership.leads:
             self.go_on()
@@ -206,35 +211,35 @@ class Shard:
             self._membership.part.node.clients.release()
 
     def go_on(self) -> None:
-        """Whatever is under way, as the leader."""
+        """As the leader, continue importing slots and deleting orphaned keys."""
         try:
             self.arriving.go_on()
             self._sweep.go_on()
-        except Error as error:  # a full disk: at the next tick, maybe
+        except Error as error:  # such as a full disk; the next tick tries again
             self.trouble = str(error)
 
     def rest(self) -> None:
-        """This server leads no longer, or does from now on."""
+        """This node has begun or ceased to lead: drop the work in progress and its callbacks."""
         self.reign += 1
         self.arriving.rest()
         self._sweep.rest()
 
     def later(self, delay_s: float, call: Callable[[], None]) -> None:
-        """Call it then, if this server still leads as it does now."""
+        """Call it after a delay, unless this node's role has changed by then."""
         reign = self.reign
         self._membership.part.node.loop.call_later(
             delay_s, lambda: call() if reign == self.reign else None
         )
 
     def after(self, position: int, call: Callable[[], None]) -> None:
-        """Call it once a position is committed, likewise."""
+        """Call it once a position is committed, unless this node's role has changed by then."""
         reign = self.reign
         self._outbox.put(position, lambda: call() if reign == self.reign else None)
 
-    # -- who says what -----------------------------------------------------------------------------
+    # -- gossip ------------------------------------------------------------------------------------
 
     def tell_all(self) -> None:
-        """Tell all other groups, as soon as it is committed."""
+        """Send the slot map to all other shards, as soon as it is committed."""
 
         def tell() -> None:
             for group in self.neighbours.groups():
@@ -243,8 +248,8 @@ class Shard:
         self.after(self._row_at, tell)
 
     def _tell(self, group: bytes) -> None:
-        """Tell a group, and hear what it knows."""
-        if self.store.committed < self._row_at:  # H2
+        """Send the slot map to one shard, and merge the map in its reply."""
+        if self.store.committed < self._row_at:  # gossip only what is committed
             return
         reign = self.reign
 
@@ -252,14 +257,14 @@ class Shard:
             if isinstance(reply, bytes) and reign == self.reign:
                 try:
                     self._hear(group, reply)
-                except (Error, ValueError) as error:  # a full disk: it is told again
+                except (Error, ValueError) as error:  # such as a full disk; gossip repeats
                     self.trouble = str(error)
 
         words = [b"CLUSTER", b"HEAR", self.group_id.hex().encode(), self._news()]
         self.neighbours.ask(group, words, told)
 
     def _news(self) -> bytes:
-        """The atlas with this group in it."""
+        """The encoded slot map, with an up-to-date entry for this shard."""
         membership = self._membership
         ids = sorted(membership.roster.members.everybody, key=lambda m: (m != membership.leader, m))
         members = tuple(
@@ -275,23 +280,24 @@ class Shard:
         return self._news_of[2]
 
     def hear(self, group: bytes, text: bytes) -> Any:
-        """Another group tells what it knows. Returns what is known here. Raises CommandError."""
+        """CLUSTER HEAR: merge another shard's map, and return ours. Raises CommandError."""
         self._check_member()
         self.check_leads()
         try:
             self._hear(group, text)
         except ValueError as error:
             raise CommandError(f"ERR {error}") from None
-        self._membership.part.node.depend_on(self._row_at)  # H2
+        self._membership.part.node.depend_on(self._row_at)  # gossip only what is committed
         return self._news()
 
     def _hear(self, group: bytes, text: bytes) -> None:
         leaving = self.moves.leaving.get(group, NO_SLOTS)
-        if text == self._news() and not leaving:  # H5
+        if text == self._news() and not leaving:  # both know the same
             return
         told = slot_map.decode(text)
         known = self.atlas.merged(told, self.group_id)
-        # It may have given them on already; but not before it had them (atlas.py A1, A2).
+        # The target has the slots once its map has their new version. A higher version proves that
+        # too: it can pass a slot on only after it had it (rule only-owner-gives-slot).
         arrived = leaving and leaving & self.atlas.known_to(told)
         if arrived:
             left = {**self.moves.leaving, group: leaving - arrived}
@@ -302,32 +308,32 @@ class Shard:
         elif known is not self.atlas:
             self.write(known)
 
-    # -- slots that come and go --------------------------------------------------------------------
+    # -- commands that move slots ------------------------------------------------------------------
 
     def check_leads(self) -> None:
-        """Raises CommandError: another member does what is asked."""
+        """Raise CommandError, with the leader's address, unless this node leads."""
         if not self._membership.leads:
             at = self._membership.address_of(self._membership.leader).get("frame", "")
             raise CommandError(f"{NOT_LEADER} {at}")
 
     def check_whole(self, slots: Slots) -> None:
-        """Raises CommandError: not all keys of these slots are here (arriving.py T8)."""
+        """Raise CommandError unless all keys of these slots are here, ready to be copied."""
         if not slots <= self.own | self.moves.unsettled:
             raise CommandError("TRYAGAIN not all keys of these slots are here")
 
     def give(self, slots: Slots, group: bytes) -> Any:
-        """Give slots to another group, which has all their keys but the newest changes.
+        """CLUSTER GIVE: give slots to a shard that has copied them, except the newest changes.
 
-        Returns a position behind the last change of them, and the atlas; the answer waits until
-        that is committed. What was given before is given again. Raises CommandError.
+        Returns a position after their last change, and the slot map; the reply waits until that is
+        committed. Asking again for the same slots is safe. Raises CommandError.
         """
         self._check_member()
         self.check_leads()
         gone = self.atlas.slots_of(group)
         if not slots <= self.own | gone:
-            raise CommandError("ERR this group does not have all of these slots")
+            raise CommandError("ERR this shard does not have all of these slots")
         if group not in self.atlas.present:
-            raise CommandError("ERR that group is not known here yet, or was removed")
+            raise CommandError("ERR that shard is not known here yet, or was removed")
         if slots & self.own:
             self._check_databases()
             leaving = self.moves.leaving.get(group, NO_SLOTS) | (slots & self.own)
@@ -337,23 +343,23 @@ class Shard:
                 replace(self.moves, leaving={**self.moves.leaving, group: leaving}),
                 [self._row(GIVEN_KEY, group.hex().encode())],
             )
-            _logger.info("%d slots were given to group %s", len(slots), group.hex()[:8])
+            _logger.info("gave %d slots to shard %s", len(slots), group.hex()[:8])
         node = self._membership.part.node
         node.depend_on(self.store.last)
         return [str(self.store.position_at(self.store.last)).encode(), self.atlas.encode()]
 
     def _check_member(self) -> None:
-        """A client that gave slots away would give them to a group without their keys."""
+        """Refuse clients: they could give slots to a shard that does not have their keys."""
         node = self._membership.part.node
         if node.session.user is not node.users.member:
-            raise CommandError("ERR only groups ask that of each other: see `marram cluster`")
+            raise CommandError("ERR only shards ask that of each other: see `marram cluster`")
 
     def _check_databases(self) -> None:
         if any(len(space) for space in self.store.engine.spaces[1:DATABASES]):
             raise CommandError("ERR other databases than 0 hold keys, and only 0 can be spread")
 
     def take(self, slots: Slots) -> Any:
-        """Have this group take slots from whoever has them, in its time. Raises CommandError."""
+        """Import slots from their owners, in the background. Raises CommandError."""
         self.check_leads()
         self._check_databases()
         arriving = NO_SLOTS if self.moves.arrival is None else self.moves.arrival.slots
@@ -362,7 +368,7 @@ class Shard:
         return OK
 
     def cancel(self) -> Any:
-        """Take no more slots; those whose hand-over has begun still come. Raises CommandError."""
+        """Cancel the imports, except those whose hand-over has begun. Raises CommandError."""
         self.check_leads()
         if self.arriving.may_cancel:
             self.arriving.begin_anew()
@@ -371,42 +377,42 @@ class Shard:
         return OK
 
     def forget(self, group: str) -> bool:
-        """Have all groups forget one that has no slots. group: the start of its id, in hex.
+        """Remove an empty shard from all slot maps. prefix: the start of its id, in hex.
 
-        False: none is known by it. Raises CommandError: it still has some.
+        Returns False unless exactly one shard matches. Raises CommandError if it still has slots.
         """
         found = [each for each in self.atlas.present if each.hex().startswith(group)]
         if len(found) != 1:
             return False
         self.check_leads()
         if self.atlas.slots_of(found[0]):
-            raise CommandError("ERR the group has slots: `marram cluster rebalance` moves them")
+            raise CommandError("ERR the shard has slots: `marram cluster rebalance` moves them")
         self.write(replace(self.atlas, groups={**self.atlas.groups, found[0]: GONE}))
         self.tell_all()
         return True
 
-    # -- for those who look at it ------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     def is_leaving(self, slot: int) -> bool:
-        """Whether commands on a slot wait for the group that takes it (H3)."""
+        """Whether commands on a slot wait until its target confirms that it has the slot."""
         return slot in self.moves.unsettled and self.now_ns() - self._given_ns < _HOLD_NS
 
     def slots_of(self, group: bytes) -> Slots:
-        """What another group has."""
+        """The slots of another shard."""
         share = self._shares.get(group)
         if share is None:
             share = self._shares[group] = self.atlas.slots_of(group)
         return share
 
     def address_of(self, slot: int, protocol: str) -> str:
-        """Where the leader of the group is that has a slot; "" where nobody is known to."""
+        """The address of the leader of the shard that has a slot; "" if that is not known."""
         neighbour = self.atlas.groups.get(self.atlas.claim(slot).group)
         if neighbour is None or not neighbour.members:
             return ""
         return read_addresses(neighbour.members[0][1]).get(protocol, "")
 
     def status(self) -> dict[str, Any]:
-        """What is on its way, plain values."""
+        """The running migrations, as plain values."""
         arrival = self.moves.arrival
         found: dict[str, Any] = {}
         if arrival is not None or self.moves.wanted:

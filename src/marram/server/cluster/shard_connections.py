@@ -1,13 +1,15 @@
-"""Connections to other groups, and what is asked over them.
+"""Requests between shards: one shard has the leader of another run a command.
 
-Owns which member of each group is connected to, and who waits for an answer; not the connections
-themselves (replication/peers.py).
+ShardConnections is the client. It keeps a connection to one member of each known shard, and moves
+to the leader when that member answers NOTLEADER. ShardRequests is the server, which runs the
+commands like a client's.
 
-N1  each question is answered once: by the other end, or by None once its time is over or nobody of
-    that group can be reached. None says nothing of whether it was done.
-N2  there is a connection to each group that is known, to its leader if somebody asks something.
-N3  who is at a group's address and not of that group is told nothing: it may be of another cluster.
+* Each request is answered once: with the reply, or with None if it timed out or the shard's leader
+  could not be reached. After None, the command may or may not have run.
+* A node that is at a shard's address but not of that shard is sent nothing: it may belong to
+  another cluster.
 
+Not here: the connections themselves (peers.py); the commands (commands/cluster.py, changes.py).
 Threading: the thread that owns the node.
 """
 
@@ -28,26 +30,26 @@ if TYPE_CHECKING:
     from marram.server.cluster.peers import Peer
 
 NOT_LEADER: Final = "NOTLEADER"
-"""First word of a member's refusal to do what its leader does; the leader's address follows."""
+"""The error code by which a follower refuses a request. The leader's address follows it."""
 _PATIENCE_NS: Final = 10 * 10**9
 
 Answered = Callable[[Any], None]
 
 
 class Neighbours:
-    """A member's part. contact: "host:port" of a member of some other group, or ""."""
+    """Sends commands to other shards. contact: "host:port" of a node of another shard, or ""."""
 
     def __init__(self, membership: Membership, contact: str) -> None:
         self._membership = membership
         self._contact = contact
         self._numbers = count(1)
-        self._waiting: dict[int, tuple[int, bytes, Answered]] = {}  # (until when, whom, what then)
-        self._chosen: dict[bytes, str] = {}  # by group: the address to connect to
+        self._waiting: dict[int, tuple[int, bytes, Answered]] = {}  # (deadline, shard, callback)
+        self._chosen: dict[bytes, str] = {}  # by shard: the address to connect to
 
-    # -- questions ---------------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     def ask(self, group: bytes, words: Sequence[bytes], then: Answered) -> None:
-        """Have a group's leader run a command; then(reply), or then(None) (N1)."""
+        """Have a shard's leader run a command; call then() with the reply, or with None."""
         peer = self._peer_of(group)
         if peer is None:
             then(None)
@@ -57,7 +59,7 @@ class Neighbours:
         peer.tell(Request(number, encode_command(words)))
 
     def answered(self, response: Response) -> None:
-        """A reply came, maybe too late."""
+        """Handle a reply. Its request may have timed out already."""
         _, group, then = self._waiting.pop(response.number, (0, b"", _nobody))
         try:
             (reply,) = ReplyParser().feed(response.reply)
@@ -72,20 +74,20 @@ class Neighbours:
     # -- connections -------------------------------------------------------------------------------
 
     def groups(self) -> list[bytes]:
-        """All that can be asked, by their ids."""
+        """The ids of all shards that requests can be sent to."""
         known = self._membership.shard.atlas
         return sorted({*known.present, *(self._chosen.keys() - known.groups.keys())})
 
     def reached(self) -> list[Peer]:
-        """A connection to each group there is one to."""
-        known = self._membership.shard.atlas.present  # (N3)
+        """One connection to each known shard that is connected."""
+        known = self._membership.shard.atlas.present  # others may be of another cluster
         peers = filter(self._is_neighbour, self._membership.peers)
         return list({peer.group_id: peer for peer in peers if peer.group_id in known}.values())
 
     def tick(self, now_ns: int) -> None:
-        """Connect where there is no connection, and end questions whose time is over."""
+        """Connect to the shards that are not connected, and time out requests."""
         membership = self._membership
-        # Once for all groups: there may be hundreds of them, and of connections.
+        # Built once for all shards: there may be hundreds of them, and of connections.
         met = {peer.address: peer for peer in membership.peers if peer.address}
         if self._contact and not self.reached():  # none is known yet, or all have moved
             membership.meet(self._contact, now_ns)
@@ -94,7 +96,7 @@ class Neighbours:
                 self._chosen.setdefault(peer.group_id, peer.address)
         for group in self.groups():
             peer = met.get(self._chosen.get(group, ""))
-            is_other = peer is not None and peer.group_id not in (group, NO_GROUP)  # (N3)
+            is_other = peer is not None and peer.group_id not in (group, NO_GROUP)
             if is_other or group not in self._chosen:
                 self._choose(group)
             if group in self._chosen and (peer is None or peer.group_id != group):
@@ -106,7 +108,7 @@ class Neighbours:
                 then(None)
 
     def left(self, peer: Peer) -> None:
-        """A connection is over: nobody answers there, and another member may."""
+        """A connection has ended: fail its requests, and choose another member of that shard."""
         group = next((g for g, address in self._chosen.items() if address == peer.address), None)
         if group is None or not peer.address:
             return
@@ -119,7 +121,7 @@ class Neighbours:
     # -- private -----------------------------------------------------------------------------------
 
     def _is_neighbour(self, peer: Peer) -> bool:
-        """Whether the other end is there, and of another group."""
+        """Whether the other end is connected, authenticated, and of another shard."""
         return peer.is_open and bool(peer.node_id) and self._membership.is_foreign(peer)
 
     def _peer_of(self, group: bytes) -> Peer | None:
@@ -129,7 +131,7 @@ class Neighbours:
         return next((p for p in found if self._is_neighbour(p) and p.group_id == group), None)
 
     def _choose(self, group: bytes, address: str = "") -> None:
-        """Go to that address, or to the next member; to the contact where none is known yet."""
+        """Use this address for a shard, or by default that of its next member, if any is known."""
         address = address or self._next_of(group)
         if address:
             self._chosen[group] = address
@@ -152,4 +154,4 @@ class Neighbours:
 
 
 def _nobody(reply: Any) -> None:
-    """Whoever asked has gone on."""
+    """Ignore the reply to a request that has been given up."""

@@ -24,7 +24,11 @@ if TYPE_CHECKING:
 
 
 class Errands:
-    """A member's part."""
+    """Runs the commands that other shards send, in one session for each connection.
+
+    The sender has proved that it knows the password which all members share. If there is none, all
+    clients may do everything anyway (node/users.py).
+    """
 
     def __init__(self, part: Replication) -> None:
         self._part = part
@@ -32,7 +36,7 @@ class Errands:
         self._sessions: dict[Peer, Session] = {}
 
     def do(self, peer: Peer, request: Request) -> None:
-        """Run a command and send its reply, once it may be told."""
+        """Run a command, and send its reply once what it reveals is committed."""
         node = self._part.node
         parser = RequestParser(authenticated=True)
         for args in parser.feed(request.command):
@@ -45,7 +49,7 @@ class Errands:
                 self._answer(peer, request.number, reply, node.waits_for)
 
     def left(self, peer: Peer) -> None:
-        """A connection is over."""
+        """A connection has ended: close its session."""
         session = self._sessions.pop(peer, None)
         if session is not None:
             self._part.node.close_session(session)
@@ -53,7 +57,7 @@ class Errands:
     def _open(self, peer: Peer) -> Session:
         node = self._part.node
         session = node.open_session(
-            f"{peer.host or 'member'}:0", "", _unheard, lambda: peer.close("it was ended here")
+            f"{peer.host or 'member'}:0", "", _unheard, lambda: peer.close("its session was ended")
         )
         session.name = b"group-" + peer.group_id.hex()[:8].encode()
         session.user = node.users.member
@@ -71,4 +75,4 @@ class Errands:
 
 
 def _unheard(message: Any, position: int) -> None:
-    """A group subscribes to nothing."""
+    """Ignore a push message: shards subscribe to nothing."""

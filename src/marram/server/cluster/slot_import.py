@@ -1,31 +1,35 @@
-"""Taking slots from another group while both serve.
+"""Slot migration: importing slots from another shard while both serve, and deleting what is left.
 
-Owns the steps at the group that takes; the giver answers CHANGES and CLUSTER GIVE (shard.py).
+The leader of the *target* shard drives it (SlotImporter). The *source* shard only answers CHANGES
+and CLUSTER GIVE (shard.py).
 
-    copy      the giver's change feed begins with all keys of the slots, as of one position
-    follow    what changes there meanwhile is changed here, in the same order
-    ask       the giver writes that it gave them away, and answers with a position behind that
-    take      once all up to there is here, one batch says that this group has them
+    copy      the source's change feed begins with all keys of the slots, as of one position
+    follow    later changes at the source are applied here, in the same order
+    ask       the source logs that it gives the slots away, and returns a position after that
+    take      once all changes up to there are here, one batch makes the slots this shard's
 
-T1  keys that arrive are shown to nobody, and expire by nobody's clock, until the slots are taken.
-T2  each batch that brings keys also says up to where the feed was taken over. So a later leader
-    goes on there; one that finds no such position begins anew, after a sweep.
-T3  only what is committed at the giver comes, for a feed tells nothing else.
-T4  the giver is asked only once all that came is committed here, and it keeps its keys until it
-    hears that the slots were taken. So whatever fails, one of the two has them all.
-T5  a deletion of a range names no slot: if one comes from the giver, or is about to be made here,
-    the copy begins anew.
-T6  slots come only once nothing is left here of an earlier time, and who took them then has said
-    so: else what comes would be swept away with the rest.
-T7  somebody has each slot from the beginning on. Where nobody is known to, this group has not heard
-    of it yet, and waits.
-T8  the giver lets nobody copy slots whose keys have not all come to it yet, though they were given
-    to it: no feed would tell of those that are missing (coding/event.py E3). If slots left the
-    giver and came back while they were copied, the copy begins anew (event.py E5).
-T9  slots that the giver may have given are not forgotten by a cancel: nobody would have them. After
-    a change of leaders that is so for each arrival, for the leader before may have asked.
-T10  keys live as long as at the giver, though one of the two wall clocks is wrong: with each
-    question for changes, which have the giver's times, goes one for its time.
+When gossip shows the source that the target has the slots, it deletes their keys (OrphanSweeper).
+
+Why nothing is lost:
+
+* Only changes that are committed at the source arrive, because a change feed has no others.
+* The source is asked only once all that has arrived is committed here, and it keeps its keys until
+  it learns that the slots were taken. So whatever fails, one of the two has all keys.
+* Each batch of imported keys also records the feed's position, and a later leader continues there.
+  If it finds the first copy unfinished, it sweeps the keys away and restarts the import.
+* A range deletion names no slot. If one arrives from the source, or is about to be made here, the
+  import restarts.
+* A source refuses to be copied while it is still importing those slots itself, even if they were
+  given to it already: its feed would not report the keys that are still to come. If slots left the
+  source and came back during the copy, its feed ends, and the import restarts.
+* An import begins only once no keys of these slots are left here from an earlier time, and the
+  shard that took them then has confirmed it. Otherwise the sweeper would delete the new keys too.
+* A cancel never drops slots that the source may have given away: no shard would serve them. After a
+  change of leader that holds for every import, because the previous leader may have asked.
+
+Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
+live even if one of the two wall clocks is wrong: the changes carry the source's times, so each
+request for changes is sent together with one for the source's time.
 
 Threading: the thread that owns the node.
 """
@@ -50,35 +54,35 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-_COUNT: Final = 1000  # changes an answer
-_WAIT_MS: Final = 50  # for the next change, while all that there are have come
+_COUNT: Final = 1000  # changes in one reply
+_WAIT_MS: Final = 50  # how long the source waits for a change, if it has sent all
 _RETRY_S: Final = 0.2
 
 
 class Arriving:
-    """A leader's part: at most one arrival at a time, one question at a time."""
+    """On a leader, imports slots: one Arrival at a time, and one request for changes at a time."""
 
     def __init__(self, shard: Shard) -> None:
         self.rows: int = 0
-        """Changes taken over for the present arrival, the keys of its copy among them."""
-        self._failed_at = 0  # rows, when the last trouble came: a copy that fails begins anew
+        """How many changes the present import has applied, including the keys of its copy."""
+        self._failed_at = 0  # `rows` at the last failure; a restarted copy must get beyond that
         self._shard = shard
-        self._arrival: Arrival | None = None  # the one that the steps below are for
-        self._after = b""  # what the feed said to go on with
-        self._given: tuple[str, slot_map.Atlas] | None = None  # by the giver: up to where it counts
-        self._ahead_ms = 0  # how far the store's clock is ahead of the giver's wall clock (T10)
+        self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
+        self._after = b""  # where the source's feed continues
+        self._given: tuple[str, slot_map.Atlas] | None = None  # the reply to CLUSTER GIVE
+        self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
         self._throttle = Throttle(0, 0)
-        self._seen: tuple[Any, Any] = (None, None)  # an arrival, and an atlas with all its slots
-        # The arrival that this leader began, until the giver is asked for it (T9).
+        self._seen: tuple[Any, Any] = (None, None)  # the import and map that _has_all() last passed
+        # The number of an import that this leader began, until it asks the source; otherwise 0.
         self._unasked = 0
 
     @property
     def may_cancel(self) -> bool:
-        """Whether the present arrival can still come to nothing."""
+        """Whether the present import can be cancelled: the source has surely not been asked."""
         return self._arrival is not None and self._arrival.number == self._unasked
 
     def go_on(self) -> None:
-        """Begin what is wanted, or go on where an earlier leader was."""
+        """Begin the next wanted import, or resume the one that is recorded in the log."""
         shard = self._shard
         arrival = shard.moves.arrival
         if arrival is None:
@@ -90,16 +94,16 @@ class Arriving:
             if number != b"%d" % arrival.number:
                 position = b""
             elif not position:
-                self.begin_anew()  # the earlier leader's copy was not whole (T2)
+                self.begin_anew()  # the first copy was interrupted, and cannot be resumed
                 return
             self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
             now_ns = shard.now_ns()
             self._throttle = Throttle(shard.sync_rate, now_ns)
-            _logger.info("%d slots arrive from group %s", len(arrival.slots), arrival.source.hex())
+            _logger.info("importing %d slots from shard %s", len(arrival.slots), arrival.source.hex())
             self._fetch(arrival)
 
     def _has_all(self, arrival: Arrival) -> bool:
-        """Whether the giver has all of the slots yet, as far as is known here."""
+        """Whether the source still has all of the slots, as far as is known here."""
         known = self._shard.atlas
         if self._seen[0] is not arrival or self._seen[1] is not known:
             if not arrival.slots <= known.slots_of(arrival.source):
@@ -108,7 +112,7 @@ class Arriving:
         return True
 
     def begin_anew(self) -> None:
-        """Forget what has come, and take the slots again later."""
+        """Abandon the present import: its keys become orphans, and its slots are wanted again."""
         moves = self._shard.moves
         self._arrival = None
         if moves.arrival is not None:
@@ -122,23 +126,23 @@ class Arriving:
             )  # fmt: skip
 
     def rest(self) -> None:
-        """This server leads no longer."""
+        """This node has begun or ceased to lead: drop the state that is not in the log."""
         self._arrival, self._unasked = None, 0
 
     # -- the steps ---------------------------------------------------------------------------------
 
     def _choose(self) -> None:
-        """Write down whose slots are next."""
+        """Choose the next wanted slots of one source, and record their import in the log."""
         shard, moves = self._shard, self._shard.moves
         wanted = moves.wanted - shard.own
-        if wanted & (moves.stray | moves.unsettled) or not wanted:  # T6
+        if wanted & (moves.stray | moves.unsettled) or not wanted:  # old keys are swept first
             if wanted != moves.wanted:
                 shard.write(moves=replace(moves, wanted=wanted, promised=moves.promised & wanted))
             return
         source = shard.atlas.claim(wanted.runs[0][0]).group
         slots = wanted & shard.atlas.slots_of(source)
         if not source:
-            return  # T7
+            return  # every slot has an owner, but gossip has not brought this one's yet
         arrival = Arrival(slots, source, shard.store.last + 1, shard.store.now_ms())
         shard.write(moves=replace(moves, wanted=wanted - slots, arrival=arrival))
         self._unasked = 0 if slots & moves.promised else arrival.number
@@ -160,7 +164,7 @@ class Arriving:
         ask(arrival.source, words, lambda reply: self._fetched(arrival, reply))
 
     def _told_time(self, reply: Any) -> None:
-        """The giver's wall clock says that; without an answer there are no changes, either."""
+        """Note the offset of the source's wall clock. If TIME failed, so will CHANGES."""
         if isinstance(reply, list):
             seconds, microseconds = map(int, reply)
             store = self._shard.store
@@ -173,7 +177,7 @@ class Arriving:
             return
         try:
             if reply is None or isinstance(reply, ErrorReply):
-                raise Error("nobody answers" if reply is None else reply.text)
+                raise Error("its leader does not answer" if reply is None else reply.text)
             onward, fields = reply
             events = from_fields(fields)
             self._take_over(arrival, onward, events)
@@ -184,17 +188,17 @@ class Arriving:
             self._next(arrival, is_near=len(events) < _COUNT)
 
     def _take_over(self, arrival: Arrival, onward: bytes, events: list[Event]) -> None:
-        """Make the changes that came. Raises Error, ValueError."""
+        """Apply the changes that have arrived. Raises Error, ValueError."""
         shard = self._shard
         if not self._after and events and events[0].kind == "delete_range":
-            del events[0]  # with which a copy begins: there is nothing here yet
+            del events[0]  # every copy begins with one, and there is nothing to delete yet
         if any(event.kind == "delete_range" for event in events):
-            self.begin_anew()  # T5
+            self.begin_anew()  # a range deletion names no slot
             return
         position = b"" if onward.startswith(b"copy") else onward
         if events:
             changes = [change_of(event, 0, self._ahead_ms) for event in events]
-            shard.write_moved(changes, b"%d %b" % (arrival.number, position))  # T2
+            shard.write_moved(changes, b"%d %b" % (arrival.number, position))
         self.rows += len(events)
         size = sum(len(event.key) + len(event.value or b"") for event in events)
         self._throttle.spend(size, shard.now_ns())
@@ -203,7 +207,7 @@ class Arriving:
             shard.trouble = ""
 
     def _next(self, arrival: Arrival, *, is_near: bool) -> None:
-        """After each answer: more, or the end of it."""
+        """After each reply: fetch more, or, once caught up, ask for the slots or take them."""
         shard = self._shard
         if self._after.startswith(b"copy") or not is_near:
             self._fetch(arrival)
@@ -216,13 +220,13 @@ class Arriving:
                 self._take(arrival, position, told)
             else:
                 self._fetch(arrival)
-        elif shard.store.committed < shard.store.last:  # T4
+        elif shard.store.committed < shard.store.last:  # ask only once our copy is committed
             shard.after(shard.store.last, lambda: self._ask(arrival))
         else:
             self._ask(arrival)
 
     def _ask(self, arrival: Arrival) -> None:
-        """Have the giver give them."""
+        """Ask the source to give the slots away."""
         if arrival is not self._arrival:
             return
         shard, self._unasked = self._shard, 0
@@ -235,7 +239,7 @@ class Arriving:
             return
         try:
             if reply is None or isinstance(reply, ErrorReply):
-                raise ValueError("nobody answers" if reply is None else reply.text)
+                raise ValueError("its leader does not answer" if reply is None else reply.text)
             position, text = reply
             self._given = str(read_feed_position(position.decode())), slot_map.decode(text)
         except ValueError as error:
@@ -244,10 +248,10 @@ class Arriving:
             self._fetch(arrival)
 
     def _take(self, arrival: Arrival, position: str, told: slot_map.Atlas) -> None:
-        """All up to a position of the giver's is here: say so."""
+        """All changes up to the source's `position` are here: begin to serve the slots."""
         shard = self._shard
         if not arrival.slots <= told.slots_of(shard.group_id):
-            self._again(arrival, "the giver gave them to somebody else")
+            self._again(arrival, "the source gave them to another shard")
             return
         self._arrival = None
         try:
@@ -257,12 +261,12 @@ class Arriving:
         except Error as error:
             self._again(arrival, str(error))
             return
-        _logger.info("%d slots arrived, with %d changes", len(arrival.slots), self.rows)
+        _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
         shard.tell_all()
 
     def _again(self, arrival: Arrival, why: str) -> None:
-        """A step failed: go on from what is written down, a little later."""
-        _logger.info("slots from group %s: %s", arrival.source.hex()[:8], why)
+        """A step failed: a little later, resume from what is recorded in the log."""
+        _logger.info("slots from shard %s: %s", arrival.source.hex()[:8], why)
         self._shard.trouble, self._failed_at = why, self.rows
         self._shard.later(_RETRY_S, lambda: self._retry(arrival))
 

@@ -1,14 +1,13 @@
-"""Replication over sockets: the connections of replicas, the one to the upstream, and those between
-members of a group.
+"""The sockets of replication: to replicas, to the upstream, and between the nodes of a cluster.
 
-Owns sockets and their ends; what goes over them is the node's (role.py).
+An incoming connection begins as a client's, on the frame port. Op 3 (REPLICATE) turns it into a
+replica's link, and op 7 (MEET) into one between members. From then on the limits for clients no
+longer apply to it. What a replication link buffers is bounded by its window, in both directions.
 
-L1  a replica's connection begins as one of the framed protocol's: op 3 makes it a link, and op 7
-    one between members. It is then no client's any more, and no client's limits are for it.
-L2  a link that closes sends what it has, and is cut off after CLOSE_GRACE_S.
-L3  what waits to be sent is bounded by the link's window, and what comes in by the reader's.
+A link that is closed first sends what it has, and is cut off after CLOSE_GRACE_S.
 
-Threading: the event loop's.
+Not here: what is sent (replica_connection.py, upstream_connection.py, peers.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ _TRIES: Final = 100
 
 
 class Link(asyncio.Protocol):
-    """What both ends have in common: a node.replication.wire.Wire over a transport."""
+    """A LinkTransport over an asyncio transport: the base of the three kinds of link."""
 
     def __init__(self, shell: LinkShell) -> None:
         self._shell = shell
@@ -54,7 +53,7 @@ class Link(asyncio.Protocol):
         self._is_over = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """asyncio's."""
+        """Register the link, and switch TCP keepalive on."""
         self._transport = cast(asyncio.Transport, transport)
         self._shell.links.add(self)
         sock = transport.get_extra_info("socket")
@@ -63,45 +62,45 @@ class Link(asyncio.Protocol):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """asyncio's."""
+        """Unregister the link."""
         self._is_over = True
         self._shell.links.discard(self)
         if self._grace is not None:
             self._grace.cancel()
 
     def write(self, data: bytes) -> None:
-        """Wire's."""
+        """Send bytes, unless the link is closing."""
         if not self._is_over and not self._transport.is_closing():
             self._transport.write(data)
 
     def close(self) -> None:
-        """Wire's (L2)."""
+        """Close once the buffered bytes are sent, or after CLOSE_GRACE_S."""
         if not self._is_over:
             self._is_over = True
             self._transport.close()
             self._grace = self._shell.loop.call_later(CLOSE_GRACE_S, self._transport.abort)
 
     def abort(self) -> None:
-        """End it at once, whatever was not sent."""
+        """Close at once, and drop what was not sent."""
         self._transport.abort()
 
     def untaken_bytes(self) -> int:
-        """Wire's."""
+        """The size of the write buffer."""
         return self._transport.get_write_buffer_size()
 
     def pause(self) -> None:
-        """Wire's."""
+        """Stop reading."""
         if not self._transport.is_closing():
             self._transport.pause_reading()
 
     def resume(self) -> None:
-        """Wire's."""
+        """Read again."""
         if not self._transport.is_closing():
             self._transport.resume_reading()
 
 
 class ReplicaLink(Link):
-    """The connection of a replica, from the moment it asked to be one (L1)."""
+    """The socket of a replica, at its upstream, from its REPLICATE request on."""
 
     def __init__(self, shell: LinkShell, node: Node) -> None:
         super().__init__(shell)
@@ -109,7 +108,7 @@ class ReplicaLink(Link):
         self._link: ReplicaConnection | None = None
 
     def begin(self, transport: asyncio.Transport, value: bytes, peer: str) -> None:
-        """Take a connection over. value: of its request, which nothing came behind."""
+        """Take over a client's connection. value: of its request, which no other bytes followed."""
         transport.set_protocol(self)
         self.connection_made(transport)
         if not transport.is_reading():
@@ -123,19 +122,19 @@ class ReplicaLink(Link):
         self._link.hello(decode_hello(value))
 
     def data_received(self, data: bytes) -> None:
-        """asyncio's."""
+        """Pass the bytes to the ReplicaConnection."""
         if self._link is not None and not self._is_over:
             self._link.received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """asyncio's."""
+        """Notify the ReplicaConnection."""
         super().connection_lost(exc)
         if self._link is not None:
             self._link.lost()
 
 
 class UpstreamLink(Link):
-    """The connection to the upstream. link: which of the uplink's links it is."""
+    """The socket to the upstream. link: UpstreamConnection.link, when connecting began."""
 
     def __init__(
         self, shell: LinkShell, upstream_connection: UpstreamConnection, link: int
@@ -145,36 +144,36 @@ class UpstreamLink(Link):
         self._link = link
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """asyncio's."""
+        """Begin the handshake, unless this attempt has been given up meanwhile."""
         super().connection_made(transport)
         if not self._upstream_connection.connected(self._link, self):
             self.close()
 
     def data_received(self, data: bytes) -> None:
-        """asyncio's."""
+        """Pass the bytes to the UpstreamConnection."""
         self._upstream_connection.received(self._link, data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """asyncio's."""
+        """Notify the UpstreamConnection."""
         super().connection_lost(exc)
         why = "the connection was closed" if exc is None else f"the connection broke: {exc}"
         self._upstream_connection.lost(self._link, why)
 
 
 class MemberLink(Link):
-    """A connection between members."""
+    """The socket of a Peer: a connection between two nodes of a cluster."""
 
     def __init__(self, shell: LinkShell, peer: Peer) -> None:
         super().__init__(shell)
         self._peer = peer
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """asyncio's: this end made it."""
+        """This node has connected: begin the handshake."""
         super().connection_made(transport)
         self._peer.connected(self)
 
     def begin(self, transport: asyncio.Transport, value: bytes) -> None:
-        """Take a connection over that the other end made. value: as for ReplicaLink."""
+        """Take over a connection that the other node opened. value: as for ReplicaLink."""
         transport.set_protocol(self)
         super().connection_made(transport)
         if not transport.is_reading():
@@ -186,18 +185,18 @@ class MemberLink(Link):
             self._peer.close(str(error))
 
     def data_received(self, data: bytes) -> None:
-        """asyncio's."""
+        """Pass the bytes to the Peer."""
         if not self._is_over:
             self._peer.received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """asyncio's."""
+        """Notify the Peer."""
         super().connection_lost(exc)
         self._peer.lost("the connection was closed" if exc is None else str(exc))
 
 
 def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, peer: str) -> None:
-    """Make a client's connection a link, as its first request asks (L1)."""
+    """Turn a client's connection into a link, as its first request asks."""
     shell = cast(LinkShell, node.replication.shell)
     if request.op is Op.REPLICATE:
         ReplicaLink(shell, node).begin(transport, request.value, peer)
@@ -213,7 +212,7 @@ def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, p
 
 
 class LinkShell:
-    """node.replication.role.Shell over an event loop. links: those that are open."""
+    """The ServerHooks of a real server, on its event loop. links: those that are open."""
 
     def __init__(
         self,
@@ -232,7 +231,7 @@ class LinkShell:
         self._dialling: set[asyncio.Task[None]] = set()
 
     def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
-        """Shell's."""
+        """Open a link to the upstream, in the background."""
         link = upstream_connection.link
         self._dial(
             host, port, lambda: UpstreamLink(self, upstream_connection, link),
@@ -240,7 +239,7 @@ class LinkShell:
         )  # fmt: skip
 
     def meet(self, host: str, port: int, peer: Peer) -> None:
-        """Shell's."""
+        """Open a link to another node of the cluster, in the background."""
         self._dial(host, port, lambda: MemberLink(self, peer), peer.lost)
 
     def _dial(
@@ -260,25 +259,25 @@ class LinkShell:
         task.add_done_callback(self._dialling.discard)
 
     def dismiss(self) -> None:
-        """Shell's."""
+        """Close the connections of all clients, once they have their replies."""
         for connection in list(self._clients.connections):
             connection.finish()
 
     def appended(self) -> None:
-        """Shell's."""
+        """Have the committer write the new batches to the log."""
         self._committer.note_stream()
         self._committer.wake()
 
     def committed(self) -> None:
-        """Shell's."""
+        """Have the committer release the replies that may be sent now."""
         self._committer.advance()
 
     def give_up(self, first: int, last: int) -> None:
-        """Shell's."""
+        """Have the committer report the outcome of these positions as unknown."""
         self._committer.give_up(first, last)
 
     async def close(self) -> None:
-        """Give up connecting; return once all links have ended, or took too long."""
+        """Cancel connecting, and wait for the links to close; abort those that take too long."""
         for task in self._dialling:
             task.cancel()
         for _ in range(_TRIES):

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Waits:
-    """The node's part."""
+    """The commands that wait for replicas or for a position: WAIT, WAITAOF, ACKS, WAITPOS."""
 
     def __init__(self, part: Replication) -> None:
         self._part = part
@@ -40,9 +40,9 @@ class Waits:
         *,
         on_disk: bool,
     ) -> Any:
-        """answer(how many have the position) once so many do, or the time is over; WAIT's way.
+        """WAIT: once so many replicas have the position, or on timeout, reply answer(how many).
 
-        timeout_ms: 0 for as long as it takes. Raises CommandError: this is a replica.
+        timeout_ms: 0 for no limit. Raises CommandError on a replica.
         """
         if self._part.is_replica:
             raise CommandError("ERR WAIT cannot be used with replica instances")
@@ -55,7 +55,7 @@ class Waits:
 
         end = self._part.levels.wait(position, wanted, level, timeout_ms, told)
         if not deferred.done:
-            # What is durable is not held back for it.
+            # Send the replicas what is durable now, without waiting for the next regular push.
             self._part.push(self._node.env.monotonic_ns())
 
         def cancel(with_error: bool) -> None:
@@ -71,17 +71,16 @@ class Waits:
         return self._part.levels.rules.count(position, Level.ON_DISK if on_disk else Level.RECEIVED)
 
     def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
-        """Have the next write of the session that asks wait for replicas; ACKS."""
+        """ACKS: have the next write of the current session wait for replicas."""
         session = self._node.session
         session.acks = AckWish(replicas, on_disk, timeout_ms) if replicas else None
         session.update()
 
     def run_with_level(self, session: Session, args: list[bytes]) -> Any:
-        """Run a command of a session that asked for an ack level: of its next write, this or not.
+        """Run a command of a session that has sent ACKS. The level applies if the command writes.
 
-        What is held back is not committed, so the reply waits for it like any other, and so does
-        who reads what was written. Where the level is not reached in time both are told so
-        (role.py E4).
+        The write stays uncommitted until its level is reached. So its reply waits like any other,
+        and so do reads of what it wrote. On timeout, both are answered OUTCOMEUNKNOWN.
         """
         node, wish = self._node, session.acks
         row = node.rows.find(args[0])
@@ -120,9 +119,10 @@ class Waits:
     def wait_position(
         self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]
     ) -> Any:
-        """answer(whether the store came to a position in time); an error where it is not ours.
+        """WAITPOS: reply answer(whether the store reached a position in time).
 
-        A position of an earlier epoch is looked up: what its primary had written may be lost.
+        A position of an earlier epoch is looked up in the log, because a failover may have
+        discarded it. If it has, the reply is the error NOPOSITION.
         """
         store, feeds = self._node.store, self._node.feeds
 
@@ -136,7 +136,7 @@ class Waits:
 
         if has_come():
             return look()
-        # What comes by then may be of another history.
+        # The batches that arrive meanwhile may be of another history, so look() checks again.
         return self._node.upkeep.wait_until(
             lambda: has_come() or feeds.is_stopping, timeout_ms, look
         )
@@ -144,7 +144,7 @@ class Waits:
     def _look_up(
         self, epoch: int, sequence: int, timeout_ms: int, answer: Callable[[bool], Any]
     ) -> Any:
-        """wait_position(), of one that is committed here."""
+        """Check that the committed batch `sequence` is really the one of `epoch`."""
         node, store = self._node, self._node.store
         history = store.history
         if epoch == store.epoch and self._part.is_verified:
@@ -166,7 +166,7 @@ class Waits:
             elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
                 told(answer(True))
             else:
-                # Of an earlier reign, and it is not known yet whether this one went on from it.
+                # Our batch is of an older epoch: is it also in the history of the present one?
                 told(
                     node.upkeep.wait_until(
                         lambda: self._part.is_verified and sequence <= store.committed,
