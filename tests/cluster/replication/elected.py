@@ -1,11 +1,11 @@
 """The world of world.py, led by elections instead of an operator: what must hold besides.
 
-    L1  an epoch has one leader at most.
-    L2  a read that begins after a write was acknowledged, or read, sees that write or a later one
-        of its key. The log is the order, so comparing positions is enough.
-    L3  what is committed is in the log of every later leader (W4, of whoever is elected).
-    L4  a member that knows a batch to be committed never takes it back.
-    L7  when all is well again there is a leader soon, and all members come to the same history.
+* An epoch has one leader at most.
+* A read that begins after a write was acknowledged, or read, sees that write or a later one
+  of its key. The log is the order, so comparing positions is enough.
+* What is committed is in the log of every later leader.
+* A member that knows a batch to be committed never takes it back.
+* When all is well again there is a leader soon, and all members come to the same history.
 
 Any one of three members, or two of five, may be down, cut off or lost for ever; members come and
 go.
@@ -150,7 +150,7 @@ class Member(Node):
         self.elect(self.election.kept(keep, self.clock))
 
     def rest(self) -> None:
-        """V6: no link, and no reign, from now on."""
+        """Neither follow nor lead from here on (rule step-down-first)."""
         self.known_committed()
         self.waiting = []
         self.is_primary, self.upstream = False, None
@@ -338,15 +338,15 @@ class ElectedWorld(World):
     # -- the checks --------------------------------------------------------------------------------
 
     def check_leader(self, node: Member, epoch: int) -> None:
-        """L1, L3."""
+        """An epoch has one leader, and that has all committed batches."""
         other = self.leaders.setdefault(epoch, node.name)
-        assert other == node.name, f"L1: {other} and {node.name} lead in epoch {epoch}"
+        assert other == node.name, f"two leaders: {other} and {node.name} lead in epoch {epoch}"
         self.counts["elected"] += 1
         self.current = node.name
         self.check_kept(node)
 
     def check_kept(self, primary: Node) -> None:
-        """W4: a majority is the level of every write.
+        """A majority is the level of every write.
 
         Of what was told in earlier epochs: who hears late that it was elected leads nobody.
         """
@@ -354,11 +354,11 @@ class ElectedWorld(World):
         lineage, epoch = primary.lineage(), primary.election.epoch
         for op in self.ops:
             if self.told_in.get(op.number, epoch) < epoch:
-                assert op.mark in lineage, f"L3: {primary.name} lacks write {op.number}"
+                assert op.mark in lineage, f"a commit is lost: {primary.name} lacks write {op.number}"
                 self.counts["kept"] += 1
 
     def check_level(self, op: Op, what: str, *, own: bool = True) -> None:
-        """L3: a majority of the members' disks has it. What was read is checked by who leads."""
+        """A majority of the members' disks has it. What was read is checked by who leads."""
         leader = self.nodes[op.origin]
         assert isinstance(leader, Member)
         if what == "was acknowledged" and leader.members is not None:
@@ -392,18 +392,18 @@ class ElectedWorld(World):
         self.floor[key] = max(self.floor.get(key, 0), op.mark.sequence)
 
     def check_fresh(self, key: bytes, value: bytes | None, floor: int) -> None:
-        """L2."""
+        """A read sees what was acknowledged or read before it began."""
         if value is None:  # deleted, by a write that may be later than any that was told
             return
         op = self.ops[int(value.split(b":")[0])]
-        assert op.mark.sequence >= floor, f"L2: {key!r} at {op.mark.sequence}, {floor} was told"
+        assert op.mark.sequence >= floor, f"stale read: {key!r} at {op.mark.sequence}, not {floor}"
         self.counts["read, linearizable"] += 1
         self.raise_floor(op)
 
     # -- the end -----------------------------------------------------------------------------------
 
     def calm(self) -> None:
-        """All is well again, but for the node that is lost: they elect, and come to agree (L7)."""
+        """All is well again, but for the node that is lost: they elect, and come to agree."""
         self.network.cut.clear()
         self.network.weather = Weather(2)
         self.has_changes = False
@@ -423,7 +423,7 @@ class ElectedWorld(World):
             if final and self.loop.run_until(until, lambda final=final: self.is_settled(final)):
                 self.check_end(current, final)
                 return
-        raise AssertionError(f"L7: nobody leads, or takes writes: {self.describe()}")
+        raise AssertionError(f"no leader, or it takes no writes: {self.describe()}")
 
     def is_settled(self, final: Op | None) -> bool:
         tips = {node.tip for node in self.live()}

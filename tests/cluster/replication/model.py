@@ -314,7 +314,7 @@ class Model:
 
 
 def left(member: Member, epoch: int, *, voted: bool) -> Member:
-    """It takes over a higher epoch: its link ends, and so does its reign (election.py V6)."""
+    """It takes over a higher epoch: it stops following or leading (rule step-down-first)."""
     return member._replace(epoch=epoch, voted=voted, role=FOLLOWS, upstream=NOBODY, heard=())
 
 

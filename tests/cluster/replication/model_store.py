@@ -1,7 +1,7 @@
 """A store as a list: the same interface as the real one, as far as replication needs it.
 
 It is what the simulation runs on by the thousand; the real engines run behind the same shell in
-smaller numbers (worlds.py). A crash keeps what was synced and maybe the start of what was not.
+smaller numbers (world.py). A crash keeps what was synced and maybe the start of what was not.
 """
 
 from __future__ import annotations

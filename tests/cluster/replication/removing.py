@@ -1,9 +1,9 @@
 """The world of elected.py, where members are removed for good while all that goes wrong.
 
-    L8  a node whose removal is committed leads in no later epoch, though it was down or cut off and
-        knows nothing of it.
-    L9  once any log has the row that leaves a node out, committed or not, no leader takes it back
-        (members.py J4): so a node that reads that row knows that it was removed.
+* A node whose removal is committed leads in no later epoch, though it was down or cut off and
+  knows nothing of it.
+* Once any log has the row that leaves a node out, committed or not, no leader takes it back
+  (rule removed-for-good): so a node that reads that row knows that it was removed.
 
 In the end every removed node knows it, from its log or from a member that it asked for a vote.
 """
@@ -120,11 +120,11 @@ class RemovingWorld(ElectedWorld):
     def check_leader(self, node: Member, epoch: int) -> None:
         super().check_leader(node, epoch)
         removed_in = self.removed_in.get(node.node_id, epoch)
-        assert epoch <= removed_in, f"L8: {node.name} leads in {epoch}, removed in {removed_in}"
+        assert epoch <= removed_in, f"{node.name} leads in {epoch}, removed in {removed_in}"
 
     def check_end(self, current: Node, final: Op | None) -> None:
         current = current if current in self.live() else self.live()[0]
         assert isinstance(current, Removable)
         back = self.excluded & current.roster().members.everybody
-        assert not back, f"L9: members again: {back}"
+        assert not back, f"removed nodes are members again: {back}"
         super().check_end(current, final)

@@ -148,7 +148,7 @@ def test_the_end_of_a_reign_ends_all_waits() -> None:
     assert rules.bound == 0
 
 
-def test_nothing_counts_before_a_batch_of_the_reign_has_its_level() -> None:
+def test_nothing_counts_before_a_batch_of_the_epoch_has_its_level() -> None:
     rules = AckRules(1, since=50)
     assert (rules.is_known, rules.bound) == (False, 0)
     rules.acked(A, 49, 49)

@@ -343,7 +343,7 @@ def test_bad_bytes_set_error_and_nothing_else() -> None:
         if len(seen) % 4 == 0:
             assert feed(data, [], GREETING_FRAME_BYTES) == (found, error), (SEED, data, cut)
         for message in found:
-            assert wire(message) in data  # X1, the other way: nothing is read loosely
+            assert wire(message) in data  # the round trip, the other way: nothing is read loosely
         errors += error is not None
         answered += bool(found)
         incomplete += error is None and len(found) < 2

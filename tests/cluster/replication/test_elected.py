@@ -79,7 +79,7 @@ def test_needs_that_a_node_is_leaving_before_it_is_left_out() -> None:
         try:
             RemovingWorld(seed, is_hasty=True).run()
         except AssertionError as error:
-            assert "L9" in str(error)
+            assert "removed nodes are members again" in str(error)
             return
     pytest.fail(f"not found in {PLANTED_MAX} histories")
 
@@ -158,5 +158,5 @@ def test_a_forgotten_vote_makes_two_leaders(is_kept: bool) -> None:
     if is_kept:
         world.hear_answers("c")
     else:
-        with pytest.raises(AssertionError, match="L1: a and c lead"):
+        with pytest.raises(AssertionError, match="two leaders: a and c lead"):
             world.hear_answers("c")

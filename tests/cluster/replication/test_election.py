@@ -60,14 +60,14 @@ def leader(lease_ns: int = 0) -> Election:
     return election
 
 
-def test_who_hears_of_no_leader_asks_first_whether_it_could_win() -> None:
+def test_a_follower_without_a_leader_begins_with_a_pre_vote() -> None:
     election = member()
     assert election.tick(TIP, SECOND) == []
     assert told(election.tick(TIP, LATE)) == [(B, Ask(4, TIP, True)), (C, Ask(4, TIP, True))]
     assert (election.role, election.epoch) == (Role.TRYING, 3)
 
 
-def test_a_vote_is_kept_before_anybody_hears_of_it_and_given_once() -> None:
+def test_a_vote_is_durable_before_it_is_sent_and_is_given_once() -> None:
     election = member()
     effects = election.receive(B, Ask(4, TIP, False), TIP, LATE)
     assert effects == [Keep(4, B, (Tell(B, Answer(4, True, False)),))]
@@ -108,7 +108,7 @@ def test_a_vote_is_for_a_history_that_is_no_older(
         assert answer.is_granted is is_granted
 
 
-def test_who_hears_a_leader_does_not_vote_but_for_one_that_it_sent() -> None:
+def test_a_follower_with_a_leader_votes_only_in_a_transfer() -> None:
     election = member()
     assert election.receive(B, Pulse(3, 1), TIP, LATE) == [Tell(B, Beat(3, 1)), Follow(B, 3)]
     for is_trial in (True, False):
@@ -120,7 +120,7 @@ def test_who_hears_a_leader_does_not_vote_but_for_one_that_it_sent() -> None:
     assert told(kept(election, effects, LATE)) == [(C, Answer(4, True, False))]
 
 
-def test_a_leader_that_nobody_answers_leads_no_longer() -> None:
+def test_a_leader_without_answers_steps_down() -> None:
     election = leader()
     now_ns = LATE
     while election.role is Role.LEADER:
@@ -138,7 +138,7 @@ def test_a_leader_whose_process_stood_still_looks_at_its_answers_first() -> None
     assert election.tick(TIP, LATE + 61 * SECOND) != [Rest()]
 
 
-def test_a_pulse_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> None:
+def test_a_heartbeat_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> None:
     election = leader()
     election.receive(B, Beat(4, 1), TIP, LATE)
     assert election.confirmed == 1
@@ -150,14 +150,14 @@ def test_a_pulse_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> None
     assert election.confirmed == 2
 
 
-def test_who_hears_of_a_higher_epoch_rests_before_anything_else() -> None:
+def test_a_higher_epoch_makes_a_leader_step_down_first() -> None:
     election = leader()
     effects = election.receive(C, Beat(7, 1), TIP, LATE)
     assert effects == [Rest(), Keep(7, NOBODY, ())]
     assert (election.role, election.epoch, election.leader) == (Role.FOLLOWER, 7, NOBODY)
 
 
-def test_a_learner_stands_after_a_long_while() -> None:
+def test_a_learner_campaigns_after_a_long_while() -> None:
     election = member()
     election.set_members(Members(frozenset([B, C]), learners=frozenset([A])))
     election.receive(B, Pulse(3, 1), TIP, LATE)

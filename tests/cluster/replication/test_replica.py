@@ -163,7 +163,7 @@ def test_a_replica_pointed_at_itself_is_refused() -> None:
     assert refusal(connected().receive(Challenge(1, THEIR_NONCE, RUN, b""), 0)) is Code.SELF
 
 
-def test_a_lower_epoch_is_refused_and_told_ours() -> None:
+def test_a_lower_epoch_is_refused_with_our_epoch() -> None:
     effects = logged_in().receive(welcome(epoch=1), 0)
     assert refusal(effects) is Code.LOWER_EPOCH
     assert sent(effects)[0].epoch == 2

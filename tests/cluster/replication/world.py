@@ -1,16 +1,16 @@
 """A primary and two replicas, clients, an operator and bad luck, from one seed; and what must hold.
 
-    W1  a replica's history is at all times one that a primary of its epoch wrote and made durable.
-    W2  a write that is acknowledged has reached its ack level: so many other disks have it.
-    W3  a reader sees only writes that have reached theirs, on the primary and on replicas.
-    W4  what was acknowledged, or seen by a reader, stays: with a careful operator and an ack level
-        of one disk or more every failover keeps it, though one node is lost for ever.
-    W5  when all is well again, all nodes come to the same batches, chain and rows, and a primary
-        takes writes.
-    W6  a node comes back from a power cut with all that was durable, and raised epochs stay raised.
+* A replica's history is at all times one that a primary of its epoch wrote and made durable.
+* A write that is acknowledged has reached its ack level: so many other disks have it.
+* A reader sees only writes that have reached theirs, on the primary and on replicas.
+* What was acknowledged, or seen by a reader, stays: with a careful operator and an ack level
+  of one disk or more every failover keeps it, though one node is lost for ever.
+* When all is well again, all nodes come to the same batches, chain and rows, and a primary
+  takes writes.
+* A node comes back from a power cut with all that was durable, and raised epochs stay raised.
 
 A *careful* operator fails over as docs/protocols/replication.md says; a careless one promotes
-anybody at any time, and then W4 does not hold, but all else does.
+any node at any time; then acknowledged writes may be lost, but all else holds.
 """
 
 from __future__ import annotations
@@ -157,11 +157,11 @@ class World:
         return mark
 
     def check_prefix(self, node: Node, tip: Mark) -> None:
-        """W1: somebody has it on disk, so a primary wrote it, and synced it before it sent it."""
+        """Some node has it on disk, so a primary wrote it, and synced it before it sent it."""
         assert tip == START or self.holders[tip], f"{node.name} has {tip}, which no disk has"
 
     def check_recovered(self, node: Node) -> None:
-        """W6."""
+        """After a power cut a node has all that was durable, and its raised epoch."""
         newest = node.store.newest()
         assert newest.sequence == node.store.last
         assert newest == START or newest in self.parent, f"{node.name} recovered {newest}"
@@ -176,7 +176,7 @@ class World:
         node.made_safe()
 
     def check_level(self, op: Op, what: str, *, own: bool = True) -> None:
-        """W2, W3: the write has reached its ack level. own: also the one it asked for itself."""
+        """The write has reached its ack level. own: also the one it asked for itself."""
         held = self.holders[op.mark] | self.havers[op.mark]
         disks = self.holders[op.mark] - {op.origin}
         assert self.holders[op.mark], f"write {op.number} {what}, and no disk has it"
@@ -185,7 +185,7 @@ class World:
             assert len(have) >= need, f"write {op.number} {what}; {need} {level.name}: {have}"
 
     def check_kept(self, primary: Node) -> None:
-        """W4: this node, which is or will be the primary, has all that was promised to anybody."""
+        """This node, which is or will be the primary, has all that was promised to anybody."""
         lineage = primary.lineage()
         need = self.need if self.level is Level.ON_DISK else 0
         for op in self.ops:
@@ -442,7 +442,7 @@ class World:
     # -- the end -----------------------------------------------------------------------------------
 
     def calm(self) -> None:
-        """All is well again; whoever is the primary, all come to agree (W5)."""
+        """All is well again; whoever is the primary, all come to agree."""
         self.network.cut.clear()
         self.network.weather = Weather(2)
         for node in self.nodes.values():

@@ -26,7 +26,7 @@ def after(present: list[bytes], weights: dict[bytes, float]) -> list[bytes]:
 
 
 def check_shares(owners: list[bytes], weights: dict[bytes, float]) -> None:
-    """P1."""
+    """Each shard is within SLACK of its share."""
     count, total = Counter(owners), sum(weights.values())
     for group, weight in weights.items():
         share = len(owners) * weight / total

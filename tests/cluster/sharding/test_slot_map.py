@@ -1,4 +1,4 @@
-"""How hearsay about slots is taken over (atlas.py), and the texts of atlas and moves."""
+"""How gossip about slots is merged (slot_map.py), and the encodings of slot map and moves."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node that was removed stays so, whatever options it is started with (membership.py G5)."""
+"""A removed node stays so, whatever options it is started with (rule removed-node-stays-out)."""
 
 from __future__ import annotations
 
