@@ -354,7 +354,9 @@ class ElectedWorld(World):
         lineage, epoch = primary.lineage(), primary.election.epoch
         for op in self.ops:
             if self.told_in.get(op.number, epoch) < epoch:
-                assert op.mark in lineage, f"a commit is lost: {primary.name} lacks write {op.number}"
+                assert op.mark in lineage, (
+                    f"a commit is lost: {primary.name} lacks write {op.number}"
+                )
                 self.counts["kept"] += 1
 
     def check_level(self, op: Op, what: str, *, own: bool = True) -> None:

@@ -99,9 +99,7 @@ class Atlas:
             if group != own and (group not in groups or neighbour.stamp > groups[group].stamp):
                 groups[group] = neighbour
         # By former id, the shard that continues it.
-        successor = {
-            old: group for group, neighbour in groups.items() for old in neighbour.before
-        }
+        successor = {old: group for group, neighbour in groups.items() for old in neighbour.before}
         for old in successor:
             groups.pop(old, None)
         merged = replace(self, groups=groups)

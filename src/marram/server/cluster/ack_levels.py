@@ -1,13 +1,16 @@
-"""Ack levels on a node: what waits for replicas, and the bound that holds `committed` back.
+"""Ack levels on a node: the store's commit bound, and the clients that wait for replicas.
 
-Owns the tickets of whoever waits and the store's bound; when a level is reached is AckRules' to
-say (marram.cluster.replication.acks), who acknowledges is the links' business.
+AckLevels connects AckRules to the store and the event loop. It passes acknowledgements to the
+rules, sets the store's bound to theirs, and calls back each wait with its Verdict. Waits builds the
+commands WAIT, WAITAOF, ACKS and WAITPOS on that.
 
-L1  after every change of the rules the store's bound is theirs, and whoever waited is told, before
-    anything else runs.
-L2  a write that asks for a level is held before it is made: no group can be committed with it
-    in between.
+* After every change of the rules, the ended waits are called back and the store's bound is updated,
+  before anything else runs.
+* A write with its own ack level is held before it is made (hold_after()), so that no commit group
+  can commit it in between.
 
+Not here: when a level is reached (replication/acks.py); the commands' syntax
+(commands/replication.py).
 Threading: the thread that owns the node.
 """
 
@@ -24,12 +27,12 @@ Told = Callable[[Verdict], None]
 
 
 class Levels:
-    """The rules of the present reign and those who wait by them."""
+    """The AckRules of the present leadership, and the callbacks of their waits."""
 
     def __init__(
         self, store: Store, env: Env, loop: Loop, on_committed: Callable[[], None]
     ) -> None:
-        """on_committed: `committed` moved."""
+        """on_committed: called when the store's `committed` has moved."""
         self.rules: AckRules = AckRules()
         self.is_on: bool = False
         """Whether this node decides what is committed: it is the primary."""
@@ -43,15 +46,15 @@ class Levels:
 
     @property
     def is_urgent(self) -> bool:
-        """Whether anybody waits for what replicas acknowledge."""
+        """Whether any write or client depends on the replicas' acknowledgements."""
         return self.rules.is_bounded or bool(self._told)
 
     @property
     def replicas(self) -> int:
-        """Connected replicas that acknowledge."""
+        """How many connected replicas acknowledge."""
         return self.rules.count(0, Level.RECEIVED)
 
-    # -- a reign -----------------------------------------------------------------------------------
+    # -- leadership --------------------------------------------------------------------------------
 
     def begin(self, rules: AckRules) -> None:
         """This node is the primary, and commits by these rules."""
@@ -74,47 +77,48 @@ class Levels:
     # -- replicas ----------------------------------------------------------------------------------
 
     def acked(self, replica: bytes, received: int, durable: int) -> None:
-        """A replica, by its node id, has come so far."""
+        """Record the positions of a replica, given by node id."""
         if self.is_on:
             verdicts = self.rules.acked(replica, received, durable)
             if verdicts or self.rules.is_bounded:
                 self._after(verdicts)
 
     def change_voters(self, voters: tuple[frozenset[bytes], ...]) -> None:
-        """The members of the group are others now."""
+        """The shard's voters have changed."""
         self.rules.set_voters(voters, 0 if self.rules.is_bounded else self._store.committed)
         self._apply()
 
     def left(self, replica: bytes) -> None:
-        """A replica is gone."""
+        """A replica has disconnected."""
         self.rules.left(replica)
 
-    # -- who waits ---------------------------------------------------------------------------------
+    # -- waits -------------------------------------------------------------------------------------
 
     def wait(
         self, sequence: int, replicas: int, level: Level, timeout_ms: int, told: Told
     ) -> Callable[[], None]:
-        """told() once so many replicas have `sequence`, or the time is over (0: never).
+        """Call on_done() once so many replicas have `sequence`, or on timeout (0: no limit).
 
-        It may be told at once. Returns what ends the wait: told() then says how many there are.
+        That may be at once. Returns a function that ends the wait early, and calls on_done() with
+        the number of replicas so far.
         """
         return self._wait(sequence, replicas, level, timeout_ms, told, holds=False)
 
     def hold_after(self, sequence: int) -> None:
-        """Commit nothing after `sequence` until hold() or release(): a leveled write begins."""
+        """Commit nothing after `sequence` until hold() or release(). Call it before the write."""
         bound = self.rules.bound
         self._store.group_commit.set_bound(sequence if bound is None else min(bound, sequence))
 
     def hold(
         self, sequence: int, replicas: int, level: Level, timeout_ms: int, told: Told
     ) -> Callable[[], None]:
-        """wait(), and keep `sequence` from being committed meanwhile; after hold_after()."""
+        """Like wait(), but keep `sequence` uncommitted meanwhile. Call hold_after() first."""
         cancel = self._wait(sequence, replicas, level, timeout_ms, told, holds=True)
         self._apply()
         return cancel
 
     def release(self) -> None:
-        """After hold_after(): nothing was written."""
+        """Undo hold_after(), because nothing was written."""
         self._apply()
 
     def _wait(
@@ -146,7 +150,7 @@ class Levels:
     # -- time --------------------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        """Have the rules told of the time when the first wait is over."""
+        """Set the timer to the earliest deadline of a wait."""
         due_ns = self.rules.deadline_ns
         if due_ns is None or (self._timer is not None and self._timer_ns <= due_ns):
             return
@@ -164,10 +168,10 @@ class Levels:
     # -- private -----------------------------------------------------------------------------------
 
     def _after(self, verdicts: Iterable[Verdict]) -> None:
-        """The rules changed (L1).
+        """The rules have changed: call back the ended waits, then update the bound.
 
-        Who is told of a level that was not reached is told before its write is committed, or its
-        reply would leave as if nothing were amiss.
+        The order matters. A write that missed its level must be reported before it is committed, or
+        its reply would be sent as a success.
         """
         self._tell(verdicts)
         self._apply()

@@ -1,8 +1,13 @@
-"""What a node tells about its replication: ROLE, INFO's section, stats, what metrics are made of.
+"""What a node reports about replication and its cluster: names, units, and advice to the operator.
 
-Owns names and units. Redis's names where it has them: an offset is a sequence number here. Bytes
-are of the log, seconds the age of the oldest batch that is missing.
+The first half is for ROLE, INFO, stats and metrics. It uses Redis's names where there are any; an
+offset is a sequence number here. A lag in bytes is a size of log, and in seconds the age of the
+oldest missing batch.
 
+The second half is for CLUSTER, SENTINEL and `marram cluster status`. A follower knows the members
+and the leader; only the leader knows each member's lag.
+
+Not here: the facts themselves (role.py, membership.py, shard.py).
 Threading: the thread that owns the node.
 """
 
@@ -33,7 +38,7 @@ _LINK_STATES = {
 
 
 def role(part: Replication) -> list[Any]:
-    """ROLE's answer."""
+    """The reply to ROLE."""
     store, upstream_connection = part.node.store, part.upstream_connection
     if part.is_replica:
         host, port = (
@@ -52,12 +57,12 @@ def role(part: Replication) -> list[Any]:
 
 
 def link_state(upstream_connection: UpstreamConnection) -> str:
-    """How far the link to the upstream is, in Redis's words."""
+    """The state of the link to the upstream, by Redis's name for it."""
     return _LINK_STATES[upstream_connection.follower.state]
 
 
 def fields(part: Replication) -> dict[str, Any]:
-    """INFO's section, flat."""
+    """The fields of INFO replication."""
     store = part.node.store
     told = stats(part)
     found: dict[str, Any] = {"role": "slave" if part.is_replica else "master"}
@@ -113,7 +118,7 @@ def fields(part: Replication) -> dict[str, Any]:
 
 
 def stats(part: Replication) -> dict[str, Any]:
-    """The same, nested, for stats."""
+    """The state of replication as nested values, for stats and metrics."""
     found: dict[str, Any] = {
         "role": "replica" if part.is_replica else "primary",
         "history_mark": "{}-{}-{:08x}".format(*part.node.store.history.newest()),
@@ -164,7 +169,7 @@ def _upstream(part: Replication, upstream_connection: UpstreamConnection) -> dic
 
 
 def _address(link: ReplicaConnection) -> tuple[str, str]:
-    """Host and port by which a replica is known: where it serves RESP, or whence it came."""
+    """A replica's host and port: where it serves RESP, or else where it connected from."""
     came_from = link.peer.rpartition(":")[0]
     told = dict(word.partition("=")[::2] for word in link.feed.address.split() if "=" in word)
     host, _, port = told.get("resp", link.peer).rpartition(":")

@@ -1,24 +1,27 @@
-"""A server's part in an elected group: votes, leading and following, members, and who may be read.
+"""A node as a member of its shard: the shell that carries out the election's effects.
 
-Owns the ballot, the connections to the other members, and the changes of role that the election
-asks for; not the election's rules (replication/election.py), nor what following and leading do to
-the store (role.py), nor whom a client is sent to (routing.py), nor how a leader changes the set of
-members (reconfiguration.py).
+Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
+and has Replication lead, follow or step down. It also reads the membership row from the log, and
+sets what replies to reads must wait for. docs/raft.md maps all this to Raft's paper.
 
-G1  the election's effects are done in their order. Rest is done at once: the link is closed, writes
-    are refused, and what is committed stands still before a vote for somebody else is even kept.
-G2  a step that takes its time (raising the epoch, ending a link's last job) asks at its end whether
-    the election still wants it. Only the newest wish counts.
-G3  nobody hears a pulse before the reign has begun here: it is what members follow.
-G4  what is known to be committed is what a leader said since the start. What the store itself calls
-    committed is only on this disk.
-G5  once a removed node knows that it was removed, it takes no part under that node id any more: it
-    serves no data, and neither votes, leads, founds nor joins, whatever options it is started with.
-    The file `member` says so durably. It knows from the group's row in its own log, or from any
-    member that it reaches. Before that it cannot be elected: in each majority of the voters that it
-    knows of, one has a newer log.
+* Effects are carried out in order, and StepDown at once: the link is closed, writes are refused and
+  `committed` stands still before a vote for another node is even persisted (rule step-down-first).
+* Some steps take time: raising the epoch, or finishing the old link's last job. When they end, only
+  the election's newest Lead or Follow is carried out.
+* No heartbeat is sent before this node really leads, because members follow its sender at once.
+* A member knows to be committed only what a leader has reported since its start. What the store
+  itself calls committed may be on this disk only.
 
-Threading: the thread that owns the node; votes are kept, and epochs raised, in Works.
+Rule removed-node-stays-out: once a node knows that it was removed, it takes no part under that node
+id, whatever options it is started with. It serves no data, and does not vote, lead, found or join.
+The file `member` records this durably. The node learns it from the membership row in its own log,
+or from any member that it reaches. Until then it cannot be elected: in each majority of the voters
+that it knows of, one has a newer log.
+
+Not here: the election's rules (replication/election.py); what leading and following do to the store
+(role.py); the connections (mesh.py); redirecting clients (routing.py); changing the members
+(reconfiguration.py).
+Threading: the thread that owns the node; votes are persisted, and epochs raised, in Works.
 """
 
 from __future__ import annotations
@@ -84,20 +87,20 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 NEW: Final = "new"
-"""As a group to join: found one."""
+"""In place of the address of a shard to join: found a new shard."""
 _MS_NS: Final = 1_000_000
 _DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
 _SEEK_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
-_SILENT_NS: Final = 3_000 * _MS_NS  # a member that says nothing for so long is not there
-_ASK_AGAIN_NS: Final = 500 * _MS_NS  # after which who wants to join does so
+_SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
+_ASK_AGAIN_NS: Final = 500 * _MS_NS  # after so long, a node repeats its request to join
 _HAND_OVER_S: Final = 1.0
-_STILL_LEADS: Final = ErrorReply("ERR nobody took over in time: this server still leads")
+_STILL_LEADS: Final = ErrorReply("ERR no other node took over in time: this server still leads")
 _REIGNS_MAX: Final = 20
-_LOOK_S: Final = 0.002  # how often a leader that hands over looks whether a member has all
+_LOOK_S: Final = 0.002  # how often a resigning leader checks whether a voter has its whole log
 
 
 class Reign(NamedTuple):
-    """Who led in an epoch, and when this member learned of it."""
+    """The leader of an epoch, and when this member learned of it."""
 
     time_ms: int
     epoch: int
@@ -110,14 +113,15 @@ def _log_failure(outcome: Any) -> None:
 
 
 class Membership:
-    """This server as a member. part: the node's replication."""
+    """This node's membership of its shard."""
 
     def __init__(
         self, part: Replication, ballot: Ballot | None, contact: str, neighbour: str = ""
     ) -> None:
-        """ballot: as it was kept; None: this server is no member yet. contact: NEW, "host:port".
+        """ballot: the content of the file `member`; None if this node is not a member yet.
 
-        neighbour: "host:port" of a member of another group, with which a new one shares the keys.
+        contact: "host:port" of a member of the shard to join; NEW to found one; or "".
+        other_shard: for a new shard of an existing cluster, "host:port" of a node of that cluster.
         """
         self.part = part
         self.contact = contact
@@ -128,10 +132,10 @@ class Membership:
         self.node_id: bytes = ballot.node_id
         self.roster: Roster = Roster(NO_GROUP, Members())
         self.trouble: str = ""
-        """What an operator has to know; "" where all is well."""
+        """Why this node has withdrawn, for the operator; "" if it has not."""
         self.elections: int = 0
         self.reigns: deque[Reign] = deque(maxlen=_REIGNS_MAX)
-        self.heard_ns: dict[bytes, int] = {}  # when each member was last heard of
+        self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
         self._ballot = ballot
         self._store = part.node.store
         self._now = env.monotonic_ns
@@ -152,15 +156,15 @@ class Membership:
         self._dialled_ns: dict[str, int] = {}
         self._row: bytes | None = None
         self.row_at: int = 0
-        """The position of the row that this leader wrote."""
-        self._row_tip = (0, 0)  # the newest batch when that row was first seen here
-        self._known = 0  # G4
-        self._wish: Lead | Follow | None = None
-        self._busy = 0  # how many steps of changes of role are under way
+        """The position of the last membership row that this leader wrote, or of its first batch."""
+        self._row_tip = (0, 0)  # the newest batch when the present row was first seen here
+        self._known = 0  # known to be committed, as of the last step-down
+        self._wish: Lead | Follow | None = None  # asked for by the election, and not yet done
+        self._busy = 0  # steps of a change of role that have not finished
         self._is_reigning = False
-        self._is_settled = False  # clients are answered
-        self._was_leading = False  # when they were last
-        self._seeks_from_ns = self._now()  # nobody is known to lead since then
+        self._is_settled = False  # it leads, and its first batch is committed
+        self._was_leading = False  # the connected clients may still take this node for the leader
+        self._seeks_from_ns = self._now()  # since when no leader is known
         self._is_leaving = False
         self._timer: Timer | None = None
         self._is_pulse_wanted = False
@@ -174,13 +178,13 @@ class Membership:
     # -- starting and stopping ---------------------------------------------------------------------
 
     def open(self) -> None:
-        """Take this server's place in its group, or found one. Blocks: before anybody is served.
+        """Rejoin, join or found this node's shard. It blocks: call it before serving clients.
 
         Raises InvalidArgument, Error, OSError.
         """
         store, env = self._store, self._store.env
         if store.options.durability != "sync":
-            raise InvalidArgument("a member of a group votes by what its disk has: it needs "
+            raise InvalidArgument("a member of a cluster votes by what its disk has: it needs "
                                   "durability sync")  # fmt: skip
         self._look()
         if self.is_removed:
@@ -192,7 +196,7 @@ class Membership:
         elif not is_member and not self.contact and not self.is_removed:
             raise InvalidArgument(
                 f"{store.directory} is a copy of a member's, or was one: say --cluster new to "
-                "begin a group with what it holds, or --cluster HOST:PORT to join one"
+                "begin a cluster with what it holds, or --cluster HOST:PORT to join one"
             )
         if self.is_new or is_founder:
             write_ballot(env, store.directory, self._ballot)
@@ -208,18 +212,18 @@ class Membership:
             self._step(self.election.tick(self._tip, self._now()))
 
     def _found(self) -> None:
-        """Begin a group whose only member this is; what the store holds is the group's."""
+        """Found a shard with this node as its only member, and with the store's data."""
         store, before = self._store, self.roster
         original = copied_from(store.env, store.directory)
         if original and before.members.everybody - {original}:
-            # Options stay as they are: a founder whose directory was moved says NEW, too.
+            # A founder usually keeps `--cluster new`, also after its directory was moved.
             raise InvalidArgument(
                 f"{store.directory} is a copy of a member's, whose cluster has other nodes: start "
                 "it with --cluster HOST:PORT of one of them to join it as a new node. To begin a "
                 "cluster of its own with what it holds, delete the file `member` in it"
             )
         if self.shard.is_new and any(len(space) for space in store.engine.spaces[:DATABASES]):
-            raise InvalidArgument(f"{store.directory} holds keys: a group that joins others begins "
+            raise InvalidArgument(f"{store.directory} holds keys: a shard that joins others begins "
                                   "empty, and takes its share from them")  # fmt: skip
         store.lead()
         ids = (*before.before, before.group_id) if before.group_id != NO_GROUP else ()
@@ -230,10 +234,10 @@ class Membership:
         self.shard.found()
         store.wait_durable(store.last)
         self._ballot = replace(self._ballot, has_joined=True)
-        _logger.info("began group %s", group_id.hex())
+        _logger.info("founded shard %s", group_id.hex())
 
     def close(self) -> None:
-        """The server stops."""
+        """The server is stopping: close the connections to all other nodes."""
         self._is_leaving = True
         if self._timer is not None:
             self._timer.cancel()
@@ -241,9 +245,9 @@ class Membership:
             peer.close("the server stops")
 
     def resign(self, then: Callable[[], None]) -> None:
-        """Hand over, if this server leads and somebody else can; then() when that is over.
+        """Transfer leadership, if this node leads and another voter is connected; then call then().
 
-        If it still leads then, nobody took over in time, and commands go on.
+        If this node still leads by then, no other one took over in time, and commands continue.
         """
         deadline_ns = self._now() + int(_HAND_OVER_S * 1e9)
         loop, asked = self.part.node.loop, False
@@ -262,59 +266,59 @@ class Membership:
             loop.call_later(_LOOK_S, look)
 
         if self.leads and self._heirs():
-            self._seek()  # no write comes any more
+            self._seek()  # hold back new writes, so that a successor can catch up
         look()
 
     def _heirs(self) -> list[tuple[int, bytes]]:
         """(position on disk, node id) of the other voters that are connected.
 
-        The best comes first: one that has room for writes, and of those the one that has most.
+        The best comes first: those with room for writes, and among them the one with most log.
         """
         voting = self.roster.members.voting - {self.node_id}
         links = [link.feed for link in self.part.replica_connections if link.feed.node_id in voting]
         best = sorted((self.health.has_room(f.node_id), f.durable, f.node_id) for f in links)
         return [(durable, node_id) for _, durable, node_id in reversed(best)]
 
-    # -- what it is --------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     @property
     def epoch(self) -> int:
-        """The newest one known here."""
+        """The newest epoch known here."""
         return self.election.epoch
 
     @property
     def group_id(self) -> bytes:
-        """16 bytes; NO_GROUP before it has joined one, though its store may be another one's."""
+        """The shard's id; NO_SHARD while it joins, even if its store still has another shard's."""
         return NO_GROUP if self.is_joining else self.roster.group_id
 
     @property
     def is_joining(self) -> bool:
-        """Whether it asks to become a member."""
+        """Whether this node asks to become a member."""
         is_member = self.node_id in self.roster.members.everybody
         return bool(self.contact) and not is_member and not self.is_removed
 
     @property
     def is_removed(self) -> bool:
-        """Whether its group goes on without it (G5)."""
+        """Whether this node knows that it was removed (rule removed-node-stays-out)."""
         return bool(self._ballot.removed_by)
 
     @property
     def leads(self) -> bool:
-        """Whether this server takes the writes, and knows what of its history is committed."""
+        """Whether this node is the leader, and has committed a batch of its own epoch."""
         return self._is_reigning and self.part.levels.rules.is_known
 
     @property
     def leader(self) -> bytes:
-        """Who leads, by node id; b"" where that is not known."""
+        """The leader's node id; b"" if none is known."""
         return self.election.leader
 
     @property
     def is_seeking(self) -> bool:
-        """Whether commands wait until somebody leads."""
+        """Whether commands are being held back until there is a leader."""
         return bool(self.part.node.clients.is_leaderless)
 
     def is_connected(self, member: bytes, now_ns: int) -> bool:
-        """Whether a member is there, as far as this one knows: a leader hears answers to pulses."""
+        """Whether a member is connected. A leader also requires that it answers heartbeats."""
         if member == self.node_id:
             return True
         is_met = any(peer.node_id == member for peer in self.peers)
@@ -329,11 +333,11 @@ class Membership:
         return f"{len(met) + 1} of {len(others) + 1} members are connected"
 
     def refusal(self, session: Session, row: Row, args: list[bytes]) -> str:
-        """Why this member does not run a command, "" where it may; see routing.py."""
+        """Why this node does not run a command; "" if it may. See routing.py."""
         return refusal(self, session, row, args)
 
     def is_elsewhere(self, row: Row, args: list[bytes]) -> bool:
-        """Whether another group has a key of a script's command; see routing.py."""
+        """Whether a command in a script uses a key of another shard; see routing.py."""
         return is_elsewhere(self, row, args)
 
     def address_of(self, member: bytes) -> dict[str, str]:
@@ -341,19 +345,19 @@ class Membership:
         return self.whereabouts.of(member)
 
     def rules(self, since: int) -> AckRules:
-        """What commits the writes of a reign whose first batch is `since`."""
+        """The rules that commit writes, for a leadership whose first batch is `since`."""
         return AckRules(since=since, me=self.node_id, voters=self.roster.members.sets)
 
-    # -- as time goes on ---------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def tick(self, now_ns: int) -> None:
-        """Every 100 ms, and when the election has something to do."""
+        """Called every 100 ms, and at the election's deadline."""
         self.health.tick(now_ns)
         if self._is_leaving:
             return
         if self._store.failure is not None:
             self._withdraw(f"the store failed: {self._store.failure}")
-            for peer in list(self.peers):  # whoever else can lead should, at once
+            for peer in list(self.peers):  # so that the others elect a leader at once
                 peer.close("the store failed")
             return
         self._look()
@@ -363,35 +367,38 @@ class Membership:
         if not self._ballot.has_joined and self._is_committed_member():
             self._record(has_joined=True)
         if self.leads:
-            with suppress(StoreFull):  # health.py says so
+            with suppress(StoreFull):  # health.py reports it
                 self._reconfiguration.go_on(now_ns)
         elif self.is_seeking and now_ns - self._seeks_from_ns > _SEEK_NS:
-            self.part.node.clients.await_leader(False)  # they are told that nobody leads
+            self.part.node.clients.await_leader(False)  # the commands get CLUSTERDOWN
 
     def acked(self) -> None:
-        """A member's disk has more: the reign may be known to have begun."""
+        """A member has more on disk, so this leader's first batch may be committed now."""
         if self._is_reigning and not self._is_settled and self.leads:
             self._settled()
 
     def ask(self) -> None:
-        """Somebody waits to read: a pulse has to be answered that is sent from now on."""
+        """A read waits for confirmation: see that a heartbeat is sent after it.
+
+        See rule confirm-reads-by-heartbeat. If one is in flight, the next is sent on its reply.
+        """
         if self.election.role is not Role.LEADER:
             return
         if self.election.confirmed < self.election.pulses:
-            self._is_pulse_wanted = True  # all who read meanwhile share the next one
+            self._is_pulse_wanted = True  # all reads until then share it
         else:
             self._step(self.election.pulse(self._now()))
 
     def hears_epoch(self, epoch: int) -> None:
-        """A link told of a higher epoch."""
+        """A replication link has reported a higher epoch."""
         self._step(self.election.learn(epoch, self._now()))
 
     def _withdraw(self, trouble: str) -> None:
-        """Take no part any more: this server neither votes, leads nor follows."""
+        """Take no part any more: this node no longer votes, leads or follows."""
         self._is_leaving = True
         self.trouble = trouble
         _logger.error("%s", trouble)
-        if self.leader == self.node_id:  # else clients are sent to whoever leads
+        if self.leader == self.node_id:  # otherwise keep redirecting clients to the known leader
             self.election.retire()
         self._rest()
 
@@ -400,7 +407,7 @@ class Membership:
     def _step(self, todo: list[Effect]) -> None:
         for effect in todo:
             if isinstance(effect, Tell):
-                if self._is_reigning or not isinstance(effect.word, Pulse):  # G3
+                if self._is_reigning or not isinstance(effect.word, Pulse):
                     self._tell(effect)
             elif isinstance(effect, Keep):
                 self._keep(effect)
@@ -415,20 +422,20 @@ class Membership:
     def _keep(self, keep: Keep) -> None:
         def kept(outcome: Any) -> None:
             if isinstance(outcome, Exception):
-                _logger.error("a vote could not be kept: %s", outcome)
+                _logger.error("a vote could not be written to disk: %s", outcome)
             elif not self._is_leaving:
                 self._step(self.election.kept(keep, self._now()))
 
         self._record(kept, epoch=keep.epoch, vote=keep.vote)
 
     def _record(self, then: Callable[[Any], None] = _log_failure, **changes: Any) -> None:
-        """Make what changed of the ballot durable, then(None, or the error)."""
+        """Change fields of the file `member`, on a worker; then call then(None, or the error)."""
         ballot = self._ballot = replace(self._ballot, **changes)
         store = self._store
         self._votes.do(lambda: write_ballot(store.env, store.directory, ballot), then)
 
     def _rest(self) -> None:
-        """G1."""
+        """Stop leading or following at once, and hold commands back until there is a leader."""
         part = self.part
         self.shard.rest()
         self._known = self._known_committed()
@@ -449,21 +456,19 @@ class Membership:
             _logger.warning("leads no longer, in epoch %d", self.epoch)
 
     def _seek(self) -> None:
-        """Have commands wait until somebody leads, for a while; not if this server will not
-        hear.
-        """
+        """Hold commands back until there is a leader, for a while; not if this node withdrew."""
         self._seeks_from_ns = self._now()
         self.part.node.clients.await_leader(not self._is_leaving)
 
     def _known_committed(self) -> int:
-        """G4."""
+        """Up to where the log is known to be committed, from a leader or by leading."""
         part = self.part
         if part.upstream_connection is not None:
             return part.upstream_connection.follower.committed
         return part.standing().committed if self.leads else self._known
 
     def _settle(self) -> None:
-        """Go on with the newest wish, where nothing is under way (G2)."""
+        """Lead or follow as the election last asked, unless an earlier step is still running."""
         wish = self._wish
         if self._busy or wish is None:
             return
@@ -495,15 +500,15 @@ class Membership:
         address = self.address_of(wish.leader).get("frame")
         for peer in self.peers:
             if peer.node_id == wish.leader and peer.address:
-                address = peer.address  # by which it was reached
+                address = peer.address  # it is known to work
         if address is None:
-            _logger.error("member %s leads, and nobody knows where it is", wish.leader.hex())
+            _logger.error("member %s leads, but its address is not known", wish.leader.hex())
             return
         host, port = split_address(address)
         self.part.begin_following(host, port, self._known)
         self.part.node.clients.await_leader(False)
         if self._was_leading:
-            # Clients that know nothing of clusters ask a sentinel who leads when this ends.
+            # Clients of Redis Sentinel ask for the leader again only when their connection closes.
             self._was_leading = False
             self.part.shell.dismiss()
 
@@ -524,7 +529,7 @@ class Membership:
             self._settled()
 
     def _settled(self) -> None:
-        """What this leader has is known to be committed: clients are answered."""
+        """This leader's first batch is committed, and so is all before it: answer clients."""
         self.shard.rest()
         self._is_settled = True
         self._was_leading = False
@@ -532,7 +537,7 @@ class Membership:
         self.part.node.roles_changed()
 
     def _note_moment(self) -> None:
-        """Tell the doors what a read has to wait for."""
+        """Set the heartbeat that reads must wait for, and release those that are confirmed."""
         election, gate = self.election, self.part.shell.gate
         is_alone = not self.part.levels.rules.is_bounded
         gate.moment = 0 if is_alone or not self._is_reigning else election.pulses + 1
@@ -542,7 +547,7 @@ class Membership:
             self.part.shell.committed()
 
     def _arm(self) -> None:
-        """Have the election ticked when it has something to do, if that is soon."""
+        """Set the timer to the election's next deadline."""
         due_ns = self.election.deadline_ns
         if due_ns is None or self._is_leaving:
             return
@@ -553,16 +558,19 @@ class Membership:
             max(left_ns / 1e9, 0.001), lambda: self.tick(self._now())
         )
 
-    # -- the other members -------------------------------------------------------------------------
+    # -- messages from other members ---------------------------------------------------------------
 
     def accept(self, host: str) -> Peer:
-        """A connection that another server made, from that address."""
+        """Register a connection that another node opened from `host`."""
         peer = Peer(self, host=host)
         self.peers.append(peer)
         return peer
 
     def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
-        """Who connected; returns (the group went on without it, where the leader is)."""
+        """A node has connected; admit it if it asks to join.
+
+        Returns whether it was removed from this shard, and the leader's frame port, or "".
+        """
         roster = self.roster
         is_parted = message.group_id in roster.replaced or message.node_id in roster.removed
         if message.is_joining and self.leads and not is_parted:
@@ -574,19 +582,19 @@ class Membership:
         return is_parted, self.address_of(at).get("frame", "")
 
     def received(self, peer: Peer, message: Reception) -> None:
-        """This server connected to that member."""
+        """This node has connected to another, which answers with `message`."""
         if message.is_parted:
             self.part_from(peer)
         elif self.is_joining and message.leader and message.leader != peer.address:
             self.meet(message.leader, self._now())
 
     def part_from(self, peer: Peer) -> None:
-        """The group of that member goes on without this server."""
+        """That member reports that this node was removed from its shard."""
         if not self._is_leaving:
             self._be_removed(peer.group_id)
 
     def _be_removed(self, by: bytes) -> None:
-        """This node knows it now: so it does after any restart (G5)."""
+        """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
         self._record(removed_by=by)
         self._stand_aside()
         self.part.shell.dismiss()  # clients look for the others
@@ -597,7 +605,7 @@ class Membership:
         self._withdraw(why_removed(self._ballot.removed_by))
 
     def heard(self, peer: Peer, word: Word) -> None:
-        """A word of a member's."""
+        """Pass a member's message to the election."""
         if self._is_leaving or self.is_foreign(peer):
             return
         now_ns = self._now()
@@ -612,11 +620,11 @@ class Membership:
             self._step(self.election.pulse(now_ns))
 
     def is_foreign(self, peer: Peer) -> bool:
-        """Whether the other end is of another group; who has none yet may join this one."""
+        """Whether the other node is of another shard. One without a shard yet may join this one."""
         return len({peer.group_id, self.group_id} - {NO_GROUP}) > 1
 
     def left(self, peer: Peer, why: str) -> None:
-        """A connection is over."""
+        """A connection has ended."""
         if peer in self.peers:
             self.peers.remove(peer)
         _logger.debug("member %s: %s", peer.address or peer.node_id.hex(), why)
@@ -629,12 +637,12 @@ class Membership:
             self._step(self.election.lost(peer.node_id, self._now()))
 
     def heard_of(self, peer: Peer, word: Located) -> None:
-        """A member says where another one is."""
+        """Record a hint about a node's address, if it comes from this shard."""
         if not self.is_foreign(peer):
             self.whereabouts.hear(word)
 
     def heard_message(self, message: Published) -> None:
-        """Somebody published it at another member."""
+        """Deliver a message that was published on another node."""
         if message.is_for_all:
             self._broadcast.pass_on(message)
         node = self.part.node
@@ -642,7 +650,7 @@ class Membership:
         channels.deliver(message.channel, message.message, 0)
 
     def reached(self) -> Collection[Peer]:
-        """A connection to each other member there is one to."""
+        """One connection to each connected member of this shard."""
         return {
             peer.node_id: peer for peer in self.peers
             if peer.is_open and peer.node_id in self.roster.members.everybody
@@ -655,7 +663,7 @@ class Membership:
                 return
 
     def _dial(self, now_ns: int) -> None:
-        """Connect to every member there is no connection to."""
+        """Connect to each member without an outgoing connection; to the contact if none leads."""
         connected = {peer.node_id for peer in self.peers if peer.address}
         for member in self.roster.members.everybody - connected - {self.node_id}:
             for address in self.whereabouts.to_try(member):
@@ -664,11 +672,11 @@ class Membership:
             return
         for peer in [each for each in self.peers if each.node_id and each.address]:
             if self.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
-                peer.close("it was not taken in, and asks again")
-        self.meet(self.contact, now_ns)  # a member, too: all others may have moved
+                peer.close("this node was not admitted, and asks again")
+        self.meet(self.contact, now_ns)  # even as a member: all the others may have moved
 
     def meet(self, address: str, now_ns: int) -> None:
-        """Connect to a member's frame port, unless that is done or was tried a moment ago."""
+        """Connect to a node's frame port, unless it is connected or was tried a moment ago."""
         is_known = any(peer.address == address for peer in self.peers)
         if is_known or now_ns - self._dialled_ns.get(address, -_DIAL_NS) < _DIAL_NS:
             return
@@ -677,7 +685,7 @@ class Membership:
         self.peers.append(peer)
         self.part.shell.meet(*split_address(address), peer)
 
-    # -- members -----------------------------------------------------------------------------------
+    # -- the membership row ------------------------------------------------------------------------
 
     @property
     def _tip(self) -> tuple[int, int]:
@@ -685,7 +693,7 @@ class Membership:
         return (positions.newest_epoch, positions.last) if positions.last else (0, 0)
 
     def _look(self) -> None:
-        """Read the group's row: the newest one counts (members.py, J2)."""
+        """Read the membership row, committed or not (rule members-from-log), and the slot rows."""
         held = self._store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
         value = None if held is None else entry_of(held).value
         if value == self._row:
@@ -703,25 +711,25 @@ class Membership:
         self._note_moment()
 
     def _has_removed(self, member: bytes, tip: tuple[int, int]) -> bool:
-        """Whether it is committed that a member is none, whose newest batch is `tip`."""
+        """Whether it is committed that `member`, whose newest batch is `tip`, was removed."""
         everybody, (_, row_at) = self.roster.members.everybody, self._row_tip
         is_known = self.node_id in everybody and self._known_committed() >= row_at
         return is_known and member not in everybody and tip <= self._row_tip
 
     def _is_committed_member(self) -> bool:
-        """Whether it is committed that this is a member; before, it may be taken back."""
+        """Whether it is committed that this node is a member, so that it can't be rolled back."""
         is_member = self.node_id in self.roster.members.everybody
         return is_member and self._known_committed() >= self._row_tip[1]
 
     def write(self, roster: Roster) -> None:
-        """Make that the group's row, as this leader's next batch. Raises StoreFull, StoreFailed."""
+        """As the leader, write a new membership row. Raises StoreFull, StoreFailed."""
         row = put(OWN_KEYSPACE, MEMBERS_KEY, roster.encode())
         self.row_at = self._store.write(Batch(None, [row]))
         self._look()
         self.part.shell.appended()
 
     def leave_to_others(self) -> None:
-        """Hand over to a member that has all, if there is one."""
+        """Transfer leadership to the best successor, if that has the whole log."""
         heirs = self._heirs()
         if heirs and heirs[0][0] >= self._store.last:
             self._step(self.election.hand_over(heirs[0][1]))
@@ -729,27 +737,27 @@ class Membership:
     # -- for commands ------------------------------------------------------------------------------
 
     def members(self) -> list[GroupMember]:
-        """All of them, the leader first."""
+        """The members of this shard, the leader first."""
         return overview.members_of(self)
 
     def status(self) -> dict[str, Any]:
-        """Plain values, with what is wrong and what to do about it."""
+        """The cluster as plain values, with what is wrong and what to do about it."""
         return overview.status(self)
 
     def shards(self) -> list[ShardMembers]:
-        """All groups that share the keys, this one first."""
+        """All shards of the cluster, this one first."""
         return overview.shards(self)
 
     def share(self) -> bytes:
-        """The slots of this group; b"" if another member leads."""
+        """The slots of this shard, as text; b"" unless this node leads."""
         return str(self.shard.own).encode() if self.leads else b""
 
     def standing(self) -> Standing | None:
-        """How far this group's changes are, and whence its slots came."""
+        """The position of this shard's change feed, and its sources; None on a follower."""
         return overview.standing(self) if self.leads else None
 
     def remove(self, node: str) -> None:
-        """Have a member leave, or a whole group. node: the start of its id. Raises CommandError."""
+        """Remove a member, or a whole shard. node: the start of its id. Raises CommandError."""
         self._check_leads()
         if self.shard.forget(node):
             return
@@ -757,7 +765,7 @@ class Membership:
         self.part.node.depend_on(self.row_at)
 
     def hand_over(self) -> Any:
-        """Have another member lead. Raises CommandError."""
+        """Transfer leadership to another member. Raises CommandError."""
         self._check_leads()
         if not self._heirs():
             raise CommandError("ERR no other voter is connected")

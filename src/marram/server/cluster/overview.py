@@ -124,9 +124,7 @@ def _advice(
         upstream_connection = membership.part.upstream_connection
         why = f"no server has answered at {membership.contact}"
         if upstream_connection is not None:
-            why = (
-                upstream_connection.follower.trouble or "it is still copying the shard's data"
-            )
+            why = upstream_connection.follower.trouble or "it is still copying the shard's data"
         return [f"this server is no member yet: {why}"]
     voters = [each for each in members if each.role != "learner"]
     troubles = {

@@ -1,23 +1,24 @@
-"""Replication: a node's place among primary and replicas.
+"""A node's role, primary or replica: changing it, the links that go with it, and what it refuses.
 
-Owns the role and its changes, the links, what is refused because of either, and the figures; what a
-link does is downlink.py's and uplink.py's, ack levels are levels.py's.
+A primary accepts writes. A replica's store changes only by what its upstream sends. A primary that
+learns of an epoch above its own has been deposed, and refuses writes.
 
-A node is the primary, which takes writes, or a replica, whose store changes only by what its
-upstream sends. A primary that hears of an epoch above its own was deposed: it takes no writes.
+The role is changed by an operator (REPLICAOF), or in a cluster by the election (membership.py).
+Both use the same steps: step_down(), and then begin_following(), or prepare_to_lead() and lead().
 
-E1  a change of role is written to the store's directory before it shows; one at a time.
-E2  a promotion raises the epoch durably before the first write is taken, and begins with a batch of
-    that epoch (Store.lead).
-E3  where replicas have to acknowledge (min_acks), nothing that they might not have is shown: a node
-    that was just opened, or promoted, or took over a copy, answers readers once all it holds is
-    known to be committed. A replica with no such option, whose upstream alone asks for levels,
-    shows what it opens with; a copy it took over waits all the same.
-E4  a write that cannot reach its level, for too few replicas are connected, is refused before it is
-    made; one that does not reach it in time is in doubt, and says so.
-E5  strangers keep no replica out: of the links that have not logged in, the oldest makes room for
-    the next one. Whoever knows the password logs in within a round trip, before it is the oldest.
+* Roles change one at a time, and a change is written to the store's directory before it shows.
+* A promotion raises the epoch durably before the first write is accepted, and begins with a batch
+  of that epoch (Store.lead).
+* If replicas have to acknowledge writes (min_acks), nothing is shown that they might not have. A
+  node that has just started, been promoted or installed a full sync answers reads only once all its
+  data is known to be committed. A replica without that option, whose upstream alone has it, shows
+  the data that it starts with; after a full sync it waits too.
+* A write is refused before it is made if too few replicas are connected for its level. If it does
+  not reach its level in time, its outcome is reported as unknown.
+* Unauthenticated connections cannot lock a replica out: when there are too many, the oldest is
+  closed. A replica that knows the password logs in within a round trip, before it is the oldest.
 
+Not here: the work of a link (replica_connection.py, upstream_connection.py); ack_levels.py.
 Threading: the thread that owns the node.
 """
 
@@ -61,14 +62,14 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 PUSH_S: Final = 0.005
-"""How often, where nobody waits for them, replicas are sent what has become durable meanwhile."""
+"""How often replicas are sent the newly durable batches, if no write or client waits for them."""
 _PUSH_NS: Final = int(PUSH_S * 1e9)
 _REST: Final = 20
-"""Between two such pushes there are so many times as long as one takes: a busy server has no more
-than a twentieth of its time for them. No longer than _REST_NS."""
+"""The pause between two such pushes is at least so many times as long as the last one took, up to
+_PUSH_PAUSE_MAX_NS. So a busy server spends about 5 % of its time on them at most."""
 _REST_NS: Final = 50_000_000
 STRANGERS_MAX: Final = 128
-"""Links that have not logged in: each takes a descriptor, and next to nothing else."""
+"""The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
 """As an upstream: be the primary, whatever the record says."""
 
@@ -137,7 +138,7 @@ class _Alone:
 
 
 class Replication:
-    """The node's part."""
+    """A node's role, and its links to replicas and to its upstream."""
 
     def __init__(self, node: Node) -> None:
         store = node.store
@@ -146,20 +147,20 @@ class Replication:
         self.address = ""
         """Where this server is reached: "resp=host:port http=host:port ..."."""
         self.run_id: bytes = node.env.random_bytes(16)
-        # Made of where the store is, not kept with it: a copied directory is another replica.
+        # Derived from the store's location, not stored in it: a copied directory is a new replica.
         where = f"{node.env.hostname()}\0{store.directory}".encode("utf-8", "surrogateescape")
         self.node_id: bytes = hashlib.sha256(where).digest()[:16]
         self.replica_connections: list[ReplicaConnection] = []
         self.upstream_connection: UpstreamConnection | None = None
         self.is_there: bool = False
-        """Whether anybody is to be told of each commit group: server/commit.py Audience."""
+        """Whether any link or change feed must be notified of each commit (server/commit.py)."""
         self.levels: Levels = Levels(store, node.env, node.loop, self._committed_moved)
         self.waits: Waits = Waits(self)
         self.timeline: Timeline = Timeline(store.last, node.env.monotonic_ns())
         self.read_refusal: str = ""
-        """Why readers are not answered (E3); "" where they are."""
+        """Why reads are refused; "" if they are not."""
         self.write_refusal: str = ""
-        """Why writes are not taken; "" where they are."""
+        """Why writes are refused; "" if they are not."""
         self.full_syncs = 0  # as upstream
         self.received_bytes = 0
         self.received_batches = 0
@@ -169,7 +170,7 @@ class Replication:
         self._work = Work(node.env, node.loop, "marram-role")
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
         self.membership: Membership | None = None
-        """This server's part in an elected group; None: it is in none."""
+        """This node's part in a cluster; None if it is in none."""
         self._is_changing = False
         self._is_stopping = False
         self._route: tuple[bytes, ...] = ()  # that replicas were told of
@@ -180,19 +181,20 @@ class Replication:
         self._pushed_ns = 0
         self._rest_ns = _PUSH_NS
         self._is_push_due = False
-        self._late: deque[tuple[int, int]] = deque()  # (when, position): who still waits, gives up
+        self._late: deque[tuple[int, int]] = deque()  # (deadline, position) of uncommitted writes
         self.levels.begin(self._rules())
         self._opened_at = store.last
-        self._must_reach = self._has_levels
+        self._must_reach = self._has_levels  # refuse reads until `_opened_at` is committed
 
     # -- starting ----------------------------------------------------------------------------------
 
     def open(self, upstream: str, cluster: str = "", neighbour: str = "") -> None:
-        """Take the role that the options and the record say. Blocks: before anybody is served.
+        """Take the role that the options and the files say. It blocks: call it before serving.
 
-        upstream: "host:port"; "" for what the record says; NO_ONE. cluster: NEW to found a group,
-        "host:port" to join one; "" for what the record says. neighbour: see Membership. Raises
-        Error, OSError.
+        upstream: "host:port" to follow; NO_ONE to be the primary; "" for what the file `role` says.
+        cluster: NEW to found a shard; "host:port" to join one; "" for what the file `member` says.
+        other_shard: see Membership.
+        Raises Error, OSError.
         """
         store, env = self._store, self._store.env
         ballot = read_ballot(env, store.directory)
@@ -231,7 +233,7 @@ class Replication:
             self._settle()
 
     def stop(self, then: Callable[[], None]) -> None:
-        """End all links: the server stops. then() once nothing of them runs any more."""
+        """The server is stopping: close all links, and call then() once their jobs are done."""
         self._is_stopping = True
         if self.membership is not None:
             self.membership.close()
@@ -244,10 +246,10 @@ class Replication:
             upstream_connection.stop(then)
 
     def role(self) -> Any:
-        """What ROLE answers, in Redis's shape."""
+        """The reply to ROLE, in Redis's format."""
         return figures.role(self)
 
-    # -- what it is --------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------
 
     @property
     def is_replica(self) -> bool:
@@ -256,12 +258,12 @@ class Replication:
 
     @property
     def cluster(self) -> Membership | None:
-        """The group, for commands."""
+        """`membership`, by the name that commands use."""
         return self.membership
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether clients are sent to another member of the group."""
+        """Whether this node is in a cluster and does not lead, so that it redirects clients."""
         return self.membership is not None and not self.membership.leads
 
     @property
@@ -280,10 +282,9 @@ class Replication:
 
     @property
     def is_verified(self) -> bool:
-        """Whether what is here is of the history of the store's epoch.
+        """Whether the history here is known to be that of the store's epoch.
 
-        An epoch is taken over from the upstream before it is known what of the own history is the
-        upstream's, too.
+        A replica adopts its upstream's epoch before it has discarded its diverged batches.
         """
         upstream_connection = self.upstream_connection
         return not self.is_replica or (
@@ -291,12 +292,12 @@ class Replication:
         )
 
     def why_not_ready(self) -> str:
-        """Why reads or writes are not taken as they should be; "" if they are."""
+        """Why this node is not ready to serve; "" if it is."""
         trouble = "" if self.membership is None else self.membership.health.own.trouble
         return self.read_refusal or (trouble and f"this node {trouble}")
 
     def standing(self) -> Standing:
-        """How far this node is."""
+        """This node's positions and clock, as its replicas are sent them."""
         store = self._store
         if self.is_replica:
             bound = (
@@ -308,7 +309,8 @@ class Replication:
         else:
             rule = self.levels.rules.bound
             committed = store.committed if rule is None else min(store.committed, rule)
-        # Not past what is on its way: what takes a deadline away arrives before that is past.
+        # Advance the clock only if no write is in flight: a write that removes a key's deadline
+        # must reach a replica before the clock that passes that deadline.
         if store.positions.durable == store.positions.last:
             self._told_ms = store.now_ms()
         return Standing(store.positions.durable, committed, self._told_ms, store.clock.ahead_ms)
@@ -351,7 +353,7 @@ class Replication:
         return deferred
 
     def promote(self) -> Any:
-        """REPLICAOF NO ONE: take the writes, in a new epoch (E2). Raises CommandError."""
+        """REPLICAOF NO ONE: become the primary, in a new epoch. Raises CommandError."""
         self._check_change()
         if not self.is_replica and not self.deposed_by:
             return OK
@@ -380,7 +382,7 @@ class Replication:
 
     def _check_change(self) -> None:
         if self.membership is not None:
-            raise CommandError("ERR this server is in a group, whose members elect their leader")
+            raise CommandError("ERR this server is in a cluster, whose members elect their leader")
         if self._is_changing:
             raise CommandError("ERR the role of this server is being changed already")
         if self._is_stopping:
@@ -391,12 +393,12 @@ class Replication:
         self._settle()
         self.node.settle(deferred, reply)
 
-    # -- the steps that change a role: an operator's, and an election's ----------------------------
+    # -- the steps of a change of role, by an operator or by the election --------------------------
 
     def rest(self, then: Callable[[], None]) -> None:
-        """Neither lead nor follow, from this moment on; then() once nothing of that runs any more.
+        """Stop leading or following, at once; call then() when the old link's jobs are done.
 
-        Links are closed and writes refused when this returns, and what is committed stands still.
+        When this returns, the links are closed, writes are refused, and `committed` stands still.
         """
         store = self._store
         upstream_connection, self.upstream_connection = self.upstream_connection, None
@@ -404,10 +406,10 @@ class Replication:
         if not store.read_only:
             store.follow()
             self._opened_at = store.last
-            # What is here may be short of its level (E3).
+            # The newest batches here may not have reached their level.
             self._must_reach = self._has_levels
             self.levels.end()
-            # Those who wait for replicas of a reign that is over wait for nothing.
+            # No replica will acknowledge to this node any more: the waiting writes are in doubt.
             self.shell.give_up(0, store.last)
         self._restart_links("another role")
         self._settle()
@@ -417,7 +419,7 @@ class Replication:
             upstream_connection.stop(then)
 
     def begin_following(self, host: str, port: int, known: int) -> None:
-        """Follow a server, after rest(). known: up to where the history here is committed."""
+        """Follow a server, after step_down(). known: up to where our history is committed."""
         settings = self.node.settings.replication
         self._store.group_commit.set_bound(known)
         self._must_reach = self._must_reach and known < self._opened_at
@@ -430,7 +432,7 @@ class Replication:
         self.upstream_connection.start()
 
     def prepare(self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]) -> None:
-        """Raise the epoch, and note() what is to survive, elsewhere; then(None, or the error)."""
+        """On a worker, raise the epoch durably and call note(). Then then(None, or the error)."""
         store = self._store
 
         def job() -> None:
@@ -441,9 +443,9 @@ class Replication:
         self._work.do(job, then)
 
     def lead(self) -> None:
-        """Take the writes, after prepare(), and decide what is committed.
+        """Accept writes and decide what is committed, after prepare_to_lead().
 
-        Nothing waits: all there is, is durable. Raises StoreFull, StoreFailed.
+        It does not block, because all earlier batches are durable. Raises StoreFull, StoreFailed.
         """
         self._store.lead()  # the newest batch is of the store's own epoch from here on
         self.deposed_by = 0
@@ -455,7 +457,7 @@ class Replication:
         self._settle()
 
     def _rules(self) -> AckRules:
-        """What commits the writes of a reign that begins now."""
+        """The rules by which writes are committed, for a leadership that begins now."""
         if self.membership is not None:
             return self.membership.rules(self._store.last)
         settings = self.node.settings.replication
@@ -464,11 +466,11 @@ class Replication:
 
     @property
     def _has_levels(self) -> bool:
-        """Whether what this store holds may be short of a level that every write needs (E3)."""
+        """Whether every write needs other nodes, so that a batch here may be uncommitted."""
         return self.membership is not None or self.node.settings.replication.min_acks > 0
 
     def hears_epoch(self, epoch: int) -> None:
-        """Somebody knows of an epoch above ours."""
+        """Another server knows of an epoch above ours. A primary is deposed by that."""
         if self.membership is not None:
             self.membership.hears_epoch(epoch)
             return
@@ -488,15 +490,15 @@ class Replication:
             _logger.error("the record of the role could not be written: %s", outcome)
 
     def epoch_changed(self) -> None:
-        """The store's epoch was raised for the upstream's sake."""
+        """The store has adopted its upstream's epoch: our own replicas must reconnect."""
         self._restart_links("another epoch")
 
     # -- links to replicas -------------------------------------------------------------------------
 
     def accept(self, value: bytes, wire: Wire, peer: str) -> ReplicaConnection:
-        """A connection that asked for replication; value: of the request. hello() comes next.
+        """Accept a connection that sent REPLICATE with this `value`. Call hello() on it next.
 
-        Raises CommandError: it is refused.
+        Raises CommandError if it is refused.
         """
         try:
             decode_hello(value)
@@ -530,7 +532,7 @@ class Replication:
         return link
 
     def look_for_audience(self) -> None:
-        """A link, or somebody who reads changes, came or went."""
+        """Update `is_there`, after a link or a change feed was opened or closed."""
         is_linked = self.upstream_connection is not None or bool(self.replica_connections)
         self.is_there = is_linked or len(self.node.feeds) > 0
 
@@ -548,14 +550,14 @@ class Replication:
         )  # fmt: skip
 
     def admit(self, link: ReplicaConnection) -> None:
-        """A replica logged in: it has one link."""
+        """A replica has logged in: close its earlier links."""
         for other in list(self.replica_connections):
             if other is not link and other.feed.node_id == link.feed.node_id:
                 other.stop(Code.DISPLACED, "the replica has connected once more")
         _logger.info("replica %s logged in", link.peer)
 
     def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
-        """A replica has come so far."""
+        """A replica has acknowledged new positions."""
         self.levels.acked(link.feed.node_id, received, durable)
         if self.write_refusal or self.read_refusal:
             self._settle()
@@ -581,13 +583,13 @@ class Replication:
         for link in list(self.replica_connections):
             link.stop(Code.RESTART, why)
 
-    # -- what the upstream says --------------------------------------------------------------------
+    # -- the link to the upstream ------------------------------------------------------------------
 
     def committed_upstream(self, sequence: int) -> None:
-        """The upstream's committed position; told by links whose histories agree."""
+        """Commit up to the upstream's `committed`. Call it only while the histories agree."""
         upstream_connection = self.upstream_connection
         if upstream_connection is not None and upstream_connection.follower.route != self._route:
-            # Replicas of ours know another one: by the new one they may be in a circle.
+            # Our replicas know the old route. By the new one they may be in a circle.
             self._route = upstream_connection.follower.route
             self._restart_links("another way to the primary")
         if self._store.group_commit.set_bound(sequence):
@@ -597,12 +599,10 @@ class Replication:
             self._settle()
 
     def history_changed(self, last: int, before: int) -> None:
-        """Another history is here, up to `last`, in the place of ours, which went up to
-        `before`.
-        """
+        """A rollback or a full sync has replaced our history: it ends at `last`, not `before`."""
         store = self._store
-        self._must_reach = False  # what it holds is held back by the store until it is committed
-        self.shell.give_up(0, before)  # they wait for positions of another history
+        self._must_reach = False  # the store itself holds this data back until it is committed
+        self.shell.give_up(0, before)  # these replies wait for positions of the old history
         self._late.clear()
         self.node.replaced()
         self.timeline = Timeline(last, self.node.env.monotonic_ns())
@@ -612,14 +612,14 @@ class Replication:
         self._settle()
 
     def note_set_aside(self, path: str | None) -> None:
-        """Batches that the upstream does not have were written to that file."""
+        """Record the file to which diverged batches were saved, if there is one."""
         if path is not None:
             self.set_aside.append(path)
 
     # -- positions ---------------------------------------------------------------------------------
 
     def advanced(self) -> None:
-        """More may be durable, or committed: tell the links, not too often (PUSH_S)."""
+        """More may be durable or committed: notify change feeds and links, but see PUSH_S."""
         if self.node.feeds.is_awaited:
             self.node.feeds.advanced()
         if self.upstream_connection is not None:
@@ -643,7 +643,7 @@ class Replication:
         self.push(self.node.env.monotonic_ns())
 
     def push(self, now_ns: int) -> None:
-        """Send replicas what is durable and they have not."""
+        """Send the replicas the durable batches that they lack."""
         self._pushed_ns = now_ns
         self._note(now_ns)
         for link in list(self.replica_connections):
@@ -653,7 +653,7 @@ class Replication:
         self._rest_ns = min(max(_PUSH_NS, _REST * took_ns), _REST_NS)
 
     def _note(self, now_ns: int) -> None:
-        """Note how far the log is, for lags."""
+        """Add the log's present end to the timeline, from which lags are computed."""
         number, end, sequence, *_ = self._store.positions.point
         if sequence > self.timeline.newest:
             before = self._noted[1] if self._noted[0] == number else 0
@@ -663,13 +663,12 @@ class Replication:
     def _committed_moved(self) -> None:
         self.shell.committed()
         self.node.feeds.advanced()
-        if (
-            self.replica_connections
-        ):  # their readers wait for it, too; mostly the next batches tell them
+        # The replicas' readers wait for it too. Usually the next batches carry it sooner.
+        if self.replica_connections:
             self._push_later()
 
     def tick(self) -> None:
-        """Every 100 ms."""
+        """Drive the links, the timeouts and the election. Called every 100 ms."""
         now_ns = self.node.env.monotonic_ns()
         self.push(now_ns)
         for link in list(self.replica_connections):
@@ -684,7 +683,7 @@ class Replication:
             self._settle()
 
     def _give_up(self, now_ns: int) -> None:
-        """Tell those who waited too long for replicas that they will not be told (E4)."""
+        """Answer OUTCOMEUNKNOWN to the writes that have waited too long for replicas."""
         store, late = self._store, self._late
         if store.positions.durable > store.committed and (not late or late[-1][1] < store.last):
             timeout_ns = self.node.settings.replication.ack_timeout_ms * 1_000_000
@@ -698,7 +697,7 @@ class Replication:
     # -- refusals ----------------------------------------------------------------------------------
 
     def _settle(self) -> None:
-        """Work out what is refused, and tell the node."""
+        """Recompute why reads and writes are refused, and notify the node if that has changed."""
         reads, writes = self._refusals()
         if (reads, writes) != (self.read_refusal, self.write_refusal):
             self.read_refusal, self.write_refusal = reads, writes

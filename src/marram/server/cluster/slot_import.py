@@ -99,7 +99,9 @@ class Arriving:
             self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
             now_ns = shard.now_ns()
             self._throttle = Throttle(shard.sync_rate, now_ns)
-            _logger.info("importing %d slots from shard %s", len(arrival.slots), arrival.source.hex())
+            _logger.info(
+                "importing %d slots from shard %s", len(arrival.slots), arrival.source.hex()
+            )
             self._fetch(arrival)
 
     def _has_all(self, arrival: Arrival) -> bool:

@@ -1,15 +1,16 @@
-"""The connection to the upstream, at the replica: what the Follower asks for, done to the store.
+"""The connection to the upstream, at a replica: the shell that carries out a Follower's effects.
 
-Owns the bytes of the greeting, the order of what may block, and back-pressure; when to connect,
-what to append and what to refuse is Follower's to say (marram.cluster.replication.replica).
+One UpstreamConnection outlives many links, and `link` numbers them. The jobs of a closed link are
+skipped, or finish before the next link connects.
 
-V1  jobs of a link that was closed are left undone, or end before the next one is connected.
-V2  while the engine or the disk cannot keep up, the connection is not read: what waits here is
-    bounded by the replica's window, and what waits for the disk by UNWRITTEN_BYTES and a message.
-V3  batches are applied on the node's thread, so that commands see all of a batch or nothing; syncs
-    of what came meanwhile are shared.
+Batches are applied on the node's thread, so a command sees all of a batch or none of it. The
+batches that arrive during one sync share the next.
 
-Threading: the thread that owns the node; jobs in the uplink's Work.
+Back-pressure: while the engine or the disk cannot keep up, the socket is not read. What waits here
+is bounded by the window, and what waits for the disk by UNWRITTEN_BYTES plus one message.
+
+Not here: when to connect, and what to append or refuse (replication/replica.py).
+Threading: the thread that owns the node; jobs that may block run in this connection's Work.
 """
 
 from __future__ import annotations
@@ -54,12 +55,12 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 UNWRITTEN_BYTES: Final = 32 << 20
-"""How much may be applied and not yet be on its way to the disk: acknowledging what is applied lets
-the upstream go on, and it reads faster than a slow disk writes.
+"""How much may be applied and still wait to be written. Applied batches are acknowledged, which
+lets the upstream send more, and it can read faster than a slow disk writes.
 """
 _FAR_BYTES: Final = 8 << 20  # a replica that lacks more is far behind
 _STALL_LOOK_S: Final = 0.01
-_SHOWN: Final = 60  # bytes of a strange answer
+_SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
 
 
 class UpstreamConnection:
@@ -73,7 +74,7 @@ class UpstreamConnection:
         options: FollowerOptions,
         committed: int,
     ) -> None:
-        """committed: up to where the history here is known to be; 0 for nothing."""
+        """committed: up to where the history here is known to be committed; 0 if unknown."""
         self.host = host
         self.port = port
         self._part = part
@@ -85,20 +86,20 @@ class UpstreamConnection:
             address=part.address, committed=committed, is_member=part.membership is not None,
         )  # fmt: skip
         self.link: int = 0
-        """Which of its links it is on; a connection that was begun for another is of no use."""
+        """The number of the present link. Events that carry another number are ignored."""
         self._wire: Wire | None = None
         self._work = Work(part.node.env, part.node.loop, "marram-follow")
-        self._greeting: FrameReplyParser | None = None  # of the answer, until it is there
+        self._greeting: FrameReplyParser | None = None  # until the reply to Hello is complete
         self._decoder = Decoder(GREETING_FRAME_BYTES)
         self._out: list[bytes] = []
         self._installation: Installation | None = None
         self._sync_mark = Mark(0, 0, 0)
-        self._waiting: deque[Any] = deque()  # messages that came during a stall (V2)
+        self._waiting: deque[Any] = deque()  # messages that arrived during a stall
         self._told_trouble = ""
 
     @property
     def upstream(self) -> str:
-        """ "host:port"."""
+        """The upstream's "host:port"."""
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     @property
@@ -107,34 +108,34 @@ class UpstreamConnection:
         return self.follower.state is State.STREAMING
 
     def lag_seconds(self) -> float:
-        """The age of the oldest batch that is missing here, about; 0.0 where none is known of."""
+        """About the age of the oldest batch that is missing here; 0.0 if none is known to be."""
         follower = self.follower
         if follower.upstream_newest <= self._store.positions.durable:
             return 0.0
         unheard_s = max(0, self._now() - follower.heard_ns) / 1e9
         return round(follower.behind.seconds + unheard_s, 3)
 
-    # -- a life ------------------------------------------------------------------------------------
+    # -- events ------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Connect, now and whenever it is time again."""
+        """Connect, and reconnect whenever the link is lost."""
         self.do(self.follower.start(self._now()))
 
     def stop(self, then: Callable[[], None]) -> None:
-        """Follow no longer; then() once nothing of it runs any more."""
+        """Stop following; call then() once all jobs have finished."""
         self.do(self.follower.stop())
         self._work.do(lambda: None, lambda _: then())
 
     def tick(self, now_ns: int) -> None:
         """Time passed."""
         if self._waiting:
-            self.follower.heard_ns = now_ns  # it is us who do not listen
+            self.follower.heard_ns = now_ns  # the upstream is not silent: we are not reading
         due_ns = self.follower.deadline_ns
         if due_ns is not None and due_ns <= now_ns:
             self.do(self.follower.tick(now_ns))
 
     def connected(self, link: int, wire: Wire) -> bool:
-        """The shell has a connection for that link; False: it came too late."""
+        """The socket for that link is connected. Returns False if the link was given up."""
         if link != self.link or self.follower.state is not State.CONNECTING:
             return False
         self._wire = wire
@@ -146,12 +147,12 @@ class UpstreamConnection:
         return True
 
     def lost(self, link: int, why: str) -> None:
-        """There is no connection, or no longer."""
+        """Connecting failed, or the connection was lost."""
         if link == self.link:
             self.do(self.follower.lost(why, self._now()))
 
     def received(self, link: int, data: bytes) -> None:
-        """Bytes of the upstream's."""
+        """Handle bytes from the upstream."""
         if link != self.link:
             return
         if self._greeting is not None:
@@ -176,7 +177,7 @@ class UpstreamConnection:
     # -- the greeting ------------------------------------------------------------------------------
 
     def _greeted(self, parser: FrameReplyParser, data: bytes) -> list[Any]:
-        """The answer to the request: the messages in it; none while it is not whole."""
+        """Parse the reply to Hello, and return its messages; none while it is incomplete."""
         now_ns = self._now()
         try:
             replies = parser.feed(data)
@@ -207,7 +208,7 @@ class UpstreamConnection:
     # -- back-pressure -----------------------------------------------------------------------------
 
     def _must_wait(self) -> bool:
-        """Whether engine or disk take nothing now; it is asked before each message."""
+        """Whether the engine or the disk is overloaded. It is checked before each message."""
         store = self._store
         return self.is_streaming and (
             store.positions.open_bytes > UNWRITTEN_BYTES or store.engine.throttle() >= 1.0
@@ -223,7 +224,7 @@ class UpstreamConnection:
             self._node.loop.call_later(_STALL_LOOK_S, lambda: self._look(link))
 
     def _look(self, link: int) -> None:
-        """Go on with what waits, where the stall is over."""
+        """Handle the waiting messages if the stall is over; otherwise check again later."""
         while self._waiting and link == self.link and not self._must_wait():
             self.do(self.follower.receive(self._waiting.popleft(), self._now()))
         if link != self.link:
@@ -238,7 +239,7 @@ class UpstreamConnection:
     # -- effects -----------------------------------------------------------------------------------
 
     def do(self, todo: list[fx.Effect]) -> None:
-        """Do what the machine asks, in order; what leaves in one go, leaves in one write."""
+        """Carry out effects in order. Consecutive messages are sent in one write."""
         for effect in todo:
             if effect.__class__ is fx.Send:
                 message = effect.message
@@ -264,9 +265,9 @@ class UpstreamConnection:
         then: Callable[[Any], list[fx.Effect]],
         always: Callable[[Any], None] | None = None,
     ) -> None:
-        """Do a job elsewhere and tell the machine of its outcome, unless the link is over (V1).
+        """Run a job on the worker, and pass its outcome to the machine unless the link has ended.
 
-        always: is told of what was done, also where the link ended meanwhile.
+        always: called with the result if the job ran, even if the link has ended meanwhile.
         """
         link = self.link
 
@@ -287,7 +288,7 @@ class UpstreamConnection:
         self._work.do(run, told)
 
     def _failed(self, error: Exception) -> None:
-        """What was asked for could not be done."""
+        """Report to the machine that an effect has failed."""
         hopeless = isinstance(error, StoreFull | StoreFailed | OSError)
         text = str(error) or type(error).__name__
         self.do(self.follower.failed(text, self._now(), is_hopeless=hopeless))
@@ -308,7 +309,7 @@ class UpstreamConnection:
             else:
                 self._part.shell.connect(self.host, self.port, self)
 
-        # After what an earlier link left (V1), and once all it appended is durable.
+        # Connect only after the earlier link's jobs, and once all that it appended is durable.
         self._work.do(lambda: store.wait_durable(store.last), told)
 
     def _own(self) -> Own:
@@ -359,8 +360,8 @@ class UpstreamConnection:
 
     def _raise_epoch(self, effect: fx.RaiseEpoch) -> None:
         if self._part.membership is not None:
-            # Whom it follows in a later epoch, the election says: its ballot has to know that epoch
-            # before anything is acknowledged in it. So this link ends.
+            # In a cluster, the election decides which node to follow in a later epoch, and must
+            # persist that epoch before anything is acknowledged in it. So this link ends.
             self._part.hears_epoch(effect.epoch)
             return
         self._report(
@@ -390,7 +391,7 @@ class UpstreamConnection:
         self._report(cut, lambda outcome: self.follower.was_cut(outcome[1], self._now()), note)
 
     def _append(self, effect: fx.Append) -> None:
-        # HOT: all that is replicated. One call of the store a message, whatever is in it (V3).
+        # HOT: every replicated write. One call of the store for a message, however many batches.
         store, node = self._store, self._node
         try:
             for batches in effect.batches:
@@ -417,7 +418,7 @@ class UpstreamConnection:
             _logger.info("replication from %s goes on", self.upstream)
 
     def _tell(self, frame: Frame) -> None:
-        """Tell who watches, waits for or caches what the frame changes."""
+        """Notify the clients that watch, wait for or cache the keys which the frame changes."""
         for position, batch in enumerate(batches_of(frame), frame.first_sequence):
             self._node.replicated(changes_of(batch), position)
 
