@@ -23,7 +23,7 @@ from marram.cluster.replication.member_messages import (
     Introduction,
     Reception,
     Request,
-    encode_word,
+    encode_message,
 )
 from marram.foundation.env.processes import read_all, start_beside
 from marram.foundation.protocol.frames import (
@@ -80,7 +80,7 @@ def test_each_recorded_message_is_read_and_written_to_the_byte(release: str) -> 
             continue
         message = message_in(frame)
         is_word = frame[4] >= 64
-        assert (encode_word(message) if is_word else b"".join(encode(message))) == frame, message
+        assert (encode_message(message) if is_word else b"".join(encode(message))) == frame, message
         kinds.add(frame[4])
     assert len(kinds) >= 20, "of all that servers say"
 
@@ -169,10 +169,10 @@ def moved_to(frame: bytes, port: int) -> bytes:
     word, address = message_in(frame), f"127.0.0.1:{port}"
     if isinstance(word, Introduction):
         told = f"frame={address} resp={address}"
-        return encode_word(
+        return encode_message(
             Introduction(word.proof, word.group_id, word.node_id, word.is_joining, told)
         )
-    return encode_word(Reception(word.proof, word.group_id, word.node_id, False, address))
+    return encode_message(Reception(word.proof, word.group_id, word.node_id, False, address))
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -221,7 +221,7 @@ def test_a_shard_of_an_earlier_release_takes_slots_of_todays(tmp_path: Path, rel
             command = wire(
                 *[re.sub(rb"127[0-9.]+:[0-9]+", b"127.0.0.1:%d" % port, w) for w in words]
             )
-            sock.sendall(encode_word(Request(request.number, command)))
+            sock.sendall(encode_message(Request(request.number, command)))
             (reply,) = ReplyParser().feed(message_in(peer.read(_RESPONSE)).reply)
             answers.append(reply)
     known, _, changes, given = answers

@@ -21,17 +21,17 @@ from typing import Any
 
 from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import (
-    SOMEBODY,
+    UNKNOWN_VOTE,
     Effect,
     Election,
+    ElectionMessage,
     ElectionOptions,
     Follow,
-    Keep,
     Lead,
-    Rest,
+    PersistVote,
     Role,
-    Tell,
-    Word,
+    SendMessage,
+    StepDown,
 )
 from marram.cluster.replication.members import (
     MEMBERS_KEY,
@@ -83,10 +83,10 @@ class Member(Node):
         super().start()
         epoch, vote = self.ballot
         if self.store.epoch > epoch:
-            epoch, vote = self.store.epoch, SOMEBODY
+            epoch, vote = self.store.epoch, UNKNOWN_VOTE
         rng = random.Random(self.world.rng.random())
         self.rate = rng.choice((1.0, 1.0, 0.3, 3.0)) if self.world.is_skewed else 1.0
-        options = ElectionOptions(self.world.patience_ns, self.world.lease_ns)
+        options = ElectionOptions(self.world.timeout_ns, self.world.lease_ns)
         self.election = self.world.election(
             self.node_id, epoch, vote, options, rng.random, self.clock
         )
@@ -129,15 +129,15 @@ class Member(Node):
     def elect(self, todo: list[Effect]) -> None:
         for effect in todo:
             match effect:
-                case Tell(member, word):
+                case SendMessage(member, word):
                     self.tell(member, word)
-                case Keep():
-                    self.later(self.in_order(), lambda keep=effect: self.kept(keep))
+                case PersistVote():
+                    self.later(self.in_order(), lambda keep=effect: self.persisted(keep))
                 case Lead(epoch):
                     self.lead(epoch)
                 case Follow(leader, _):
                     self.follow(self.world.name_of(leader))
-                case Rest():
+                case StepDown():
                     self.rest()
 
     def in_order(self) -> int:
@@ -145,9 +145,9 @@ class Member(Node):
         self.kept_ns = max(self.kept_ns + 1, self.now + self.world.sync_ns())
         return self.kept_ns
 
-    def kept(self, keep: Keep) -> None:
+    def persisted(self, keep: PersistVote) -> None:
         self.ballot = (keep.epoch, keep.vote)
-        self.elect(self.election.kept(keep, self.clock))
+        self.elect(self.election.persisted(keep, self.clock))
 
     def rest(self) -> None:
         """Neither follow nor lead from here on (rule step-down-first)."""
@@ -184,11 +184,11 @@ class Member(Node):
         return replace(super().own(), epoch=max(self.store.epoch, self.election.epoch))
 
     def hears_epoch(self, epoch: int) -> None:
-        self.elect(self.election.learn(epoch, self.clock))
+        self.elect(self.election.observe_epoch(epoch, self.clock))
 
     # -- talking -----------------------------------------------------------------------------------
 
-    def tell(self, member: bytes, word: Word) -> None:
+    def tell(self, member: bytes, word: ElectionMessage) -> None:
         network, weather = self.world.network, self.world.network.weather
         other = self.world.nodes[self.world.name_of(member)]
         if (self.name, other.name) in network.cut or network.rng.random() < weather.drop:
@@ -198,7 +198,7 @@ class Member(Node):
             at = self.now + network.delay_ns() + late
             other.later(at, lambda: other.heard(self.node_id, word))
 
-    def heard(self, sender: bytes, word: Word) -> None:
+    def heard(self, sender: bytes, word: ElectionMessage) -> None:
         self.look_at_members()
         self.elect(self.election.receive(sender, word, self.log_tip, self.clock))
         ready = [done for number, done in self.waiting if number <= self.election.confirmed]
@@ -215,7 +215,7 @@ class Member(Node):
             return
         floor = self.world.floor.get(key, 0)
         at_once = self.clock < self.election.leased_until_ns
-        number = self.election.pulses + 1
+        number = self.election.last_heartbeat + 1
 
         def told(value: bytes | None) -> None:
             self.world.check_fresh(key, value, floor)
@@ -228,14 +228,14 @@ class Member(Node):
                 self.waiting.append((number, lambda: told(value)))
 
         super().read(key, settled)
-        self.elect(self.election.pulse(self.clock))
+        self.elect(self.election.send_heartbeat(self.clock))
 
 
 class ElectedWorld(World):
     """One history. election: a class to plant bugs in; names: of all nodes there will ever be."""
 
     node_class = Member
-    patience_ns = PATIENCE_NS
+    timeout_ns = PATIENCE_NS
 
     def __init__(
         self,
@@ -323,7 +323,7 @@ class ElectedWorld(World):
         others = sorted(leader.members.voting - {leader.node_id}) if leader.members else []
         if others:
             self.counts["handed over"] += 1
-            leader.elect(leader.election.hand_over(self.rng.choice(others)))
+            leader.elect(leader.election.transfer_leadership(self.rng.choice(others)))
 
     def do_operate(self) -> None:
         """Now and then a leader hands over, to whoever it is."""

@@ -27,7 +27,7 @@ from itertools import permutations
 from typing import NamedTuple
 
 NAMES = "ABC"
-NOBODY = -1
+NO_NODE = -1
 FOLLOWS, STANDS, LEADS = range(3)
 MEMBERS = range(3)
 PLAIN, JOINT, FINAL = range(3)  # what a batch says of the members
@@ -43,7 +43,7 @@ class Member(NamedTuple):
     synced: int = 1  # batches on its disk
     known: int = 0  # committed, as a leader said since the start
     role: int = FOLLOWS
-    upstream: int = NOBODY
+    upstream: int = NO_NODE
     heard: tuple[int, ...] = ()  # who stands: 1 for each vote; who leads: what each disk has
 
 
@@ -51,7 +51,7 @@ class World(NamedTuple):
     members: tuple[Member, ...] = (Member(),) * 3
     told: Log = (0,)  # the longest log that anybody was told of
     told_by: int = 0  # the epoch in which
-    reader: int = NOBODY  # a leader that was read, and had not all that was told by then, ...
+    reader: int = NO_NODE  # a leader that was read, and had not all that was told by then, ...
     answers: tuple[int, ...] = ()  # ... and who answered its pulse since
 
 
@@ -126,7 +126,7 @@ class Model:
 
     def crash(self, world: World, me: int) -> Iterator[Step]:
         member = world.members[me]
-        is_idle = member.role == FOLLOWS and member.upstream == NOBODY and not member.known
+        is_idle = member.role == FOLLOWS and member.upstream == NO_NODE and not member.known
         if is_idle and member.synced == len(member.log):
             return
         log, mistake = member.log[: member.synced], self.case.mistake
@@ -203,7 +203,7 @@ class Model:
     def read(self, world: World, me: int) -> Iterator[Step]:
         """Worth a step only where the answer would be too old."""
         member = world.members[me]
-        if world.reader == NOBODY and common(member.log, world.told) < len(world.told):
+        if world.reader == NO_NODE and common(member.log, world.told) < len(world.told):
             what = f"{NAMES[me]} is read, with {show(member.log)}"
             if self.case.mistake == "does not confirm reads":
                 yield what, Broken(f"{show(world.told)} was told before")
@@ -214,7 +214,7 @@ class Model:
     def answer(self, world: World, me: int) -> Iterator[Step]:
         """The pulse of the leader that was read."""
         member = world.members[me]
-        if world.reader == NOBODY or world.answers[me]:
+        if world.reader == NO_NODE or world.answers[me]:
             return
         leader = world.members[world.reader]
         if member.epoch > reign(leader):
@@ -238,7 +238,7 @@ class Model:
         if member.synced < len(member.log):
             changed = {me: member._replace(synced=len(member.log))}
             heard_by = me if member.role == LEADS else member.upstream
-            if heard_by != NOBODY:
+            if heard_by != NO_NODE:
                 leader = changed.get(heard_by, world.members[heard_by])
                 changed[heard_by] = leader._replace(heard=put(leader.heard, me, len(member.log)))
             yield f"{NAMES[me]} syncs {show(member.log)}", self.then(world, changed)
@@ -288,11 +288,11 @@ class Model:
             return now.role != LEADS or reign(now) != reign(before[leader])
 
         for me, member in enumerate(members):
-            if member.upstream != NOBODY and is_over(member.upstream):
-                members[me] = member._replace(upstream=NOBODY)
+            if member.upstream != NO_NODE and is_over(member.upstream):
+                members[me] = member._replace(upstream=NO_NODE)
         reader, answers = world.reader, world.answers
-        if reader != NOBODY and is_over(reader):
-            reader, answers = NOBODY, ()
+        if reader != NO_NODE and is_over(reader):
+            reader, answers = NO_NODE, ()
         told, told_by = world.told, world.told_by
         for me, leader in enumerate(members):
             if leader.role != LEADS:
@@ -307,7 +307,7 @@ class Model:
                 if level > len(told):
                     told, told_by = log, reign(leader)
         for me, member in enumerate(members):
-            if member.upstream != NOBODY:
+            if member.upstream != NO_NODE:
                 known = min(members[member.upstream].known, len(member.log))
                 members[me] = member._replace(known=max(known, member.known))
         return World(tuple(members), told, told_by, reader, answers)
@@ -315,7 +315,7 @@ class Model:
 
 def left(member: Member, epoch: int, *, voted: bool) -> Member:
     """It takes over a higher epoch: it stops following or leading (rule step-down-first)."""
-    return member._replace(epoch=epoch, voted=voted, role=FOLLOWS, upstream=NOBODY, heard=())
+    return member._replace(epoch=epoch, voted=voted, role=FOLLOWS, upstream=NO_NODE, heard=())
 
 
 def synced(member: Member, me: int) -> Member:
@@ -340,7 +340,7 @@ def canonical(world: World, kinds: tuple[int, ...]) -> World:
     """
     members, answers = world.members, world.answers
     keys = [
-        (kinds[i], each[:6], each.upstream == NOBODY, i == world.reader, answers and answers[i])
+        (kinds[i], each[:6], each.upstream == NO_NODE, i == world.reader, answers and answers[i])
         for i, each in enumerate(members)
     ]
     first = sorted(MEMBERS, key=keys.__getitem__)
@@ -352,9 +352,9 @@ def canonical(world: World, kinds: tuple[int, ...]) -> World:
 
 def exchanged(world: World, order: Sequence[int]) -> World:
     """With the members in that order."""
-    place = {old: new for new, old in enumerate(order)} | {NOBODY: NOBODY}
+    place = {old: new for new, old in enumerate(order)} | {NO_NODE: NO_NODE}
     members = tuple([
-        each if each.upstream == NOBODY and not each.heard else each._replace(
+        each if each.upstream == NO_NODE and not each.heard else each._replace(
             upstream=place[each.upstream],
             heard=tuple([each.heard[i] for i in order]) if each.heard else (),
         )

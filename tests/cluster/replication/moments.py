@@ -10,20 +10,20 @@ from collections.abc import Callable
 from typing import Any
 
 from marram.cluster.replication.election import (
-    NOBODY,
-    SOMEBODY,
-    Answer,
-    Ask,
-    Beat,
+    NO_NODE,
+    UNKNOWN_VOTE,
     Effect,
+    ElectionMessage,
     Follow,
-    Handover,
-    Keep,
+    HeartbeatReply,
     Lead,
-    Pulse,
-    Rest,
+    LeaderHeartbeat,
+    PersistVote,
+    RequestVote,
     Role,
-    Word,
+    StepDown,
+    TimeoutNow,
+    VoteReply,
 )
 from marram.cluster.replication.messages import Batches, Code, Compare, Plan, Refusal, Rows, Welcome
 from marram.cluster.replication.replica import State
@@ -32,20 +32,20 @@ from tests.cluster.replication.elected import ElectedWorld, Member
 # -- what a member hears (before it does anything) -------------------------------------------------
 
 
-def real(word: Word) -> bool:
-    return isinstance(word, Ask) and not word.is_trial
+def real(word: ElectionMessage) -> bool:
+    return isinstance(word, RequestVote) and not word.is_pre_vote
 
 
-def trial(word: Word) -> bool:
-    return isinstance(word, Ask) and word.is_trial
+def trial(word: ElectionMessage) -> bool:
+    return isinstance(word, RequestVote) and word.is_pre_vote
 
 
-def vote(word: Word) -> bool:
-    return isinstance(word, Answer) and word.is_granted and not word.is_trial
+def vote(word: ElectionMessage) -> bool:
+    return isinstance(word, VoteReply) and word.is_granted and not word.is_pre_vote
 
 
-def refusal(word: Word) -> bool:
-    return isinstance(word, Answer) and not word.is_granted
+def refusal(word: ElectionMessage) -> bool:
+    return isinstance(word, VoteReply) and not word.is_granted
 
 
 def is_in(member: Member, *roles: Role) -> bool:
@@ -67,69 +67,69 @@ HEARD: dict[str, Heard] = {
     "asked by the same log": lambda m, _, w: real(w) and w.tip == m.log_tip,
     "asked by a second candidate of the epoch":
         lambda m, s, w: real(w) and w.epoch == m.election.epoch
-        and m.election._vote not in (NOBODY, SOMEBODY, s),
+        and m.election._vote not in (NO_NODE, UNKNOWN_VOTE, s),
     "asked again by whom the vote was for":
         lambda m, s, w: real(w) and w.epoch == m.election.epoch and m.election._vote == s,
     "asked for an epoch that is over": lambda m, _, w: real(w) and w.epoch < m.election.epoch,
     "a leader is asked": lambda m, _, w: real(w) and is_in(m, Role.LEADER),
-    "a candidate is asked": lambda m, _, w: real(w) and is_in(m, Role.STANDING),
+    "a candidate is asked": lambda m, _, w: real(w) and is_in(m, Role.CANDIDATE),
     "a learner is asked": lambda m, _, w: real(w) and not is_voter(m, m.node_id),
-    "asked by whom the leader sent": lambda m, _, w: real(w) and w.is_sent,
+    "asked by whom the leader sent": lambda m, _, w: real(w) and w.is_transfer,
     "asked by whom it takes for a learner":
         lambda m, s, w: real(w) and m.members and s in m.members.learners,
     "asked while a leader is heard":
-        lambda m, _, w: real(w) and not w.is_sent and m.election.leader not in (NOBODY, m.node_id),
+        lambda m, _, w: real(w) and not w.is_transfer and m.election.leader not in (NO_NODE, m.node_id),
     "asked while voters change": lambda m, _, w: real(w) and m.members and bool(m.members.old),
     "tried by an older log": lambda m, _, w: trial(w) and w.tip < m.log_tip,
     "tried while a leader is heard":
-        lambda m, _, w: trial(w) and m.election.leader not in (NOBODY, m.node_id),
+        lambda m, _, w: trial(w) and m.election.leader not in (NO_NODE, m.node_id),
     "a leader is tried": lambda m, _, w: trial(w) and is_in(m, Role.LEADER),
-    "two try at once": lambda m, _, w: trial(w) and is_in(m, Role.TRYING),
+    "two try at once": lambda m, _, w: trial(w) and is_in(m, Role.PRE_CANDIDATE),
     "tried by one in an older epoch": lambda m, _, w: trial(w) and w.epoch <= m.election.epoch,
     "a vote comes after the election is won": lambda m, _, w: vote(w) and is_in(m, Role.LEADER),
     "a vote comes for an epoch that is over":
         lambda m, _, w: vote(w) and w.epoch < m.election.epoch,
     "a vote comes twice":
-        lambda m, s, w: vote(w) and is_in(m, Role.STANDING) and s in m.election._granted,
+        lambda m, s, w: vote(w) and is_in(m, Role.CANDIDATE) and s in m.election._granted,
     "a vote while voters change": lambda m, _, w: vote(w) and m.members and bool(m.members.old),
-    "a candidate is refused": lambda m, _, w: refusal(w) and is_in(m, Role.STANDING),
+    "a candidate is refused": lambda m, _, w: refusal(w) and is_in(m, Role.CANDIDATE),
     "a refusal tells of a later epoch":
         lambda m, _, w: refusal(w) and w.epoch > m.election.epoch,
-    "a trial is refused": lambda m, _, w: refusal(w) and is_in(m, Role.TRYING),
+    "a trial is refused": lambda m, _, w: refusal(w) and is_in(m, Role.PRE_CANDIDATE),
     "a trial ends while it stands already":
-        lambda m, _, w: isinstance(w, Answer) and w.is_trial and is_in(m, Role.STANDING),
+        lambda m, _, w: isinstance(w, VoteReply) and w.is_pre_vote and is_in(m, Role.CANDIDATE),
     "a leader of an epoch that is over is heard":
-        lambda m, _, w: isinstance(w, Pulse) and w.epoch < m.election.epoch,
+        lambda m, _, w: isinstance(w, LeaderHeartbeat) and w.epoch < m.election.epoch,
     "a leader is heard by a candidate":
-        lambda m, _, w: isinstance(w, Pulse) and is_in(m, Role.STANDING)
+        lambda m, _, w: isinstance(w, LeaderHeartbeat) and is_in(m, Role.CANDIDATE)
         and w.epoch >= m.election.epoch,
     "a leader is heard by one that tries":
-        lambda m, _, w: isinstance(w, Pulse) and is_in(m, Role.TRYING),
+        lambda m, _, w: isinstance(w, LeaderHeartbeat) and is_in(m, Role.PRE_CANDIDATE),
     "a leader hears its successor":
-        lambda m, _, w: isinstance(w, Pulse) and is_in(m, Role.LEADER)
+        lambda m, _, w: isinstance(w, LeaderHeartbeat) and is_in(m, Role.LEADER)
         and w.epoch > m.election.epoch,
     "a leader is heard first by its pulse":
-        lambda m, _, w: isinstance(w, Pulse) and w.epoch > m.election.epoch,
+        lambda m, _, w: isinstance(w, LeaderHeartbeat) and w.epoch > m.election.epoch,
     "a learner hears a leader":
-        lambda m, _, w: isinstance(w, Pulse) and not is_voter(m, m.node_id),
+        lambda m, _, w: isinstance(w, LeaderHeartbeat) and not is_voter(m, m.node_id),
     "an answer to an older pulse":
-        lambda m, _, w: isinstance(w, Beat) and is_in(m, Role.LEADER)
+        lambda m, _, w: isinstance(w, HeartbeatReply) and is_in(m, Role.LEADER)
         and w.number < m.election.confirmed,
     "a follower tells its leader of a later epoch":
-        lambda m, _, w: isinstance(w, Beat) and is_in(m, Role.LEADER)
+        lambda m, _, w: isinstance(w, HeartbeatReply) and is_in(m, Role.LEADER)
         and w.epoch > m.election.epoch,
     "a pulse is answered when it leads no longer":
-        lambda m, _, w: isinstance(w, Beat) and not is_in(m, Role.LEADER),
+        lambda m, _, w: isinstance(w, HeartbeatReply) and not is_in(m, Role.LEADER),
     "a pulse is answered for which readers wait":
-        lambda m, _, w: isinstance(w, Beat) and bool(m.waiting),
-    "a pulse is answered by a learner": lambda m, s, w: isinstance(w, Beat) and not is_voter(m, s),
+        lambda m, _, w: isinstance(w, HeartbeatReply) and bool(m.waiting),
+    "a pulse is answered by a learner": lambda m, s, w: isinstance(w, HeartbeatReply) and not is_voter(m, s),
     "a pulse is answered by who has no lease":
-        lambda m, _, w: isinstance(w, Beat) and m.world.lease_ns > 0 and not w.has_lease,
-    "a member is to take over": lambda m, s, w: isinstance(w, Handover) and s == m.election.leader,
+        lambda m, _, w: isinstance(w, HeartbeatReply) and m.world.lease_ns > 0 and not w.has_lease,
+    "a member is to take over": lambda m, s, w: isinstance(w, TimeoutNow) and s == m.election.leader,
     "a member is to take over from a leader it does not follow":
-        lambda m, s, w: isinstance(w, Handover) and s != m.election.leader,
+        lambda m, s, w: isinstance(w, TimeoutNow) and s != m.election.leader,
     "a member is to take over, and has not all":
-        lambda m, _, w: isinstance(w, Handover) and m.tip not in m.world.leader_tips(),
+        lambda m, _, w: isinstance(w, TimeoutNow) and m.tip not in m.world.leader_tips(),
 }  # fmt: skip
 
 # -- what an election asks for (before it is done) -------------------------------------------------
@@ -154,19 +154,19 @@ ASKED: dict[str, Asked] = {
         lambda m, e: isinstance(e, Lead) and m.world.lost is not None,
     "elected as a learner": lambda m, e: isinstance(e, Lead) and not is_voter(m, m.node_id),
     "a leader rests while clients wait":
-        lambda m, e: isinstance(e, Rest) and m.is_primary and bool(m.replies),
+        lambda m, e: isinstance(e, StepDown) and m.is_primary and bool(m.replies),
     "a leader rests while readers wait":
-        lambda m, e: isinstance(e, Rest) and m.is_primary and bool(m.waiting),
+        lambda m, e: isinstance(e, StepDown) and m.is_primary and bool(m.waiting),
     "a leader rests before its first batch is committed":
-        lambda m, e: isinstance(e, Rest) and m.is_primary and not m.rules.is_known,
+        lambda m, e: isinstance(e, StepDown) and m.is_primary and not m.rules.is_known,
     "a leader rests while its disk syncs":
-        lambda m, e: isinstance(e, Rest) and m.is_primary and m.group is not None,
+        lambda m, e: isinstance(e, StepDown) and m.is_primary and m.group is not None,
     "a leader rests while voters change":
-        lambda m, e: isinstance(e, Rest) and m.is_primary and bool(m.members.old),
+        lambda m, e: isinstance(e, StepDown) and m.is_primary and bool(m.members.old),
     "a follower rests while its disk syncs":
-        lambda m, e: isinstance(e, Rest) and not m.is_primary and m.group is not None,
+        lambda m, e: isinstance(e, StepDown) and not m.is_primary and m.group is not None,
     "a follower rests during a full copy":
-        lambda m, e: isinstance(e, Rest) and state_of(m) is State.SYNCING,
+        lambda m, e: isinstance(e, StepDown) and state_of(m) is State.SYNCING,
     "a former leader follows":
         lambda m, e: isinstance(e, Follow) and m.world.leaders.get(m.store.epoch) == m.name,
     "a member follows with a longer log than its leader's":
@@ -175,7 +175,7 @@ ASKED: dict[str, Asked] = {
     "a member follows while its disk is full": lambda m, e: isinstance(e, Follow) and m.is_full(),
     "an empty store follows": lambda m, e: isinstance(e, Follow) and m.store.last == 0,
     "a vote is kept while another is being kept":
-        lambda m, e: isinstance(e, Keep) and m.ballot[0] < e.epoch - 1,
+        lambda m, e: isinstance(e, PersistVote) and m.ballot[0] < e.epoch - 1,
 }  # fmt: skip
 
 
@@ -187,7 +187,7 @@ def state_of(member: Member) -> State | None:
 
 CRASHED: dict[str, Callable[[Member], bool]] = {
     "a crash before the vote is kept": lambda m: m.ballot[0] < m.election.epoch,
-    "a crash of a candidate": lambda m: is_in(m, Role.STANDING),
+    "a crash of a candidate": lambda m: is_in(m, Role.CANDIDATE),
     "a crash of a leader": lambda m: is_in(m, Role.LEADER),
     "a crash of a leader before its first batch is committed":
         lambda m: m.is_primary and not m.rules.is_known,
@@ -233,7 +233,7 @@ ENDED = {f"a link ends: {why}": why for why in (
 class WatchedMember(Member):
     world: WatchedWorld
 
-    def heard(self, sender: bytes, word: Word) -> None:
+    def heard(self, sender: bytes, word: ElectionMessage) -> None:
         self.world.look(HEARD, self, sender, word)
         super().heard(sender, word)
 

@@ -14,7 +14,7 @@ import random
 from dataclasses import replace
 from typing import Any
 
-from marram.cluster.replication.election import Ask, Effect, Role, Word
+from marram.cluster.replication.election import Effect, ElectionMessage, RequestVote, Role
 from marram.cluster.replication.members import MEMBERS_KEY, Kind, Members, Roster, decode
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
 from tests.cluster.replication.elected import GROUP_ID, ElectedWorld, Member
@@ -57,9 +57,13 @@ class Removable(Member):
         if not self.is_removed:
             super().elect(todo)
 
-    def heard(self, sender: bytes, word: Word) -> None:
+    def heard(self, sender: bytes, word: ElectionMessage) -> None:
         self.look_at_members()
-        if isinstance(word, Ask) and sender in self.roster().removed and not self.is_removed:
+        if (
+            isinstance(word, RequestVote)
+            and sender in self.roster().removed
+            and not self.is_removed
+        ):
             asks = self.world.nodes[self.world.name_of(sender)]
             assert isinstance(asks, Removable)
             asks.later(self.now + MS, lambda: asks.be_removed("learned it from a member"))

@@ -12,7 +12,13 @@ from functools import cache
 from itertools import permutations
 from typing import Any
 
-from marram.cluster.replication.election import Answer, Ask, Pulse, Role, Word
+from marram.cluster.replication.election import (
+    ElectionMessage,
+    LeaderHeartbeat,
+    RequestVote,
+    Role,
+    VoteReply,
+)
 from tests.cluster.replication.elected import ElectedWorld, Member
 from tests.cluster.replication.network import MS, Weather
 
@@ -97,7 +103,7 @@ class SteeredMember(Member):
         self.heard_of[self.world.name_of(replica)] = durable
         super().acked(replica, received, durable)
 
-    def tell(self, member: bytes, word: Word) -> None:
+    def tell(self, member: bytes, word: ElectionMessage) -> None:
         said = self.world.said.setdefault(self.world.name_of(member), [])
         said.append((self.node_id, word))
 
@@ -106,10 +112,12 @@ class SteeredWorld(ShortWorld):
     """Each method is a step, and lets pass what follows from it."""
 
     node_class = SteeredMember
-    patience_ns = 1_000_000 * MS
+    timeout_ns = 1_000_000 * MS
 
     def __init__(self, seed: int = 1, names: tuple[str, ...] = ("a", "b", "c")) -> None:
-        self.said: dict[str, list[tuple[bytes, Word]]] = {}  # and not heard yet, by who is to
+        self.said: dict[
+            str, list[tuple[bytes, ElectionMessage]]
+        ] = {}  # and not heard yet, by who is to
         super().__init__(seed, names)
         self.network.cut = set(permutations(names, 2))
 
@@ -120,34 +128,34 @@ class SteeredWorld(ShortWorld):
         """As if all had said that they would vote for it. epoch: 0: the one after its own."""
         node = self.member(name)
         if epoch:
-            node.elect(node.election.learn(self.base[0] + epoch - 1, node.clock))
-        node.elect(node.election._stand(node.log_tip, node.clock))
+            node.elect(node.election.observe_epoch(self.base[0] + epoch - 1, node.clock))
+        node.elect(node.election._become_candidate(node.log_tip, node.clock))
         self.wait_for(lambda: node.ballot == (node.election.epoch, node.node_id))
 
     def vote(self, name: str, candidate: str) -> None:
         """It hears a candidate, which does not hear the answer yet."""
         asks = self.member(candidate)
-        ask = Ask(asks.election.epoch, asks.log_tip, is_trial=False, is_sent=True)
+        ask = RequestVote(asks.election.epoch, asks.log_tip, is_pre_vote=False, is_transfer=True)
         self.member(name).heard(asks.node_id, ask)
         self.wait_for(lambda: self.member(name).ballot[0] == ask.epoch)
 
     def hear_answers(self, name: str) -> None:
         """A candidate may win."""
         for speaker, word in self.said.pop(name, []):
-            if isinstance(word, Answer):
+            if isinstance(word, VoteReply):
                 self.member(name).heard(speaker, word)
 
     def rest(self, name: str) -> None:
         """It leads no longer."""
         node = self.member(name)
-        node.elect(node.election._rest(node.clock))
+        node.elect(node.election._become_follower(node.clock))
 
     def follow(self, name: str, leader: str, until: Callable[[], bool]) -> None:
         """They hear each other until it has what it shall have."""
         node, leads = self.member(name), self.member(leader)
         if node.election.leader != leads.node_id:
             node.flush()
-            node.heard(leads.node_id, Pulse(leads.election.epoch, 0))
+            node.heard(leads.node_id, LeaderHeartbeat(leads.election.epoch, 0))
         with self.joined(name, leader):
             self.wait_for(until)
 

@@ -11,7 +11,7 @@ from collections import Counter
 import pytest
 
 from marram.cluster.replication.acks import AckRules
-from marram.cluster.replication.election import Ask, Effect, Election, Role, Tip
+from marram.cluster.replication.election import Effect, Election, RequestVote, Role, Tip
 from tests.cluster.replication import elected
 from tests.cluster.replication.elected import ElectedWorld, Member
 from tests.cluster.replication.moments import MOMENTS, WatchedWorld
@@ -93,15 +93,19 @@ def test_what_failed_once_holds_now(seed: int, engine: str | None) -> None:
 
 
 class VotesForShorterLogs(Election):
-    def _asked(self, sender: bytes, ask: Ask, tip: Tip, now_ns: int) -> list[Effect]:
-        return super()._asked(sender, ask, min(tip, (0, 1)), now_ns)
+    def _handle_request_vote(
+        self, sender: bytes, ask: RequestVote, tip: Tip, now_ns: int
+    ) -> list[Effect]:
+        return super()._handle_request_vote(sender, ask, min(tip, (0, 1)), now_ns)
 
 
 class VotesTwice(Election):
-    def _asked(self, sender: bytes, ask: Ask, tip: Tip, now_ns: int) -> list[Effect]:
+    def _handle_request_vote(
+        self, sender: bytes, ask: RequestVote, tip: Tip, now_ns: int
+    ) -> list[Effect]:
         if self.role is not Role.LEADER:
             self._vote = b""
-        return super()._asked(sender, ask, tip, now_ns)
+        return super()._handle_request_vote(sender, ask, tip, now_ns)
 
 
 class CommitsWhatItFinds(Member):

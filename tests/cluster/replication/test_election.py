@@ -7,22 +7,22 @@ from collections.abc import Sequence
 import pytest
 
 from marram.cluster.replication.election import (
-    NOBODY,
-    SOMEBODY,
-    Answer,
-    Ask,
-    Beat,
+    NO_NODE,
+    UNKNOWN_VOTE,
     Effect,
     Election,
     ElectionOptions,
     Follow,
-    Handover,
-    Keep,
+    HeartbeatReply,
     Lead,
-    Pulse,
-    Rest,
+    LeaderHeartbeat,
+    PersistVote,
+    RequestVote,
     Role,
-    Tell,
+    SendMessage,
+    StepDown,
+    TimeoutNow,
+    VoteReply,
 )
 from marram.cluster.replication.members import Members
 
@@ -33,7 +33,7 @@ LATE = 10 * SECOND
 
 
 def member(
-    me: bytes = A, epoch: int = 3, vote: bytes = NOBODY, lease_ns: int = 0, members: bytes = b"abc"
+    me: bytes = A, epoch: int = 3, vote: bytes = NO_NODE, lease_ns: int = 0, members: bytes = b"abc"
 ) -> Election:
     options = ElectionOptions(SECOND, lease_ns)
     election = Election(me, epoch, vote, options, lambda: 0.5, 0)
@@ -42,53 +42,72 @@ def member(
 
 
 def told(effects: Sequence[Effect]) -> list[tuple[bytes, object]]:
-    return [(effect.member, effect.word) for effect in effects if isinstance(effect, Tell)]
+    return [
+        (effect.member, effect.message) for effect in effects if isinstance(effect, SendMessage)
+    ]
 
 
-def kept(election: Election, effects: Sequence[Effect], now_ns: int) -> list[Effect]:
+def persisted(election: Election, effects: Sequence[Effect], now_ns: int) -> list[Effect]:
     """What follows once all that is to be kept is."""
-    return [then for e in effects if isinstance(e, Keep) for then in election.kept(e, now_ns)]
+    return [
+        then
+        for e in effects
+        if isinstance(e, PersistVote)
+        for then in election.persisted(e, now_ns)
+    ]
 
 
 def leader(lease_ns: int = 0) -> Election:
     election = member(lease_ns=lease_ns)
     election.tick(TIP, LATE)
-    effects = election.receive(B, Answer(4, True, True), TIP, LATE)
-    assert told(kept(election, effects, LATE)) == [(B, Ask(4, TIP, False)), (C, Ask(4, TIP, False))]
-    effects = election.receive(B, Answer(4, True, False), TIP, LATE)
-    assert effects == [Lead(4), Tell(B, Pulse(4, 1)), Tell(C, Pulse(4, 1))]
+    effects = election.receive(B, VoteReply(4, True, True), TIP, LATE)
+    assert told(persisted(election, effects, LATE)) == [
+        (B, RequestVote(4, TIP, False)),
+        (C, RequestVote(4, TIP, False)),
+    ]
+    effects = election.receive(B, VoteReply(4, True, False), TIP, LATE)
+    assert effects == [
+        Lead(4),
+        SendMessage(B, LeaderHeartbeat(4, 1)),
+        SendMessage(C, LeaderHeartbeat(4, 1)),
+    ]
     return election
 
 
 def test_a_follower_without_a_leader_begins_with_a_pre_vote() -> None:
     election = member()
     assert election.tick(TIP, SECOND) == []
-    assert told(election.tick(TIP, LATE)) == [(B, Ask(4, TIP, True)), (C, Ask(4, TIP, True))]
-    assert (election.role, election.epoch) == (Role.TRYING, 3)
+    assert told(election.tick(TIP, LATE)) == [
+        (B, RequestVote(4, TIP, True)),
+        (C, RequestVote(4, TIP, True)),
+    ]
+    assert (election.role, election.epoch) == (Role.PRE_CANDIDATE, 3)
 
 
 def test_a_vote_is_durable_before_it_is_sent_and_is_given_once() -> None:
     election = member()
-    effects = election.receive(B, Ask(4, TIP, False), TIP, LATE)
-    assert effects == [Keep(4, B, (Tell(B, Answer(4, True, False)),))]
-    assert told(kept(election, effects, LATE)) == [(B, Answer(4, True, False))]
-    assert election.receive(C, Ask(4, TIP, False), TIP, LATE) == [Tell(C, Answer(4, False, False))]
-    again = election.receive(B, Ask(4, TIP, False), TIP, LATE)
-    assert told(kept(election, again, LATE)) == [(B, Answer(4, True, False))]
+    effects = election.receive(B, RequestVote(4, TIP, False), TIP, LATE)
+    assert effects == [PersistVote(4, B, (SendMessage(B, VoteReply(4, True, False)),))]
+    assert told(persisted(election, effects, LATE)) == [(B, VoteReply(4, True, False))]
+    assert election.receive(C, RequestVote(4, TIP, False), TIP, LATE) == [
+        SendMessage(C, VoteReply(4, False, False))
+    ]
+    again = election.receive(B, RequestVote(4, TIP, False), TIP, LATE)
+    assert told(persisted(election, again, LATE)) == [(B, VoteReply(4, True, False))]
 
 
 def test_the_own_vote_counts_once_it_is_kept() -> None:
     election = member()
     election.tick(TIP, LATE)
-    effects = election.receive(B, Answer(4, True, True), TIP, LATE)
-    assert election.receive(B, Answer(4, True, False), TIP, LATE) == []
-    assert Lead(4) in kept(election, effects, LATE)
+    effects = election.receive(B, VoteReply(4, True, True), TIP, LATE)
+    assert election.receive(B, VoteReply(4, True, False), TIP, LATE) == []
+    assert Lead(4) in persisted(election, effects, LATE)
 
 
 def test_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
-    election = member(vote=SOMEBODY)
-    assert told(election.receive(B, Ask(3, TIP, False), TIP, LATE)) == [
-        (B, Answer(3, False, False))
+    election = member(vote=UNKNOWN_VOTE)
+    assert told(election.receive(B, RequestVote(3, TIP, False), TIP, LATE)) == [
+        (B, VoteReply(3, False, False))
     ]
 
 
@@ -100,24 +119,27 @@ def test_an_epoch_that_was_heard_of_elsewhere_has_no_vote_left() -> None:
 def test_a_vote_is_for_a_history_that_is_no_older(
     theirs: tuple[int, int], ours: tuple[int, int], is_granted: bool
 ) -> None:
-    for is_trial in (True, False):
+    for is_pre_vote in (True, False):
         election = member()
-        effects = election.receive(B, Ask(4, theirs, is_trial), ours, LATE)
-        ((_, answer),) = told([*effects, *kept(election, effects, LATE)])
-        assert isinstance(answer, Answer)
+        effects = election.receive(B, RequestVote(4, theirs, is_pre_vote), ours, LATE)
+        ((_, answer),) = told([*effects, *persisted(election, effects, LATE)])
+        assert isinstance(answer, VoteReply)
         assert answer.is_granted is is_granted
 
 
 def test_a_follower_with_a_leader_votes_only_in_a_transfer() -> None:
     election = member()
-    assert election.receive(B, Pulse(3, 1), TIP, LATE) == [Tell(B, Beat(3, 1)), Follow(B, 3)]
-    for is_trial in (True, False):
-        effects = election.receive(C, Ask(4, TIP, is_trial), TIP, LATE + SECOND - 1)
-        assert told(effects) == [(C, Answer(3, False, is_trial))]
+    assert election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE) == [
+        SendMessage(B, HeartbeatReply(3, 1)),
+        Follow(B, 3),
+    ]
+    for is_pre_vote in (True, False):
+        effects = election.receive(C, RequestVote(4, TIP, is_pre_vote), TIP, LATE + SECOND - 1)
+        assert told(effects) == [(C, VoteReply(3, False, is_pre_vote))]
     assert election.epoch == 3
-    effects = election.receive(C, Ask(4, TIP, False, is_sent=True), TIP, LATE)
-    assert effects[0] == Rest()
-    assert told(kept(election, effects, LATE)) == [(C, Answer(4, True, False))]
+    effects = election.receive(C, RequestVote(4, TIP, False, is_transfer=True), TIP, LATE)
+    assert effects[0] == StepDown()
+    assert told(persisted(election, effects, LATE)) == [(C, VoteReply(4, True, False))]
 
 
 def test_a_leader_without_answers_steps_down() -> None:
@@ -126,63 +148,65 @@ def test_a_leader_without_answers_steps_down() -> None:
     while election.role is Role.LEADER:
         now_ns += SECOND // 5
         effects = election.tick(TIP, now_ns)
-    assert effects == [Rest()]
+    assert effects == [StepDown()]
     assert SECOND < now_ns - LATE <= 2 * SECOND
 
 
 def test_a_leader_whose_process_stood_still_looks_at_its_answers_first() -> None:
     election = leader()
-    election.receive(B, Beat(4, 1), TIP, LATE)
-    assert election.tick(TIP, LATE + 60 * SECOND) != [Rest()]
-    election.receive(B, Beat(4, election.pulses), TIP, LATE + 60 * SECOND)
-    assert election.tick(TIP, LATE + 61 * SECOND) != [Rest()]
+    election.receive(B, HeartbeatReply(4, 1), TIP, LATE)
+    assert election.tick(TIP, LATE + 60 * SECOND) != [StepDown()]
+    election.receive(B, HeartbeatReply(4, election.last_heartbeat), TIP, LATE + 60 * SECOND)
+    assert election.tick(TIP, LATE + 61 * SECOND) != [StepDown()]
 
 
 def test_a_heartbeat_is_confirmed_by_a_majority_and_not_by_an_older_answer() -> None:
     election = leader()
-    election.receive(B, Beat(4, 1), TIP, LATE)
+    election.receive(B, HeartbeatReply(4, 1), TIP, LATE)
     assert election.confirmed == 1
-    election.pulse(LATE)
-    election.receive(B, Beat(4, 1), TIP, LATE)
-    election.receive(C, Beat(3, 2), TIP, LATE)
+    election.send_heartbeat(LATE)
+    election.receive(B, HeartbeatReply(4, 1), TIP, LATE)
+    election.receive(C, HeartbeatReply(3, 2), TIP, LATE)
     assert election.confirmed == 1
-    election.receive(C, Beat(4, 2), TIP, LATE)
+    election.receive(C, HeartbeatReply(4, 2), TIP, LATE)
     assert election.confirmed == 2
 
 
 def test_a_higher_epoch_makes_a_leader_step_down_first() -> None:
     election = leader()
-    effects = election.receive(C, Beat(7, 1), TIP, LATE)
-    assert effects == [Rest(), Keep(7, NOBODY, ())]
-    assert (election.role, election.epoch, election.leader) == (Role.FOLLOWER, 7, NOBODY)
+    effects = election.receive(C, HeartbeatReply(7, 1), TIP, LATE)
+    assert effects == [StepDown(), PersistVote(7, NO_NODE, ())]
+    assert (election.role, election.epoch, election.leader) == (Role.FOLLOWER, 7, NO_NODE)
 
 
 def test_a_learner_campaigns_after_a_long_while() -> None:
     election = member()
     election.set_members(Members(frozenset([B, C]), learners=frozenset([A])))
-    election.receive(B, Pulse(3, 1), TIP, LATE)
+    election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE)
     assert election.tick(TIP, LATE + 3 * SECOND) == []
-    assert Tell(B, Ask(4, TIP, True)) in election.tick(TIP, LATE + 8 * SECOND)
+    assert SendMessage(B, RequestVote(4, TIP, True)) in election.tick(TIP, LATE + 8 * SECOND)
     stranger = member(C, members=b"ab")
     assert stranger.tick(TIP, 100 * SECOND) == []
 
 
 def test_a_lease_holds_while_all_who_answer_have_one() -> None:
     election = leader(lease_ns=SECOND // 2)
-    election.receive(B, Beat(4, 1, has_lease=True), TIP, LATE)
+    election.receive(B, HeartbeatReply(4, 1, has_lease=True), TIP, LATE)
     assert election.leased_until_ns == LATE + SECOND // 2
     assert election.lost(B, LATE) == []
-    election.hand_over(B)
+    election.transfer_leadership(B)
     assert election.leased_until_ns == 0
     other = leader(lease_ns=SECOND // 2)
-    other.receive(B, Beat(4, 1), TIP, LATE)
+    other.receive(B, HeartbeatReply(4, 1), TIP, LATE)
     assert other.leased_until_ns == 0
 
 
 def test_who_has_a_lease_forgets_no_leader_and_does_not_vote_at_once() -> None:
     election = member(lease_ns=SECOND // 2)
-    assert told(election.receive(B, Ask(4, TIP, True), TIP, 1)) == [(B, Answer(3, False, True))]
-    election.receive(B, Pulse(3, 1), TIP, LATE)
+    assert told(election.receive(B, RequestVote(4, TIP, True), TIP, 1)) == [
+        (B, VoteReply(3, False, True))
+    ]
+    election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE)
     assert election.lost(B, LATE) == []
 
 
@@ -190,9 +214,9 @@ def test_when_the_leaders_connection_breaks_one_stands_after_the_other() -> None
     due = []
     for me in (A, C):
         election = member(me)
-        election.receive(B, Pulse(3, 1), TIP, LATE)
+        election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE)
         assert election.lost(C if me is A else A, LATE) == []
-        assert election.lost(B, LATE) == [Rest()]
+        assert election.lost(B, LATE) == [StepDown()]
         assert election.deadline_ns is not None
         due.append(election.deadline_ns - LATE)
     assert sorted(due) == [0, SECOND // 40]
@@ -200,20 +224,23 @@ def test_when_the_leaders_connection_breaks_one_stands_after_the_other() -> None
 
 def test_a_handover_is_taken_from_the_leader_alone() -> None:
     election = member()
-    assert election.receive(B, Handover(3), TIP, LATE) == []
-    election.receive(B, Pulse(3, 1), TIP, LATE)
-    assert election.receive(C, Handover(3), TIP, LATE) == []
-    assert election.receive(B, Handover(2), TIP, LATE) == []
-    effects = election.receive(B, Handover(3), TIP, LATE)
-    assert effects[0] == Rest()
-    assert told(kept(election, effects, LATE))[0] == (B, Ask(4, TIP, False, is_sent=True))
+    assert election.receive(B, TimeoutNow(3), TIP, LATE) == []
+    election.receive(B, LeaderHeartbeat(3, 1), TIP, LATE)
+    assert election.receive(C, TimeoutNow(3), TIP, LATE) == []
+    assert election.receive(B, TimeoutNow(2), TIP, LATE) == []
+    effects = election.receive(B, TimeoutNow(3), TIP, LATE)
+    assert effects[0] == StepDown()
+    assert told(persisted(election, effects, LATE))[0] == (
+        B,
+        RequestVote(4, TIP, False, is_transfer=True),
+    )
 
 
 def test_one_member_alone_leads_at_once_and_confirms_itself() -> None:
     election = member(members=b"a")
-    effects = kept(election, election.tick(TIP, 1), 1)
+    effects = persisted(election, election.tick(TIP, 1), 1)
     assert effects == [Lead(4)]
-    assert election.confirmed == election.pulses == 1
+    assert election.confirmed == election.last_heartbeat == 1
     for second in range(1, 100):
         election.tick(TIP, second * SECOND)
     assert election.role is Role.LEADER

@@ -8,16 +8,22 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from marram.cluster.replication.codec import Decoder
-from marram.cluster.replication.election import Answer, Ask, Beat, Handover, Pulse
+from marram.cluster.replication.election import (
+    HeartbeatReply,
+    LeaderHeartbeat,
+    RequestVote,
+    TimeoutNow,
+    VoteReply,
+)
 from marram.cluster.replication.member_messages import (
     DECODERS,
     Health,
     Introduction,
     Located,
-    Parted,
     Published,
     Reception,
-    encode_word,
+    Removed,
+    encode_message,
 )
 from tests.cluster.replication.wire import id16, proof, text, u64
 
@@ -25,21 +31,21 @@ flag = st.booleans()
 words = st.one_of(
     st.builds(Introduction, proof, id16, id16, flag, text),
     st.builds(Reception, proof, id16, id16, flag, text),
-    st.builds(Ask, u64, st.tuples(u64, u64), flag, flag),
-    st.builds(Answer, u64, flag, flag),
-    st.builds(Pulse, u64, u64),
-    st.builds(Beat, u64, u64, flag),
-    st.builds(Handover, u64),
+    st.builds(RequestVote, u64, st.tuples(u64, u64), flag, flag),
+    st.builds(VoteReply, u64, flag, flag),
+    st.builds(LeaderHeartbeat, u64, u64),
+    st.builds(HeartbeatReply, u64, u64, flag),
+    st.builds(TimeoutNow, u64),
     st.builds(Published, st.binary(), st.binary()),
     st.builds(Located, id16, text),
-    st.just(Parted()),
+    st.just(Removed()),
     st.builds(Health, flag, text),
 )
 
 
 @given(st.lists(words, max_size=5), st.integers(1, 60))
 def test_words_survive_the_wire_however_they_are_cut(sent: list[Any], size: int) -> None:
-    data = b"".join(map(encode_word, sent))
+    data = b"".join(map(encode_message, sent))
     decoder = Decoder(decoders=DECODERS)
     heard = [w for at in range(0, len(data), size) for w in decoder.feed(data[at : at + size])]
     assert (heard, decoder.error) == (sent, None)
@@ -47,7 +53,7 @@ def test_words_survive_the_wire_however_they_are_cut(sent: list[Any], size: int)
 
 @given(words, st.data())
 def test_a_changed_byte_is_no_word(word: Any, data: st.DataObject) -> None:
-    wire = bytearray(encode_word(word))
+    wire = bytearray(encode_message(word))
     wire[data.draw(st.integers(4, len(wire) - 1))] ^= data.draw(st.integers(1, 255))
     decoder = Decoder(decoders=DECODERS)
     assert decoder.feed(bytes(wire)) == []

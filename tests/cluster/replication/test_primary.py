@@ -54,7 +54,7 @@ GREETING = Greeting(THEIR_NONCE, THEIR_RUN, NONCE, RUN)
 HELLO = Hello(1, 1, THEIR_NONCE, THEIR_RUN)
 OLDEST, NEWEST = Mark(1, 10, 111), Mark(3, 100, 999)
 HERE = Mark(2, 50, 555)
-STANDING = Standing(100, 100, 1_700_000_000_000)
+CANDIDATE = Standing(100, 100, 1_700_000_000_000)
 OPTIONS = FeedOptions(window_bytes=1000, chunk_bytes=200)
 
 
@@ -89,14 +89,14 @@ def judged(theirs: Login, here: Mark | None, **changes: Any) -> tuple[Feed, list
 def tailing(after: Mark = HERE, **changes: Any) -> Feed:
     feed, _ = judged(login(after), after, **changes)
     feed.receive(Ready(), 0)
-    feed.tail_opened(STANDING, 0)
+    feed.tail_opened(CANDIDATE, 0)
     return feed
 
 
 def syncing(**changes: Any) -> Feed:
     feed, _ = judged(login(NEWEST._replace(sequence=0), store_id=NO_STORE), None, **changes)
     feed.receive(Ready(), 0)
-    feed.pinned(NEWEST, 3, STANDING, 0)
+    feed.pinned(NEWEST, 3, CANDIDATE, 0)
     return feed
 
 
@@ -173,8 +173,8 @@ def test_a_wrong_password_is_refused_after_a_while(proof: bytes) -> None:
     wait = feed.deadline_ns
     assert wait == OPTIONS.wrong_password_ns
     assert feed.receive(Ready(), 1) == []
-    assert feed.tick(STANDING, wait - 1) == []
-    assert refusal(feed.tick(STANDING, wait)) is Code.WRONG_PASSWORD
+    assert feed.tick(CANDIDATE, wait - 1) == []
+    assert refusal(feed.tick(CANDIDATE, wait)) is Code.WRONG_PASSWORD
 
 
 def test_a_foreign_store_is_refused() -> None:
@@ -205,9 +205,9 @@ def test_a_replica_that_heard_nothing_of_its_own_upstream_feeds_nobody() -> None
 
 def test_a_silent_stranger_is_dropped_but_not_before_its_time() -> None:
     feed = Feed(host(), OPTIONS, None, Timeline(0, 0), 5 * MS)
-    assert feed.tick(STANDING, 5 * MS + OPTIONS.silence_ns) == []
+    assert feed.tick(CANDIDATE, 5 * MS + OPTIONS.silence_ns) == []
     assert feed.deadline_ns == 5 * MS + OPTIONS.silence_ns + 1
-    assert refusal(feed.tick(STANDING, feed.deadline_ns)) is Code.SILENT
+    assert refusal(feed.tick(CANDIDATE, feed.deadline_ns)) is Code.SILENT
 
 
 # -- whose history is ours -------------------------------------------------------------------------
@@ -327,7 +327,7 @@ def test_a_log_that_is_cut_during_the_comparison_ends_the_link() -> None:
 def test_batches_go_out_as_they_are_in_the_log() -> None:
     feed = tailing()
     one, two = batch(10), batch(20)
-    effects = feed.frames([frame(51, one, two)], STANDING, 0)
+    effects = feed.frames([frame(51, one, two)], CANDIDATE, 0)
     chain = zlib.crc32(one + two, HERE.chain)
     assert sent(effects) == [Batches(51, 2, 3, 1000, 100, chain, one + two)]
     assert feed.sent == Mark(3, 52, chain)
@@ -338,7 +338,7 @@ def test_a_large_frame_goes_out_in_parts_cut_between_batches() -> None:
     feed = tailing()
     feed.window.size_bytes = 5000
     batches = [batch(size) for size in (60, 60, 150, 10, 300, 10)]
-    messages = sent(feed.frames([frame(51, *batches)], STANDING, 0))
+    messages = sent(feed.frames([frame(51, *batches)], CANDIDATE, 0))
     assert [(m.first, m.count) for m in messages] == [(51, 2), (53, 1), (54, 1), (55, 1), (56, 1)]
     assert b"".join(m.payload for m in messages) == b"".join(batches)
     assert messages[-1].chain == zlib.crc32(b"".join(batches), HERE.chain)
@@ -351,7 +351,7 @@ def test_small_frames_go_out_as_one_but_none_of_another_epoch() -> None:
         Frame(51 + index, 1, 2 if index < 2 else 3, 1000 + index, batch(size))
         for index, size in enumerate(sizes)
     ]
-    messages = sent(feed.frames(frames, STANDING, 0))
+    messages = sent(feed.frames(frames, CANDIDATE, 0))
     assert [(m.first, m.count, m.epoch, m.time_ms) for m in messages] == [
         (51, 2, 2, 1001), (53, 3, 3, 1004), (56, 1, 3, 1005),
     ]  # fmt: skip
@@ -360,7 +360,7 @@ def test_small_frames_go_out_as_one_but_none_of_another_epoch() -> None:
 
 def test_nothing_passes_the_window() -> None:
     feed = tailing()
-    effects = feed.frames([frame(51, *[batch(150)] * 6)], STANDING, 0)
+    effects = feed.frames([frame(51, *[batch(150)] * 6)], CANDIDATE, 0)
     out = [weight_of(m) for m in sent(effects)]
     assert sum(out) <= 1000 < sum(out) + out[0]
     assert not any(isinstance(effect, fx.ReadTail) for effect in effects)
@@ -371,11 +371,11 @@ def test_nothing_passes_the_window() -> None:
 
 def test_a_batch_larger_than_the_window_waits_until_it_may_go_alone() -> None:
     feed = tailing()
-    effects = feed.frames([frame(51, batch(10)), frame(52, batch(5000))], STANDING, 0)
+    effects = feed.frames([frame(51, batch(10)), frame(52, batch(5000))], CANDIDATE, 0)
     (small,) = sent(effects)
     (large,) = sent(feed.receive(Ack(51, 50, weight_of(small)), 1))
     assert len(large.payload) > 5000
-    assert sent(feed.advanced(STANDING, 2)) == []
+    assert sent(feed.advanced(CANDIDATE, 2)) == []
 
 
 @pytest.mark.parametrize(("theirs", "ours"), [(300, 1000), (1000, 300)])
@@ -388,15 +388,15 @@ def test_the_smaller_window_counts(theirs: int, ours: int) -> None:
 
 def test_at_the_end_of_the_log_it_is_read_again_only_when_there_is_more() -> None:
     feed = tailing()
-    assert feed.frames([], STANDING, 0) == []
-    assert feed.tick(STANDING, 1) == []
-    assert feed.advanced(STANDING._replace(newest=101), 2) == [fx.ReadTail(200)]
-    assert feed.advanced(STANDING._replace(newest=102), 3) == []  # one reading at a time
+    assert feed.frames([], CANDIDATE, 0) == []
+    assert feed.tick(CANDIDATE, 1) == []
+    assert feed.advanced(CANDIDATE._replace(newest=101), 2) == [fx.ReadTail(200)]
+    assert feed.advanced(CANDIDATE._replace(newest=102), 3) == []  # one reading at a time
 
 
 def test_a_reading_that_came_to_the_newest_batch_is_the_last_one() -> None:
     feed = tailing()
-    behind = STANDING._replace(newest=53)
+    behind = CANDIDATE._replace(newest=53)
     assert feed.frames([frame(51, batch(1), batch(1))], behind, 0)[-1] == fx.ReadTail(200)
     effects = feed.frames([frame(53, batch(1))], behind, 1)
     assert [type(effect) for effect in effects] == [fx.Send]
@@ -406,17 +406,17 @@ def test_a_reading_that_came_to_the_newest_batch_is_the_last_one() -> None:
 
 def test_what_became_durable_during_a_reading_is_read_next() -> None:
     feed = tailing()
-    feed.frames([], STANDING, 0)
-    feed.advanced(STANDING._replace(newest=101), 1)
-    feed.advanced(STANDING._replace(newest=102), 2)
-    assert feed.frames([], STANDING, 3) == [fx.ReadTail(200)]
+    feed.frames([], CANDIDATE, 0)
+    feed.advanced(CANDIDATE._replace(newest=101), 1)
+    feed.advanced(CANDIDATE._replace(newest=102), 2)
+    assert feed.frames([], CANDIDATE, 3) == [fx.ReadTail(200)]
 
 
 def test_nothing_is_read_before_the_log_is_open() -> None:
     feed, _ = judged(login(), HERE)
     feed.receive(Ready(), 0)
-    assert feed.advanced(STANDING._replace(newest=120), 1) == []
-    assert feed.tail_opened(STANDING, 2)[-1] == fx.ReadTail(200)
+    assert feed.advanced(CANDIDATE._replace(newest=120), 1) == []
+    assert feed.tail_opened(CANDIDATE, 2)[-1] == fx.ReadTail(200)
 
 
 def test_a_log_that_is_gone_ends_the_link_by_name() -> None:
@@ -429,7 +429,7 @@ def test_a_damaged_log_ends_the_link_by_name() -> None:
 
 def test_acknowledgements_are_reported_and_hold_the_log() -> None:
     feed = tailing()
-    feed.frames([frame(51, batch(1), batch(1))], STANDING, 0)
+    feed.frames([frame(51, batch(1), batch(1))], CANDIDATE, 0)
     assert feed.receive(Ack(52, 51, 0), 1)[:2] == [fx.Acked(52, 51), fx.Hold(51)]
     assert (feed.received, feed.durable) == (52, 51)
     # One that was overtaken takes nothing back, and is no news.
@@ -440,7 +440,7 @@ def test_acknowledgements_are_reported_and_hold_the_log() -> None:
 @pytest.mark.parametrize("ack", [Ack(53, 51, 0), Ack(51, 52, 0), Ack(52, 52, 1 << 20)])
 def test_what_was_not_sent_cannot_be_acknowledged(ack: Ack) -> None:
     feed = tailing()
-    feed.frames([frame(51, batch(1), batch(1))], STANDING, 0)
+    feed.frames([frame(51, batch(1), batch(1))], CANDIDATE, 0)
     assert refusal(feed.receive(ack, 1)) is Code.MALFORMED
 
 
@@ -452,17 +452,17 @@ def test_heartbeats_tell_how_things_stand() -> None:
     feed.receive(login(), 0)
     feed.found([HERE], OLDEST, NEWEST, 0)
     feed.receive(Ready(), 0)
-    feed.tail_opened(STANDING._replace(committed=50), 0)
+    feed.tail_opened(CANDIDATE._replace(committed=50), 0)
     assert feed.deadline_ns <= 1000 * MS
-    assert sent(feed.tick(STANDING, 1000 * MS)) == [
-        Heartbeat(100, 100, STANDING.time_ms, 0, 5000, 999)
+    assert sent(feed.tick(CANDIDATE, 1000 * MS)) == [
+        Heartbeat(100, 100, CANDIDATE.time_ms, 0, 5000, 999)
     ]
-    assert sent(feed.tick(STANDING, 1001 * MS)) == []
+    assert sent(feed.tick(CANDIDATE, 1001 * MS)) == []
 
 
 def test_committed_travels_with_batches_and_by_itself_when_it_moves_later() -> None:
     feed = tailing()
-    waiting = STANDING._replace(newest=101, committed=100)
+    waiting = CANDIDATE._replace(newest=101, committed=100)
     (batches,) = sent(feed.frames([frame(51, *[batch(1)] * 2)], waiting, 0))
     assert batches.committed == 100
     feed.receive(Ack(52, 52, 0), 1)
@@ -471,7 +471,7 @@ def test_committed_travels_with_batches_and_by_itself_when_it_moves_later() -> N
 
 def test_a_replica_hears_at_once_of_what_it_has_and_what_is_committed_now() -> None:
     feed = tailing()
-    low = STANDING._replace(newest=52, committed=50)
+    low = CANDIDATE._replace(newest=52, committed=50)
     feed.frames([frame(51, batch(1), batch(1))], low, 0)
     feed.frames([], low, 0)
     (beat,) = sent(feed.advanced(low._replace(committed=51), 1))
@@ -481,9 +481,9 @@ def test_a_replica_hears_at_once_of_what_it_has_and_what_is_committed_now() -> N
 
 def test_no_heartbeat_goes_before_a_reading_which_tells_what_is_committed_anyway() -> None:
     feed = tailing()
-    low = STANDING._replace(newest=52, committed=50)
+    low = CANDIDATE._replace(newest=52, committed=50)
     feed.frames([frame(51, batch(1), batch(1))], low, 0)
-    high = STANDING._replace(newest=53, committed=52)
+    high = CANDIDATE._replace(newest=53, committed=52)
     assert feed.advanced(high, 1) == [fx.ReadTail(200)]
     (batches,) = sent(feed.frames([frame(53, batch(1))], high, 2))
     assert isinstance(batches, Batches)
@@ -498,7 +498,7 @@ def test_no_heartbeat_goes_before_a_reading_which_tells_what_is_committed_anyway
 def test_a_silent_replica_is_dropped() -> None:
     feed = tailing()
     feed.receive(Ack(50, 50, 0), 10 * MS)
-    assert refusal(feed.tick(STANDING, 10 * MS + OPTIONS.silence_ns + 1)) is Code.SILENT
+    assert refusal(feed.tick(CANDIDATE, 10 * MS + OPTIONS.silence_ns + 1)) is Code.SILENT
 
 
 # -- a full sync -----------------------------------------------------------------------------------
@@ -512,9 +512,9 @@ def test_a_full_sync_sends_the_rows_and_then_the_tail_from_their_position() -> N
     feed, _ = judged(login(Mark(0, 0, 0), store_id=NO_STORE), None)
     (hold, pin) = feed.receive(Ready(), 0)
     assert (type(hold), pin) == (fx.Hold, fx.PinState()), "nothing goes between pin and copy"
-    effects = feed.pinned(NEWEST, 3, STANDING, 0)
+    effects = feed.pinned(NEWEST, 3, CANDIDATE, 0)
     assert effects == [
-        fx.Hold(100), fx.Send(SnapshotBegin(NEWEST, STANDING.time_ms, 3)), fx.ReadRows(200),
+        fx.Hold(100), fx.Send(SnapshotBegin(NEWEST, CANDIDATE.time_ms, 3)), fx.ReadRows(200),
     ]  # fmt: skip
     payloads = []
     for number, keys in enumerate(((b"a", b"b"), (b"c",))):
@@ -529,7 +529,7 @@ def test_a_full_sync_sends_the_rows_and_then_the_tail_from_their_position() -> N
     assert feed.receive(Ack(0, 0, 64), 1) == []  # not there yet
     effects = feed.receive(Ack(100, 100, feed.window.sent), 2)
     assert effects == [fx.OpenTail(100), fx.Acked(100, 100), fx.Hold(100)]
-    beat, read = feed.tail_opened(STANDING, 3)
+    beat, read = feed.tail_opened(CANDIDATE, 3)
     assert isinstance(beat, fx.Send)  # so that the replica knows what of it is committed
     assert isinstance(beat.message, Heartbeat)
     assert read == fx.ReadTail(200)
@@ -538,7 +538,7 @@ def test_a_full_sync_sends_the_rows_and_then_the_tail_from_their_position() -> N
 def test_a_snapshot_of_nothing_is_not_taken_for_installed_before_its_end() -> None:
     feed, _ = judged(login(Mark(0, 0, 0), store_id=NO_STORE), None)
     feed.receive(Ready(), 0)
-    feed.pinned(Mark(0, 0, 0), 0, STANDING._replace(newest=0), 0)
+    feed.pinned(Mark(0, 0, 0), 0, CANDIDATE._replace(newest=0), 0)
     feed.rows([], 0)
     assert feed.receive(Ack(0, 0, 64), 1) == []
     assert feed.receive(Ack(0, 0, 128), 2)[:2] == [fx.OpenTail(0), fx.Acked(0, 0)]
@@ -570,15 +570,15 @@ def test_a_full_sync_is_throttled() -> None:
     feed.receive(Ack(0, 0, feed.window.sent), 1)
     for now in range(1000 * MS, 3000 * MS, 500 * MS):
         feed.receive(Ack(0, 0, 0), now)
-        assert fx.ReadRows(200) not in feed.tick(STANDING, now)
-    assert fx.ReadRows(200) in feed.tick(STANDING, 3400 * MS)
+        assert fx.ReadRows(200) not in feed.tick(CANDIDATE, now)
+    assert fx.ReadRows(200) in feed.tick(CANDIDATE, 3400 * MS)
 
 
 def test_a_state_that_is_pinned_too_late_is_released() -> None:
     feed, _ = judged(login(Mark(0, 0, 0), store_id=NO_STORE), None)
     feed.receive(Ready(), 0)
     assert feed.lost()[0] == fx.ReleaseState()
-    assert feed.pinned(NEWEST, 3, STANDING, 0) == [fx.ReleaseState()]
+    assert feed.pinned(NEWEST, 3, CANDIDATE, 0) == [fx.ReleaseState()]
 
 
 def test_a_replica_may_take_its_time_to_become_ready() -> None:
@@ -586,7 +586,7 @@ def test_a_replica_may_take_its_time_to_become_ready() -> None:
     for step in range(1, 60):
         now = step * 1000 * MS
         assert feed.receive(Preparing(), now) == []
-        assert [type(m) for m in sent(feed.tick(STANDING, now))] == [Heartbeat]
+        assert [type(m) for m in sent(feed.tick(CANDIDATE, now))] == [Heartbeat]
 
 
 def test_a_ready_that_was_lost_is_noticed() -> None:
@@ -615,13 +615,13 @@ def test_no_message_breaks_a_feed_and_after_its_end_it_is_quiet(
     now, is_over = 0, False
     for message, later in said:
         now += later
-        effects = [*feed.receive(message, now), *feed.tick(STANDING, now)]
+        effects = [*feed.receive(message, now), *feed.tick(CANDIDATE, now)]
         assert not (is_over and effects)
         is_over = is_over or any(isinstance(effect, fx.Close) for effect in effects)
         assert is_over is (feed.phase is Phase.CLOSED)
     feed.lost()
-    late = [feed.found([HERE], OLDEST, NEWEST, now), feed.tail_opened(STANDING, now),
-            feed.frames([frame(51, batch(1))], STANDING, now), feed.rows(rows(b"a"), now),
-            feed.advanced(STANDING, now), feed.tick(STANDING, now), feed.log_gone(),
+    late = [feed.found([HERE], OLDEST, NEWEST, now), feed.tail_opened(CANDIDATE, now),
+            feed.frames([frame(51, batch(1))], CANDIDATE, now), feed.rows(rows(b"a"), now),
+            feed.advanced(CANDIDATE, now), feed.tick(CANDIDATE, now), feed.log_gone(),
             feed.failed("x"), feed.stop(Code.RESTART, "x"), feed.lost()]  # fmt: skip
     assert late == [[]] * len(late)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from marram.cluster.replication.election import Follow, Rest
+from marram.cluster.replication.election import Follow, StepDown
 from marram.foundation.protocol.replies import OK
 from marram.server.cluster.recover import recover
 from tests.depth import deep
@@ -92,7 +92,9 @@ def test_after_a_handover_that_comes_to_nothing_commands_go_on(
         net.world(name, cluster="a")
     net.advance(5000)
     client, other = net.worlds["a"].client(), net.worlds["a"].client()
-    monkeypatch.setattr(membership(net, "a").election, "hand_over", lambda member: [])  # it is lost
+    monkeypatch.setattr(
+        membership(net, "a").election, "transfer_leadership", lambda member: []
+    )  # it is lost
     assert client("CLUSTER", "HANDOVER") is PENDING
     assert other("SET", "k", "v") is PENDING
     net.advance(2000)
@@ -112,7 +114,7 @@ def test_a_member_follows_anew_once_nothing_of_all_earlier_links_runs(
     begun: list[Any] = []
     monkeypatch.setattr(part, "begin_following", lambda *where: begun.append(where))
     for _ in range(2):
-        follower._step([Rest()])
+        follower._step([StepDown()])
     follower._step([Follow(membership(net, "a").node_id, follower.epoch)])
     ends.pop()()
     assert not begun

@@ -57,21 +57,21 @@ from marram.cluster.replication.members import Members
 from marram.cluster.replication.quorum import reached
 from marram.foundation.values import value
 
-NOBODY: Final = b""
-SOMEBODY: Final = b"?"
+NO_NODE: Final = b""
+UNKNOWN_VOTE: Final = b"?"
 """The vote of this epoch may have been given, to an unknown candidate: none is left to give."""
 
 Tip = tuple[int, int]
 """(epoch, sequence) of the newest batch in the log."""
 _NO_HISTORY: Final[Tip] = (0, 0)
-_LEARNERS_WAIT: Final = 4  # a learner waits for so many election timeouts before it campaigns
+_LEARNER_TIMEOUTS: Final = 4  # a learner waits for so many election timeouts before it campaigns
 
 
 @value
 class ElectionOptions:
     """timeout_ns: the election timeout. lease_ns: see rule leader-lease; 0 for no lease."""
 
-    patience_ns: int = 1_000_000_000
+    timeout_ns: int = 1_000_000_000
     lease_ns: int = 0
 
 
@@ -79,7 +79,7 @@ class ElectionOptions:
 
 
 @value
-class Ask:
+class RequestVote:
     """A candidate asks for a vote.
 
     is_pre_vote: only ask whether the vote would be granted. is_transfer: the leader asked for this
@@ -88,21 +88,21 @@ class Ask:
 
     epoch: int
     tip: Tip
-    is_trial: bool
-    is_sent: bool = False
+    is_pre_vote: bool
+    is_transfer: bool = False
 
 
 @value
-class Answer:
+class VoteReply:
     """Answers RequestVote. epoch: the requested one if the vote is granted, else the voter's."""
 
     epoch: int
     is_granted: bool
-    is_trial: bool
+    is_pre_vote: bool
 
 
 @value
-class Pulse:
+class LeaderHeartbeat:
     """The sender leads in this epoch. number: higher than that of its earlier heartbeats."""
 
     epoch: int
@@ -110,7 +110,7 @@ class Pulse:
 
 
 @value
-class Beat:
+class HeartbeatReply:
     """Answers LeaderHeartbeat: the sender follows, or, if `epoch` is higher, it refuses to.
 
     has_lease: whether the sender keeps to rule leader-lease.
@@ -122,33 +122,33 @@ class Beat:
 
 
 @value
-class Handover:
+class TimeoutNow:
     """The leader tells a member that has its whole log to campaign at once."""
 
     epoch: int
 
 
-Word = Ask | Answer | Pulse | Beat | Handover
+ElectionMessage = RequestVote | VoteReply | LeaderHeartbeat | HeartbeatReply | TimeoutNow
 
 
 # -- effects: what the shell is asked to do --------------------------------------------------------
 
 
 @value
-class Tell:
+class SendMessage:
     """Send a message; it may be lost."""
 
     member: bytes
-    word: Word
+    message: ElectionMessage
 
 
 @value
-class Keep:
+class PersistVote:
     """Make epoch and vote durable, atomically, and call persisted(). That releases `then`."""
 
     epoch: int
     vote: bytes
-    then: tuple[Tell, ...]
+    then: tuple[SendMessage, ...]
 
 
 @value
@@ -167,19 +167,19 @@ class Follow:
 
 
 @value
-class Rest:
+class StepDown:
     """Stop leading or following, at once: no leader is known."""
 
 
-Effect = Tell | Keep | Lead | Follow | Rest
+Effect = SendMessage | PersistVote | Lead | Follow | StepDown
 
 
 class Role(Enum):
     """Raft's states of a server."""
 
     FOLLOWER = auto()
-    TRYING = auto()  # asks whether it could win, without raising its epoch
-    STANDING = auto()
+    PRE_CANDIDATE = auto()  # asks whether it could win, without raising its epoch
+    CANDIDATE = auto()
     LEADER = auto()
 
 
@@ -192,7 +192,7 @@ class Election:
         epoch: int,
         vote: bytes,
         options: ElectionOptions,
-        draw: Callable[[], float],
+        random: Callable[[], float],
         now_ns: int,
     ) -> None:
         """epoch, vote: as last persisted; UNKNOWN_VOTE if the epoch is known from elsewhere.
@@ -201,8 +201,8 @@ class Election:
         """
         self.role: Role = Role.FOLLOWER
         self.epoch: int = epoch
-        self.leader: bytes = NOBODY
-        self.pulses: int = 0
+        self.leader: bytes = NO_NODE
+        self.last_heartbeat: int = 0
         """The number of the newest heartbeat that was sent."""
         self.confirmed: int = 0
         """The number of the newest heartbeat that a majority has answered."""
@@ -210,21 +210,21 @@ class Election:
         self._sets: tuple[Collection[bytes], ...] = ()  # see quorum.reached()
         self._voters: list[bytes] = []  # without this member
         self._others: list[bytes] = []  # the receivers of heartbeats: voters and learners
-        self._is_voter = self._may_stand = self._is_alone = False
+        self._is_voter = self._may_campaign = self._is_alone = False
         self._vote = vote
         self._options = options
-        self._draw = draw
+        self._random = random
         # When the leader was last heard. A lease from before a restart may still be running.
-        self._heard_ns = now_ns if options.lease_ns else now_ns - options.patience_ns
-        self._due_ns = 0
-        self._beat_ns = 0
+        self._heard_ns = now_ns if options.lease_ns else now_ns - options.timeout_ns
+        self._campaign_due_ns = 0
+        self._heartbeat_due_ns = 0
         self._granted: dict[bytes, int] = {}  # 1 for each member that voted for this one
         self._answered: dict[bytes, int] = {}  # by member, the newest heartbeat it answered
         self._sent: deque[tuple[int, int]] = deque()  # unconfirmed heartbeats: (number, when)
         self._confirmed_ns = 0  # when heartbeat `confirmed` was sent; at first, when we won
         self._has_lease = False
-        self._ticked_ns = self._excused_ns = now_ns
-        self._be_patient(now_ns)
+        self._ticked_ns = self._grace_from_ns = now_ns
+        self._reset_election_timer(now_ns)
 
     def set_members(self, members: Members) -> None:
         """Set the shard's members, as the newest membership row in the log has them."""
@@ -232,41 +232,44 @@ class Election:
         self._voters = sorted(members.voting - {self._me})
         self._others = sorted(members.everybody - {self._me})
         self._is_voter = self._me in members.voting
-        self._may_stand = self._me in members.everybody
+        self._may_campaign = self._me in members.everybody
         self._is_alone = reached({self._me: 1}, *self._sets) == 1
 
     # -- time and leadership -----------------------------------------------------------------------
 
     def tick(self, tip: Tip, now_ns: int) -> list[Effect]:
         """Send heartbeats, step down or campaign if it is time. Call it at deadline_ns or often."""
-        patience_ns = self._options.patience_ns
-        if now_ns - self._ticked_ns > patience_ns // 2:
+        timeout_ns = self._options.timeout_ns
+        if now_ns - self._ticked_ns > timeout_ns // 2:
             # This process was paused: the replies that it waits for may have arrived, unread.
-            self._excused_ns = now_ns - patience_ns // 2
+            self._grace_from_ns = now_ns - timeout_ns // 2
         self._ticked_ns = now_ns
         if self.role is Role.LEADER:
-            effects = self.pulse(now_ns) if now_ns >= self._beat_ns else []
-            is_silent = now_ns - max(self._confirmed_ns, self._excused_ns) > patience_ns
-            return self._rest(now_ns) if is_silent else effects  # rule check-quorum
-        is_early = now_ns < self._due_ns and not self._is_alone
-        if is_early or not self._may_stand or tip == _NO_HISTORY:
+            effects = self.send_heartbeat(now_ns) if now_ns >= self._heartbeat_due_ns else []
+            is_silent = now_ns - max(self._confirmed_ns, self._grace_from_ns) > timeout_ns
+            return self._become_follower(now_ns) if is_silent else effects  # rule check-quorum
+        is_early = now_ns < self._campaign_due_ns and not self._is_alone
+        if is_early or not self._may_campaign or tip == _NO_HISTORY:
             return []
-        return self._try(tip, now_ns)
+        return self._become_pre_candidate(tip, now_ns)
 
     @property
     def deadline_ns(self) -> int | None:
         """When tick() has something to do, unless something happens before; None: never."""
         if self.role is Role.LEADER:
-            return self._beat_ns
-        return self._due_ns if self._may_stand else None
+            return self._heartbeat_due_ns
+        return self._campaign_due_ns if self._may_campaign else None
 
-    def pulse(self, now_ns: int) -> list[Effect]:
+    def send_heartbeat(self, now_ns: int) -> list[Effect]:
         """Send a heartbeat to all other members. Reads that wait to be confirmed call this, too."""
-        self._beat_ns = now_ns + self._options.patience_ns // 5
-        self.pulses += 1
-        self._sent.append((self.pulses, now_ns))
-        self._count_answers()
-        return [Tell(member, Pulse(self.epoch, self.pulses)) for member in self._others]
+        self._heartbeat_due_ns = now_ns + self._options.timeout_ns // 5
+        self.last_heartbeat += 1
+        self._sent.append((self.last_heartbeat, now_ns))
+        self._count_replies()
+        return [
+            SendMessage(member, LeaderHeartbeat(self.epoch, self.last_heartbeat))
+            for member in self._others
+        ]
 
     @property
     def leased_until_ns(self) -> int:
@@ -274,14 +277,14 @@ class Election:
         is_leased = self.role is Role.LEADER and self._has_lease
         return self._confirmed_ns + self._options.lease_ns if is_leased else 0
 
-    def hand_over(self, member: bytes) -> list[Effect]:
+    def transfer_leadership(self, member: bytes) -> list[Effect]:
         """Make a member that has the whole log campaign at once. Stop accepting writes first."""
         self._has_lease = False
-        return [Tell(member, Handover(self.epoch))] if self.role is Role.LEADER else []
+        return [SendMessage(member, TimeoutNow(self.epoch))] if self.role is Role.LEADER else []
 
     def retire(self) -> None:
         """Forget the leader and any own leadership: this member takes no part any more."""
-        self.role, self.leader = Role.FOLLOWER, NOBODY
+        self.role, self.leader = Role.FOLLOWER, NO_NODE
 
     def lost(self, member: bytes, now_ns: int) -> list[Effect]:
         """The connection to a member broke. If that was the leader, campaign without a timeout.
@@ -290,150 +293,171 @@ class Election:
         """
         if member != self.leader or member == self._me or self._options.lease_ns:
             return []
-        patience_ns = self._options.patience_ns
-        self._heard_ns = now_ns - patience_ns
-        effects = self._rest(now_ns)
+        timeout_ns = self._options.timeout_ns
+        self._heard_ns = now_ns - timeout_ns
+        effects = self._become_follower(now_ns)
         if self._is_voter:
             left = sorted([self._me, *(each for each in self._voters if each != member)])
             turn = (left.index(self._me) + self.epoch) % len(left)
-            self._due_ns = now_ns + turn * patience_ns // 40
+            self._campaign_due_ns = now_ns + turn * timeout_ns // 40
         return effects
 
     # -- what the shell reports --------------------------------------------------------------------
 
-    def kept(self, keep: Keep, now_ns: int) -> list[Effect]:
+    def persisted(self, persist: PersistVote, now_ns: int) -> list[Effect]:
         """The shell has carried out a PersistVote: send the messages that waited for it."""
-        if keep.epoch != self.epoch:
+        if persist.epoch != self.epoch:
             return []  # the epoch has moved on, so these messages are stale
-        if keep.vote == self._me and self.role is Role.STANDING:
+        if persist.vote == self._me and self.role is Role.CANDIDATE:
             self._granted[self._me] = 1
-            return [*keep.then, *self._maybe_win(now_ns)]
-        return list(keep.then)
+            return [*persist.then, *self._maybe_become_leader(now_ns)]
+        return list(persist.then)
 
     # -- messages from other members ---------------------------------------------------------------
 
-    def receive(self, sender: bytes, word: Word, tip: Tip, now_ns: int) -> list[Effect]:
+    def receive(
+        self, sender: bytes, message: ElectionMessage, tip: Tip, now_ns: int
+    ) -> list[Effect]:
         """Handle a message. It may be late, or a duplicate."""
-        if isinstance(word, Ask):
-            return self._asked(sender, word, tip, now_ns)
-        if isinstance(word, Pulse):
-            return self._pulsed(sender, word, now_ns)
-        if isinstance(word, Handover):
-            is_fit = word.epoch == self.epoch and sender == self.leader and self._is_voter
-            return self._stand(tip, now_ns, is_sent=True) if is_fit else []
-        if word.epoch > self.epoch and not (isinstance(word, Answer) and word.is_granted):
-            return self.learn(word.epoch, now_ns)
-        if isinstance(word, Beat):
-            return self._was_answered(sender, word)
-        return self._was_voted_for(sender, word, tip, now_ns)
+        if isinstance(message, RequestVote):
+            return self._handle_request_vote(sender, message, tip, now_ns)
+        if isinstance(message, LeaderHeartbeat):
+            return self._handle_heartbeat(sender, message, now_ns)
+        if isinstance(message, TimeoutNow):
+            is_valid = message.epoch == self.epoch and sender == self.leader and self._is_voter
+            return self._become_candidate(tip, now_ns, is_transfer=True) if is_valid else []
+        if message.epoch > self.epoch and not (
+            isinstance(message, VoteReply) and message.is_granted
+        ):
+            return self.observe_epoch(message.epoch, now_ns)
+        if isinstance(message, HeartbeatReply):
+            return self._handle_heartbeat_reply(sender, message)
+        return self._handle_vote_reply(sender, message, tip, now_ns)
 
-    def learn(self, epoch: int, now_ns: int, then: tuple[Tell, ...] = ()) -> list[Effect]:
+    def observe_epoch(
+        self, epoch: int, now_ns: int, then: tuple[SendMessage, ...] = ()
+    ) -> list[Effect]:
         """Adopt `epoch` if it is higher than ours. then: messages to send once it is durable."""
         if epoch <= self.epoch:
             return list(then)
-        return [*self._leave(epoch, now_ns), Keep(epoch, self._vote, then)]
+        return [*self._advance_epoch(epoch, now_ns), PersistVote(epoch, self._vote, then)]
 
-    def _asked(self, sender: bytes, ask: Ask, tip: Tip, now_ns: int) -> list[Effect]:
-        is_led = (
-            self.role is Role.LEADER or now_ns - self._heard_ns < self._options.patience_ns
-        ) and not ask.is_sent
-        is_fit = ask.tip >= tip != _NO_HISTORY  # rule up-to-date-log
-        if ask.is_trial or is_led or tip == _NO_HISTORY:  # answer, and change no state
-            is_granted = ask.is_trial and is_fit and not is_led and ask.epoch > self.epoch
-            epoch = ask.epoch if is_granted else self.epoch
-            return [Tell(sender, Answer(epoch, is_granted, ask.is_trial))]
-        is_later = ask.epoch > self.epoch
-        effects = self._leave(ask.epoch, now_ns) if is_later else []
-        is_granted = is_fit and ask.epoch == self.epoch and self._vote in (NOBODY, sender)
-        answer = Tell(sender, Answer(self.epoch, is_granted, is_trial=False))
+    def _handle_request_vote(
+        self, sender: bytes, request: RequestVote, tip: Tip, now_ns: int
+    ) -> list[Effect]:
+        has_leader = (
+            self.role is Role.LEADER or now_ns - self._heard_ns < self._options.timeout_ns
+        ) and not request.is_transfer
+        is_up_to_date = request.tip >= tip != _NO_HISTORY  # rule up-to-date-log
+        if request.is_pre_vote or has_leader or tip == _NO_HISTORY:  # answer, and change no state
+            is_granted = (
+                request.is_pre_vote
+                and is_up_to_date
+                and not has_leader
+                and request.epoch > self.epoch
+            )
+            epoch = request.epoch if is_granted else self.epoch
+            return [SendMessage(sender, VoteReply(epoch, is_granted, request.is_pre_vote))]
+        is_later = request.epoch > self.epoch
+        effects = self._advance_epoch(request.epoch, now_ns) if is_later else []
+        is_granted = (
+            is_up_to_date and request.epoch == self.epoch and self._vote in (NO_NODE, sender)
+        )
+        reply = SendMessage(sender, VoteReply(self.epoch, is_granted, is_pre_vote=False))
         if is_granted:
             self._vote = sender
-            self._be_patient(now_ns)
+            self._reset_election_timer(now_ns)
         elif not is_later:
-            return [answer]
-        return [*effects, Keep(self.epoch, self._vote, (answer,))]
+            return [reply]
+        return [*effects, PersistVote(self.epoch, self._vote, (reply,))]
 
-    def _pulsed(self, sender: bytes, pulse: Pulse, now_ns: int) -> list[Effect]:
-        if pulse.epoch < self.epoch:
-            return [Tell(sender, Beat(self.epoch, pulse.number))]
-        if pulse.epoch == self.epoch and self.role is Role.LEADER:
+    def _handle_heartbeat(
+        self, sender: bytes, heartbeat: LeaderHeartbeat, now_ns: int
+    ) -> list[Effect]:
+        if heartbeat.epoch < self.epoch:
+            return [SendMessage(sender, HeartbeatReply(self.epoch, heartbeat.number))]
+        if heartbeat.epoch == self.epoch and self.role is Role.LEADER:
             return []  # another machine uses our node id: that is for the shell to handle
         has_lease = self._options.lease_ns > 0
-        answer = Tell(sender, Beat(pulse.epoch, pulse.number, has_lease))
-        effects = self.learn(pulse.epoch, now_ns, (answer,))
+        reply = SendMessage(sender, HeartbeatReply(heartbeat.epoch, heartbeat.number, has_lease))
+        effects = self.observe_epoch(heartbeat.epoch, now_ns, (reply,))
         self.role = Role.FOLLOWER
         self._heard_ns = now_ns
-        self._be_patient(now_ns)
+        self._reset_election_timer(now_ns)
         if self.leader != sender:
             self.leader = sender
             effects.append(Follow(sender, self.epoch))
         return effects
 
-    def _was_answered(self, sender: bytes, beat: Beat) -> list[Effect]:
-        if self.role is Role.LEADER and beat.epoch == self.epoch:
-            self._has_lease = self._has_lease and beat.has_lease
-            self._answered[sender] = max(beat.number, self._answered.get(sender, 0))
-            self._count_answers()
+    def _handle_heartbeat_reply(self, sender: bytes, reply: HeartbeatReply) -> list[Effect]:
+        if self.role is Role.LEADER and reply.epoch == self.epoch:
+            self._has_lease = self._has_lease and reply.has_lease
+            self._answered[sender] = max(reply.number, self._answered.get(sender, 0))
+            self._count_replies()
         return []
 
-    def _count_answers(self) -> None:
+    def _count_replies(self) -> None:
         """Find the newest heartbeat that a majority has answered. The leader answers its own."""
-        self._answered[self._me] = self.pulses
+        self._answered[self._me] = self.last_heartbeat
         self.confirmed = max(self.confirmed, reached(self._answered, *self._sets))
         while self._sent and self._sent[0][0] <= self.confirmed:
             self._confirmed_ns = self._sent.popleft()[1]
 
-    def _was_voted_for(self, sender: bytes, answer: Answer, tip: Tip, now_ns: int) -> list[Effect]:
-        wanted = Role.TRYING if answer.is_trial else Role.STANDING
-        epoch = self.epoch + 1 if answer.is_trial else self.epoch
-        if not answer.is_granted or self.role is not wanted or answer.epoch != epoch:
+    def _handle_vote_reply(
+        self, sender: bytes, reply: VoteReply, tip: Tip, now_ns: int
+    ) -> list[Effect]:
+        wanted = Role.PRE_CANDIDATE if reply.is_pre_vote else Role.CANDIDATE
+        epoch = self.epoch + 1 if reply.is_pre_vote else self.epoch
+        if not reply.is_granted or self.role is not wanted or reply.epoch != epoch:
             return []
         self._granted[sender] = 1
-        if not answer.is_trial:
-            return self._maybe_win(now_ns)
-        return self._stand(tip, now_ns) if self._is_granted else []
+        if not reply.is_pre_vote:
+            return self._maybe_become_leader(now_ns)
+        return self._become_candidate(tip, now_ns) if self._has_majority else []
 
     # -- private -----------------------------------------------------------------------------------
 
     @property
-    def _is_granted(self) -> bool:
+    def _has_majority(self) -> bool:
         """Whether a majority has voted for this member. Without voters there is no majority."""
         return reached(self._granted, *self._sets) == 1
 
-    def _be_patient(self, now_ns: int) -> None:
+    def _reset_election_timer(self, now_ns: int) -> None:
         """Wait one to two election timeouts for a leader; at random, to avoid split votes."""
-        is_learner = self._may_stand and not self._is_voter
-        patience_ns = self._options.patience_ns * (_LEARNERS_WAIT if is_learner else 1)
-        self._due_ns = now_ns + patience_ns + int(patience_ns * self._draw())
+        is_learner = self._may_campaign and not self._is_voter
+        timeout_ns = self._options.timeout_ns * (_LEARNER_TIMEOUTS if is_learner else 1)
+        self._campaign_due_ns = now_ns + timeout_ns + int(timeout_ns * self._random())
 
-    def _hurry(self, now_ns: int) -> None:
+    def _shorten_election_timer(self, now_ns: int) -> None:
         """There is no leader: if this campaign fails, begin the next one soon."""
-        patience_ns = self._options.patience_ns
-        self._due_ns = now_ns + patience_ns // 8 + int(patience_ns * self._draw()) // 4
+        timeout_ns = self._options.timeout_ns
+        self._campaign_due_ns = now_ns + timeout_ns // 8 + int(timeout_ns * self._random()) // 4
 
-    def _try(self, tip: Tip, now_ns: int) -> list[Effect]:
+    def _become_pre_candidate(self, tip: Tip, now_ns: int) -> list[Effect]:
         """Ask whether a majority would vote for this member (rule pre-vote)."""
-        effects = self._rest(now_ns)
-        self.role = Role.TRYING
-        self._hurry(now_ns)
+        effects = self._become_follower(now_ns)
+        self.role = Role.PRE_CANDIDATE
+        self._shorten_election_timer(now_ns)
         self._granted = {self._me: 1}
-        if self._is_granted:
-            return [*effects, *self._stand(tip, now_ns)]
-        ask = Ask(self.epoch + 1, tip, is_trial=True)
-        return [*effects, *(Tell(member, ask) for member in self._voters)]
+        if self._has_majority:
+            return [*effects, *self._become_candidate(tip, now_ns)]
+        request = RequestVote(self.epoch + 1, tip, is_pre_vote=True)
+        return [*effects, *(SendMessage(member, request) for member in self._voters)]
 
-    def _stand(self, tip: Tip, now_ns: int, *, is_sent: bool = False) -> list[Effect]:
-        effects = self._leave(self.epoch + 1, now_ns)
-        self.role = Role.STANDING
-        self._hurry(now_ns)
+    def _become_candidate(
+        self, tip: Tip, now_ns: int, *, is_transfer: bool = False
+    ) -> list[Effect]:
+        effects = self._advance_epoch(self.epoch + 1, now_ns)
+        self.role = Role.CANDIDATE
+        self._shorten_election_timer(now_ns)
         self._vote = self._me
         self._granted = {}
-        ask = Ask(self.epoch, tip, is_trial=False, is_sent=is_sent)
-        asks = tuple(Tell(member, ask) for member in self._voters)
-        return [*effects, Keep(self.epoch, self._me, asks)]
+        request = RequestVote(self.epoch, tip, is_pre_vote=False, is_transfer=is_transfer)
+        requests = tuple(SendMessage(member, request) for member in self._voters)
+        return [*effects, PersistVote(self.epoch, self._me, requests)]
 
-    def _maybe_win(self, now_ns: int) -> list[Effect]:
-        if not self._is_granted:
+    def _maybe_become_leader(self, now_ns: int) -> list[Effect]:
+        if not self._has_majority:
             return []
         self.role = Role.LEADER
         self.leader = self._me
@@ -441,16 +465,16 @@ class Election:
         self._has_lease = self._options.lease_ns > 0
         self._answered = {}
         self._sent.clear()
-        return [Lead(self.epoch), *self.pulse(now_ns)]
+        return [Lead(self.epoch), *self.send_heartbeat(now_ns)]
 
-    def _leave(self, epoch: int, now_ns: int) -> list[Effect]:
+    def _advance_epoch(self, epoch: int, now_ns: int) -> list[Effect]:
         """Adopt a higher epoch, and leave the leader of the old one (rule step-down-first)."""
         self.epoch = epoch
-        self._vote = NOBODY
-        return self._rest(now_ns)
+        self._vote = NO_NODE
+        return self._become_follower(now_ns)
 
-    def _rest(self, now_ns: int) -> list[Effect]:
-        had, self.leader = self.leader, NOBODY
+    def _become_follower(self, now_ns: int) -> list[Effect]:
+        previous, self.leader = self.leader, NO_NODE
         self.role = Role.FOLLOWER
-        self._be_patient(now_ns)
-        return [Rest()] if had else []
+        self._reset_election_timer(now_ns)
+        return [StepDown()] if previous else []

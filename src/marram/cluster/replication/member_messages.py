@@ -26,7 +26,13 @@ from marram.cluster.replication.codec import (
     frame,
     text_at,
 )
-from marram.cluster.replication.election import Answer, Ask, Beat, Handover, Pulse
+from marram.cluster.replication.election import (
+    HeartbeatReply,
+    LeaderHeartbeat,
+    RequestVote,
+    TimeoutNow,
+    VoteReply,
+)
 from marram.cluster.replication.messages import ID_BYTES, PROOF_BYTES, Challenge, Refusal
 from marram.foundation.values import value
 
@@ -63,12 +69,12 @@ class Reception:
     proof: bytes
     group_id: bytes
     node_id: bytes
-    is_parted: bool
+    is_removed: bool
     leader: str
 
 
 @value
-class Parted:
+class Removed:
     """Answers RequestVote: the candidate was removed from the shard while it was away."""
 
 
@@ -123,12 +129,12 @@ class Response:
 
 
 _MEETING: Final = struct.Struct(f"<{PROOF_BYTES}s{ID_BYTES}s{ID_BYTES}sB")
-_ASK: Final = struct.Struct("<QQQBB")
-_ANSWER: Final = struct.Struct("<QBB")
-_PULSE: Final = struct.Struct("<QQ")
-_BEAT: Final = struct.Struct("<QQB")
-_HANDOVER: Final = struct.Struct("<Q")
-_PARTED: Final = struct.Struct("")
+_REQUEST_VOTE: Final = struct.Struct("<QQQBB")
+_VOTE_REPLY: Final = struct.Struct("<QBB")
+_HEARTBEAT: Final = struct.Struct("<QQ")
+_HEARTBEAT_REPLY: Final = struct.Struct("<QQB")
+_TIMEOUT_NOW: Final = struct.Struct("<Q")
+_REMOVED: Final = struct.Struct("")
 _PUBLISHED: Final = struct.Struct("<BBI")  # the flags, and the channel's size
 _NUMBER: Final = struct.Struct("<Q")
 _ID: Final = struct.Struct(f"<{ID_BYTES}s")
@@ -137,31 +143,31 @@ _HEALTH: Final = struct.Struct("<B")
 # Kinds of messages; never reuse a number. They differ from all kinds in codec.py.
 _INTRODUCTION_KIND: Final = 64
 _RECEPTION_KIND: Final = 65
-_ASK_KIND: Final = 66
-_ANSWER_KIND: Final = 67
-_PULSE_KIND: Final = 68
-_BEAT_KIND: Final = 69
-_HANDOVER_KIND: Final = 70
+_REQUEST_VOTE_KIND: Final = 66
+_VOTE_REPLY_KIND: Final = 67
+_HEARTBEAT_KIND: Final = 68
+_HEARTBEAT_REPLY_KIND: Final = 69
+_TIMEOUT_NOW_KIND: Final = 70
 _PUBLISHED_KIND: Final = 71
 _REQUEST_KIND: Final = 72
 _RESPONSE_KIND: Final = 73
 _LOCATED_KIND: Final = 74
-_PARTED_KIND: Final = 75
+_REMOVED_KIND: Final = 75
 _HEALTH_KIND: Final = 76  # since version 2
 
 
-def encode_word(word: Any) -> bytes:
+def encode_message(message: Any) -> bytes:
     """The bytes of a message between members."""
-    if isinstance(word, Challenge | Refusal):
-        return b"".join(encode(word))
-    kind, head = _ENCODERS[word.__class__](word)
+    if isinstance(message, Challenge | Refusal):
+        return b"".join(encode(message))
+    kind, head = _ENCODERS[message.__class__](message)
     return b"".join(frame(kind, head))
 
 
 def _encode_meeting(kind: int) -> Callable[[Any], tuple[int, bytes]]:
     def encode_one(m: Any) -> tuple[int, bytes]:
         flag, text = (
-            (m.is_joining, m.address) if isinstance(m, Introduction) else (m.is_parted, m.leader)
+            (m.is_joining, m.address) if isinstance(m, Introduction) else (m.is_removed, m.leader)
         )
         return kind, _MEETING.pack(m.proof, m.group_id, m.node_id, flag) + encode_text(text)
 
@@ -171,12 +177,18 @@ def _encode_meeting(kind: int) -> Callable[[Any], tuple[int, bytes]]:
 _ENCODERS: Final[dict[type[Any], Callable[[Any], tuple[int, bytes]]]] = {
     Introduction: _encode_meeting(_INTRODUCTION_KIND),
     Reception: _encode_meeting(_RECEPTION_KIND),
-    Ask: lambda m: (_ASK_KIND, _ASK.pack(m.epoch, *m.tip, m.is_trial, m.is_sent)),
-    Answer: lambda m: (_ANSWER_KIND, _ANSWER.pack(m.epoch, m.is_granted, m.is_trial)),
-    Pulse: lambda m: (_PULSE_KIND, _PULSE.pack(m.epoch, m.number)),
-    Beat: lambda m: (_BEAT_KIND, _BEAT.pack(m.epoch, m.number, m.has_lease)),
-    Handover: lambda m: (_HANDOVER_KIND, _HANDOVER.pack(m.epoch)),
-    Parted: lambda _: (_PARTED_KIND, b""),
+    RequestVote: lambda m: (
+        _REQUEST_VOTE_KIND,
+        _REQUEST_VOTE.pack(m.epoch, *m.tip, m.is_pre_vote, m.is_transfer),
+    ),
+    VoteReply: lambda m: (_VOTE_REPLY_KIND, _VOTE_REPLY.pack(m.epoch, m.is_granted, m.is_pre_vote)),
+    LeaderHeartbeat: lambda m: (_HEARTBEAT_KIND, _HEARTBEAT.pack(m.epoch, m.number)),
+    HeartbeatReply: lambda m: (
+        _HEARTBEAT_REPLY_KIND,
+        _HEARTBEAT_REPLY.pack(m.epoch, m.number, m.has_lease),
+    ),
+    TimeoutNow: lambda m: (_TIMEOUT_NOW_KIND, _TIMEOUT_NOW.pack(m.epoch)),
+    Removed: lambda _: (_REMOVED_KIND, b""),
     Published: lambda m: (
         _PUBLISHED_KIND,
         _PUBLISHED.pack(m.is_for_all, m.is_sharded, len(m.channel)) + m.channel + m.message,
@@ -232,19 +244,21 @@ DECODERS: Final[dict[int, Decode]] = {
     **LINK_DECODERS,  # for Challenge and Refusal
     _INTRODUCTION_KIND: _meeting(Introduction),
     _RECEPTION_KIND: _meeting(Reception),
-    _ASK_KIND: exact(
-        _ASK,
-        lambda epoch, tip, sequence, is_trial, is_sent: Ask(
-            epoch, (tip, sequence), _flag(is_trial), _flag(is_sent)
+    _REQUEST_VOTE_KIND: exact(
+        _REQUEST_VOTE,
+        lambda epoch, tip, sequence, is_pre_vote, is_transfer: RequestVote(
+            epoch, (tip, sequence), _flag(is_pre_vote), _flag(is_transfer)
         ),
     ),
-    _ANSWER_KIND: exact(
-        _ANSWER, lambda epoch, granted, trial: Answer(epoch, _flag(granted), _flag(trial))
+    _VOTE_REPLY_KIND: exact(
+        _VOTE_REPLY, lambda epoch, granted, trial: VoteReply(epoch, _flag(granted), _flag(trial))
     ),
-    _PULSE_KIND: exact(_PULSE, Pulse),
-    _BEAT_KIND: exact(_BEAT, lambda epoch, number, lease: Beat(epoch, number, _flag(lease))),
-    _HANDOVER_KIND: exact(_HANDOVER, Handover),
-    _PARTED_KIND: exact(_PARTED, Parted),
+    _HEARTBEAT_KIND: exact(_HEARTBEAT, LeaderHeartbeat),
+    _HEARTBEAT_REPLY_KIND: exact(
+        _HEARTBEAT_REPLY, lambda epoch, number, lease: HeartbeatReply(epoch, number, _flag(lease))
+    ),
+    _TIMEOUT_NOW_KIND: exact(_TIMEOUT_NOW, TimeoutNow),
+    _REMOVED_KIND: exact(_REMOVED, Removed),
     _PUBLISHED_KIND: _published,
     _LOCATED_KIND: _located,
     _HEALTH_KIND: _health,

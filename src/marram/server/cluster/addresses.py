@@ -47,9 +47,9 @@ class Whereabouts:
         told = {peer.node_id: peer.announced for peer in self._who_told()}
         return {**membership.roster.addresses, **told, membership.node_id: membership.part.address}
 
-    def hear(self, word: Located) -> None:
+    def hear(self, message: Located) -> None:
         """Record another member's hint about a node, which may be of any shard."""
-        self._heard[word.node_id] = word.address
+        self._heard[message.node_id] = message.address
 
     def heard_of(self, members: Iterable[bytes]) -> list[str]:
         """Frame ports to try for members of another shard, besides those in the slot map."""

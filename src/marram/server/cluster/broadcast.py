@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from marram.cluster.replication.member_messages import Published, encode_word
+from marram.cluster.replication.member_messages import Published, encode_message
 from marram.server.cluster.outbox import Outbox
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Broadcast:
 
 
 def _tell(peers: Iterable[Peer], published: Published) -> None:
-    word = encode_word(published)
+    data = encode_message(published)
     for peer in peers:
         if peer.untaken_bytes() < UNTAKEN_MAX:
-            peer.write(word)
+            peer.write(data)

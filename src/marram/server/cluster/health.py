@@ -49,9 +49,9 @@ class HealthReports:
         self._looked_ns = -_LOOK_NS
         self._handed_over_ns = -_AGAIN_NS
 
-    def heard(self, member: bytes, word: Health) -> None:
+    def heard(self, member: bytes, report: Health) -> None:
         """Record a member's report."""
-        self._told[member] = self._now(), word
+        self._told[member] = self._now(), report
 
     def left(self, member: bytes) -> None:
         """Forget the report of a member that has disconnected."""
@@ -67,8 +67,8 @@ class HealthReports:
         """Whether a member has recently reported that it could lead."""
         if member not in self._told:
             return False
-        at_ns, word = self._told[member]
-        return word.has_room and self._now() - at_ns < _FRESH_NS
+        at_ns, report = self._told[member]
+        return report.has_room and self._now() - at_ns < _FRESH_NS
 
     def tick(self, now_ns: int) -> None:
         """Once a second: check this node, send the report, and hand over if necessary."""

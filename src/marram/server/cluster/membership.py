@@ -35,27 +35,27 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import (
-    SOMEBODY,
-    Ask,
+    UNKNOWN_VOTE,
     Effect,
     Election,
+    ElectionMessage,
     ElectionOptions,
     Follow,
-    Keep,
     Lead,
-    Pulse,
-    Rest,
+    LeaderHeartbeat,
+    PersistVote,
+    RequestVote,
     Role,
-    Tell,
-    Word,
+    SendMessage,
+    StepDown,
 )
 from marram.cluster.replication.member_messages import (
     NO_GROUP,
     Introduction,
     Located,
-    Parted,
     Published,
     Reception,
+    Removed,
 )
 from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
 from marram.commands.context import GroupMember, ShardMembers, Standing
@@ -142,15 +142,15 @@ class Membership:
         settings = node.settings.replication
         epoch, vote = ballot.epoch, ballot.vote
         if self._store.epoch > epoch:
-            epoch, vote = self._store.epoch, SOMEBODY
+            epoch, vote = self._store.epoch, UNKNOWN_VOTE
         options = ElectionOptions(
             settings.election_timeout_ms * _MS_NS, settings.read_lease_ms * _MS_NS
         )
 
-        def draw() -> float:
+        def random() -> float:
             return int.from_bytes(env.random_bytes(4), "little") / (1 << 32)
 
-        self.election: Election = Election(self.node_id, epoch, vote, options, draw, self._now())
+        self.election: Election = Election(self.node_id, epoch, vote, options, random, self._now())
         self.peers: list[Peer] = []
         """All connections to other members, of whichever group."""
         self._dialled_ns: dict[str, int] = {}
@@ -167,7 +167,7 @@ class Membership:
         self._seeks_from_ns = self._now()  # since when no leader is known
         self._is_leaving = False
         self._timer: Timer | None = None
-        self._is_pulse_wanted = False
+        self._is_heartbeat_wanted = False
         self._votes = Work(env, node.loop, "marram-vote")
         self.shard: Shard = Shard(self, neighbour)
         self.whereabouts: Whereabouts = Whereabouts(self)
@@ -262,7 +262,7 @@ class Membership:
                 return
             if not asked and heirs[0][0] >= self._store.last:
                 asked = True
-                self._step(self.election.hand_over(heirs[0][1]))
+                self._step(self.election.transfer_leadership(heirs[0][1]))
             loop.call_later(_LOOK_S, look)
 
         if self.leads and self._heirs():
@@ -384,14 +384,14 @@ class Membership:
         """
         if self.election.role is not Role.LEADER:
             return
-        if self.election.confirmed < self.election.pulses:
-            self._is_pulse_wanted = True  # all reads until then share it
+        if self.election.confirmed < self.election.last_heartbeat:
+            self._is_heartbeat_wanted = True  # all reads until then share it
         else:
-            self._step(self.election.pulse(self._now()))
+            self._step(self.election.send_heartbeat(self._now()))
 
     def hears_epoch(self, epoch: int) -> None:
         """A replication link has reported a higher epoch."""
-        self._step(self.election.learn(epoch, self._now()))
+        self._step(self.election.observe_epoch(epoch, self._now()))
 
     def _withdraw(self, trouble: str) -> None:
         """Take no part any more: this node no longer votes, leads or follows."""
@@ -406,12 +406,12 @@ class Membership:
 
     def _step(self, todo: list[Effect]) -> None:
         for effect in todo:
-            if isinstance(effect, Tell):
-                if self._is_reigning or not isinstance(effect.word, Pulse):
+            if isinstance(effect, SendMessage):
+                if self._is_reigning or not isinstance(effect.message, LeaderHeartbeat):
                     self._tell(effect)
-            elif isinstance(effect, Keep):
-                self._keep(effect)
-            elif isinstance(effect, Rest):
+            elif isinstance(effect, PersistVote):
+                self._persist_vote(effect)
+            elif isinstance(effect, StepDown):
                 self._rest()
             else:
                 self._wish = effect
@@ -419,14 +419,14 @@ class Membership:
         self._note_moment()
         self._arm()
 
-    def _keep(self, keep: Keep) -> None:
-        def kept(outcome: Any) -> None:
+    def _persist_vote(self, persist: PersistVote) -> None:
+        def persisted(outcome: Any) -> None:
             if isinstance(outcome, Exception):
                 _logger.error("a vote could not be written to disk: %s", outcome)
             elif not self._is_leaving:
-                self._step(self.election.kept(keep, self._now()))
+                self._step(self.election.persisted(persist, self._now()))
 
-        self._record(kept, epoch=keep.epoch, vote=keep.vote)
+        self._record(persisted, epoch=persist.epoch, vote=persist.vote)
 
     def _record(self, then: Callable[[Any], None] = _log_failure, **changes: Any) -> None:
         """Change fields of the file `member`, on a worker; then call then(None, or the error)."""
@@ -484,7 +484,7 @@ class Membership:
                 self._settle()
             elif isinstance(outcome, Exception):
                 _logger.error("cannot lead in epoch %d: %s", wish.epoch, outcome)
-                self._step(self.election.learn(self.epoch + 1, self._now()))
+                self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
             else:
                 self._wish = None
                 self._lead(wish)
@@ -520,11 +520,11 @@ class Membership:
             self.part.lead()
         except Error as error:
             _logger.error("cannot lead in epoch %d: %s", wish.epoch, error)
-            self._step(self.election.learn(self.epoch + 1, self._now()))
+            self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
             return
         _logger.warning("leads in epoch %d, from position %d on", wish.epoch, self._store.last)
         self.row_at = self._store.last
-        self._step(self.election.pulse(self._now()))
+        self._step(self.election.send_heartbeat(self._now()))
         if self.leads:
             self._settled()
 
@@ -540,7 +540,7 @@ class Membership:
         """Set the heartbeat that reads must wait for, and release those that are confirmed."""
         election, gate = self.election, self.part.shell.gate
         is_alone = not self.part.levels.rules.is_bounded
-        gate.moment = 0 if is_alone or not self._is_reigning else election.pulses + 1
+        gate.moment = 0 if is_alone or not self._is_reigning else election.last_heartbeat + 1
         gate.leased_until_ns = election.leased_until_ns
         if gate.confirmed != election.confirmed:
             gate.confirmed = election.confirmed
@@ -572,18 +572,18 @@ class Membership:
         Returns whether it was removed from this shard, and the leader's frame port, or "".
         """
         roster = self.roster
-        is_parted = message.group_id in roster.replaced or message.node_id in roster.removed
-        if message.is_joining and self.leads and not is_parted:
+        is_removed = message.group_id in roster.replaced or message.node_id in roster.removed
+        if message.is_joining and self.leads and not is_removed:
             with suppress(StoreFull):  # it asks again
                 self._reconfiguration.admit(message)
         at = self.leader
         if self.is_removed:  # new nodes may still name this one, and the others know the leader
             at = min(roster.members.everybody - {self.node_id}, default=b"")
-        return is_parted, self.address_of(at).get("frame", "")
+        return is_removed, self.address_of(at).get("frame", "")
 
     def received(self, peer: Peer, message: Reception) -> None:
         """This node has connected to another, which answers with `message`."""
-        if message.is_parted:
+        if message.is_removed:
             self.part_from(peer)
         elif self.is_joining and message.leader and message.leader != peer.address:
             self.meet(message.leader, self._now())
@@ -604,20 +604,20 @@ class Membership:
     def _stand_aside(self) -> None:
         self._withdraw(why_removed(self._ballot.removed_by))
 
-    def heard(self, peer: Peer, word: Word) -> None:
+    def heard(self, peer: Peer, message: ElectionMessage) -> None:
         """Pass a member's message to the election."""
         if self._is_leaving or self.is_foreign(peer):
             return
         now_ns = self._now()
         self.heard_ns[peer.node_id] = now_ns
         self._look()
-        if isinstance(word, Ask) and self._has_removed(peer.node_id, word.tip):
-            peer.tell(Parted())
+        if isinstance(message, RequestVote) and self._has_removed(peer.node_id, message.tip):
+            peer.tell(Removed())
             return
-        self._step(self.election.receive(peer.node_id, word, self._tip, now_ns))
-        if self._is_pulse_wanted and self.election.confirmed == self.election.pulses:
-            self._is_pulse_wanted = False
-            self._step(self.election.pulse(now_ns))
+        self._step(self.election.receive(peer.node_id, message, self._tip, now_ns))
+        if self._is_heartbeat_wanted and self.election.confirmed == self.election.last_heartbeat:
+            self._is_heartbeat_wanted = False
+            self._step(self.election.send_heartbeat(now_ns))
 
     def is_foreign(self, peer: Peer) -> bool:
         """Whether the other node is of another shard. One without a shard yet may join this one."""
@@ -636,10 +636,10 @@ class Membership:
             self.health.left(peer.node_id)
             self._step(self.election.lost(peer.node_id, self._now()))
 
-    def heard_of(self, peer: Peer, word: Located) -> None:
+    def heard_of(self, peer: Peer, message: Located) -> None:
         """Record a hint about a node's address, if it comes from this shard."""
         if not self.is_foreign(peer):
-            self.whereabouts.hear(word)
+            self.whereabouts.hear(message)
 
     def heard_message(self, message: Published) -> None:
         """Deliver a message that was published on another node."""
@@ -656,10 +656,10 @@ class Membership:
             if peer.is_open and peer.node_id in self.roster.members.everybody
         }.values()  # fmt: skip
 
-    def _tell(self, effect: Tell) -> None:
+    def _tell(self, effect: SendMessage) -> None:
         for peer in self.peers:
             if peer.node_id == effect.member and peer.is_open:
-                peer.tell(effect.word)
+                peer.tell(effect.message)
                 return
 
     def _dial(self, now_ns: int) -> None:
@@ -732,7 +732,7 @@ class Membership:
         """Transfer leadership to the best successor, if that has the whole log."""
         heirs = self._heirs()
         if heirs and heirs[0][0] >= self._store.last:
-            self._step(self.election.hand_over(heirs[0][1]))
+            self._step(self.election.transfer_leadership(heirs[0][1]))
 
     # -- for commands ------------------------------------------------------------------------------
 
@@ -764,7 +764,7 @@ class Membership:
         self._reconfiguration.remove(node)
         self.part.node.depend_on(self.row_at)
 
-    def hand_over(self) -> Any:
+    def transfer_leadership(self) -> Any:
         """Transfer leadership to another member. Raises CommandError."""
         self._check_leads()
         if not self._heirs():

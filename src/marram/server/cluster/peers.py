@@ -29,7 +29,13 @@ from marram.cluster.replication.credentials import (
     prove_replica,
     prove_upstream,
 )
-from marram.cluster.replication.election import Answer, Ask, Beat, Handover, Pulse, Word
+from marram.cluster.replication.election import (
+    HeartbeatReply,
+    LeaderHeartbeat,
+    RequestVote,
+    TimeoutNow,
+    VoteReply,
+)
 from marram.cluster.replication.member_messages import (
     DECODERS,
     LARGE,
@@ -38,12 +44,12 @@ from marram.cluster.replication.member_messages import (
     Health,
     Introduction,
     Located,
-    Parted,
     Published,
     Reception,
+    Removed,
     Request,
     Response,
-    encode_word,
+    encode_message,
 )
 from marram.cluster.replication.messages import (
     GREETING_FRAME_BYTES,
@@ -68,7 +74,7 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 MEET_S: Final = 10.0
-_WORDS: Final = (Ask, Answer, Pulse, Beat, Handover)
+_ELECTION_MESSAGES: Final = (RequestVote, VoteReply, LeaderHeartbeat, HeartbeatReply, TimeoutNow)
 
 
 class Peer:
@@ -139,14 +145,14 @@ class Peer:
             self._wire.close()
         self.lost(why)
 
-    def tell(self, word: Any) -> None:
+    def tell(self, message: Any) -> None:
         """Send a message."""
-        self.write(encode_word(word))
+        self.write(encode_message(message))
 
-    def write(self, word: bytes) -> None:
+    def write(self, data: bytes) -> None:
         """Send a message that is encoded already."""
         if self._wire is not None and self.is_open:
-            self._wire.write(word)
+            self._wire.write(data)
 
     def untaken_bytes(self) -> int:
         """How many bytes are waiting to be sent."""
@@ -181,16 +187,15 @@ class Peer:
         return b""
 
     def _take(self, message: Any) -> None:
-        if isinstance(message, _WORDS) and self.node_id:
-            word: Word = message
-            self._membership.heard(self, word)
+        if isinstance(message, _ELECTION_MESSAGES) and self.node_id:
+            self._membership.heard(self, message)
         elif isinstance(message, Published) and self.node_id:
             self._membership.heard_message(message)
         elif isinstance(message, Located) and self.node_id:
             self._membership.heard_of(self, message)
         elif isinstance(message, Health) and self.node_id:
             self._membership.health.heard(self.node_id, message)
-        elif isinstance(message, Parted) and self.node_id:
+        elif isinstance(message, Removed) and self.node_id:
             self._membership.part_from(self)
         elif isinstance(message, Request) and self.node_id:
             self._membership.shard.errands.do(self, message)
@@ -247,9 +252,9 @@ class Peer:
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES
         self.node_id, self.group_id = message.node_id, message.group_id
         self.announced = message.address
-        is_parted, leader = self._membership.introduced(self, message)
+        is_removed, leader = self._membership.introduced(self, message)
         membership = self._membership
-        self.tell(Reception(proof, membership.group_id, membership.node_id, is_parted, leader))
+        self.tell(Reception(proof, membership.group_id, membership.node_id, is_removed, leader))
         membership.whereabouts.spread(self)
 
     def _received(self, message: Reception) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from marram.cluster.replication.election import SOMEBODY
+from marram.cluster.replication.election import UNKNOWN_VOTE
 from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
 from marram.errors import InvalidArgument
 from marram.foundation.coding.batch import OWN_KEYSPACE, Batch, put
@@ -69,4 +69,4 @@ def _go_on_alone(store: Store, ballot: Ballot, roster: Roster) -> None:
         (*roster.before, roster.group_id), (*roster.replaced, roster.group_id), roster.removed,
     )  # fmt: skip
     store.wait(store.write(Batch(None, [put(OWN_KEYSPACE, MEMBERS_KEY, alone.encode())])))
-    write_ballot(store.env, store.directory, Ballot(me, epoch, SOMEBODY, has_joined=True))
+    write_ballot(store.env, store.directory, Ballot(me, epoch, UNKNOWN_VOTE, has_joined=True))
