@@ -42,7 +42,7 @@ from marram.cluster.replication.members import (
     decode,
 )
 from marram.cluster.replication.quorum import reached
-from marram.cluster.replication.replica import Own
+from marram.cluster.replication.replica import StoreState
 from marram.foundation.coding.batch import OWN_KEYSPACE, put
 from tests.cluster.replication.network import MS, Weather
 from tests.cluster.replication.shell import Node
@@ -180,7 +180,7 @@ class Member(Node):
             return self.rules.is_known
         return self.uplink is not None and self.uplink.follower.committed >= self.opened_at
 
-    def own(self) -> Own:
+    def own(self) -> StoreState:
         return replace(super().own(), epoch=max(self.store.epoch, self.election.epoch))
 
     def hears_epoch(self, epoch: int) -> None:

@@ -208,7 +208,7 @@ CRASHED: dict[str, Callable[[Member], bool]] = {
 SENT: dict[str, Callable[[Any], bool]] = {
     "a tail is sent": lambda m: isinstance(m, Welcome) and m.plan is Plan.TAIL,
     "a full copy is sent": lambda m: isinstance(m, Welcome) and m.plan is Plan.FULL,
-    "a tail is to be taken back": lambda m: isinstance(m, Welcome) and m.plan is Plan.CUT,
+    "a tail is to be taken back": lambda m: isinstance(m, Welcome) and m.plan is Plan.ROLL_BACK,
     "two histories are compared": lambda m: isinstance(m, Compare),
     "many batches at once": lambda m: isinstance(m, Batches) and m.count > 2,
     "rows of a copy": lambda m: isinstance(m, Rows),

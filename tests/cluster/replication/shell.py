@@ -15,8 +15,8 @@ from marram.cluster.replication.acks import AckRules, Level, Verdict
 from marram.cluster.replication.credentials import Secret
 from marram.cluster.replication.lag import Timeline
 from marram.cluster.replication.messages import NO_STORE, Code, Hello, Mark
-from marram.cluster.replication.primary import FeedOptions, Host, Standing
-from marram.cluster.replication.replica import FollowerOptions, Own, State
+from marram.cluster.replication.primary import FeedOptions, Host, UpstreamStatus
+from marram.cluster.replication.replica import FollowerOptions, State, StoreState
 from marram.errors import LogGone
 from marram.foundation.coding.batch import Batch
 from tests.cluster.replication.model_store import Frame
@@ -216,12 +216,12 @@ class UpstreamConnection:
             case fx.RaiseEpoch(epoch):
                 node.raise_epoch(epoch)
                 self.report(lambda: follower.epoch_raised(epoch, node.now))
-            case fx.SetAside(after):
+            case fx.SaveDiverged(after):
                 node.flush()
                 if store.set_aside(after) is not None:
                     node.world.counts["set aside"] += 1
-                self.report(lambda: follower.was_set_aside(after, node.now))
-            case fx.Cut(after):
+                self.report(lambda: follower.diverged_saved(after, node.now))
+            case fx.RollBack(after):
                 self.report(lambda: self.cut(after))
             case fx.Append(batches) if not node.is_full():
                 for one in batches:
@@ -241,7 +241,7 @@ class UpstreamConnection:
                 self.install_mark = mark
                 self.installation = store.install(store_id, epoch, mark, time_ms)
             case fx.Append() | fx.InstallRows() if node.is_full():
-                self.do(follower.failed("the disk is full", node.now, is_hopeless=True))
+                self.do(follower.failed("the disk is full", node.now, needs_operator=True))
             case fx.InstallRows(rows):
                 self.installation.add(list(rows))
                 self.report(lambda: follower.rows_added(node.now))
@@ -260,7 +260,7 @@ class UpstreamConnection:
         except LogGone:
             return self.follower.failed("a checkpoint came between", self.node.now)
         self.node.went_back()
-        return self.follower.was_cut(self.node.tip, self.node.now)
+        return self.follower.rolled_back(self.node.tip, self.node.now)
 
     def finish(self) -> list[fx.Effect]:
         self.node.flush()
@@ -412,18 +412,18 @@ class Node:
             () if uplink is None else uplink.follower.route,
         )  # fmt: skip
 
-    def own(self) -> Own:
+    def own(self) -> StoreState:
         store = self.store
         store_id = store.store_id if store.last else NO_STORE
-        return Own(store_id, store.epoch, store.newest(), store.oldest, store.floor)
+        return StoreState(store_id, store.epoch, store.newest(), store.oldest, store.floor)
 
-    def standing(self) -> Standing:
+    def standing(self) -> UpstreamStatus:
         store = self.store
         bound = self.rules.bound
         if not self.is_primary:
             bound = 0 if self.uplink is None else self.uplink.follower.committed
         committed = store.committed if bound is None else min(store.committed, bound)
-        return Standing(store.durable, committed, self.world.time_ms(store))
+        return UpstreamStatus(store.durable, committed, self.world.time_ms(store))
 
     def settle_role(self, *, waits: bool = True) -> None:
         """Begin what the configuration says. waits: until the disk has all there is."""

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from marram.cluster.replication.effects import Effect, LogFrame
-from marram.cluster.replication.primary import Feed
+from marram.cluster.replication.primary import ReplicaFeed
 from marram.cluster.replication.replica import Follower
 from tests.cluster.replication.model_store import Frame, ModelStore, split
 from tests.cluster.replication.world import World
@@ -87,7 +87,7 @@ class AcksBeforeSync(Follower):
         return [*super().appended(last, now_ns), *super().synced(last, now_ns)]
 
 
-class ResumesOneLate(Feed):
+class ResumesOneLate(ReplicaFeed):
     """Leaves the first batch of the tail out, and numbers the others as if it had not been."""
 
     def _queue(self, frame: LogFrame) -> None:

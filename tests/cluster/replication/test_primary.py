@@ -40,7 +40,7 @@ from marram.cluster.replication.messages import (
     Welcome,
     weight_of,
 )
-from marram.cluster.replication.primary import Feed, FeedOptions, Host, Phase, Standing
+from marram.cluster.replication.primary import FeedOptions, Host, Phase, ReplicaFeed, UpstreamStatus
 from marram.foundation.coding.batch import encode, put
 from tests.cluster.replication.model_store import Frame
 from tests.cluster.replication.wire import messages
@@ -54,7 +54,7 @@ GREETING = Greeting(THEIR_NONCE, THEIR_RUN, NONCE, RUN)
 HELLO = Hello(1, 1, THEIR_NONCE, THEIR_RUN)
 OLDEST, NEWEST = Mark(1, 10, 111), Mark(3, 100, 999)
 HERE = Mark(2, 50, 555)
-CANDIDATE = Standing(100, 100, 1_700_000_000_000)
+CANDIDATE = UpstreamStatus(100, 100, 1_700_000_000_000)
 OPTIONS = FeedOptions(window_bytes=1000, chunk_bytes=200)
 
 
@@ -71,14 +71,14 @@ def login(newest: Mark = HERE, **changes: Any) -> Login:
     return Login(**fields)
 
 
-def greeted(secret: Secret | None = None, **changes: Any) -> Feed:
+def greeted(secret: Secret | None = None, **changes: Any) -> ReplicaFeed:
     options = changes.pop("options", OPTIONS)
-    feed = Feed(host(**changes), options, secret, Timeline(100, 0), 0)
+    feed = ReplicaFeed(host(**changes), options, secret, Timeline(100, 0), 0)
     feed.hello(HELLO, NONCE, 0)
     return feed
 
 
-def judged(theirs: Login, here: Mark | None, **changes: Any) -> tuple[Feed, list[fx.Effect]]:
+def judged(theirs: Login, here: Mark | None, **changes: Any) -> tuple[ReplicaFeed, list[fx.Effect]]:
     """A feed that has looked the replica's newest place up, and what it does then."""
     feed = greeted(**changes)
     _, find = feed.receive(theirs, 0)
@@ -86,14 +86,14 @@ def judged(theirs: Login, here: Mark | None, **changes: Any) -> tuple[Feed, list
     return feed, feed.found([here], OLDEST, NEWEST, 0)
 
 
-def tailing(after: Mark = HERE, **changes: Any) -> Feed:
+def tailing(after: Mark = HERE, **changes: Any) -> ReplicaFeed:
     feed, _ = judged(login(after), after, **changes)
     feed.receive(Ready(), 0)
     feed.tail_opened(CANDIDATE, 0)
     return feed
 
 
-def syncing(**changes: Any) -> Feed:
+def syncing(**changes: Any) -> ReplicaFeed:
     feed, _ = judged(login(NEWEST._replace(sequence=0), store_id=NO_STORE), None, **changes)
     feed.receive(Ready(), 0)
     feed.pinned(NEWEST, 3, CANDIDATE, 0)
@@ -125,24 +125,24 @@ def frame(first: int, *batches: bytes, epoch: int = 3) -> Frame:
 
 
 def test_hello_is_answered_by_a_challenge() -> None:
-    feed = Feed(host(), OPTIONS, SECRET, Timeline(0, 0), 0)
+    feed = ReplicaFeed(host(), OPTIONS, SECRET, Timeline(0, 0), 0)
     assert sent(feed.hello(HELLO, NONCE, 0)) == [Challenge(1, NONCE, RUN, SECRET.parameters)]
 
 
 @pytest.mark.parametrize(("oldest", "newest"), [(2, 9), (0, 0)])
 def test_an_unknown_version_is_refused(oldest: int, newest: int) -> None:
-    feed = Feed(host(), OPTIONS, None, Timeline(0, 0), 0)
+    feed = ReplicaFeed(host(), OPTIONS, None, Timeline(0, 0), 0)
     effects = feed.hello(Hello(oldest, newest, THEIR_NONCE, THEIR_RUN), NONCE, 0)
     assert refusal(effects) is Code.UNKNOWN_VERSION
 
 
 def test_a_newer_replica_that_speaks_this_version_too_is_let_in() -> None:
-    feed = Feed(host(), OPTIONS, None, Timeline(0, 0), 0)
+    feed = ReplicaFeed(host(), OPTIONS, None, Timeline(0, 0), 0)
     assert isinstance(sent(feed.hello(Hello(1, 9, THEIR_NONCE, THEIR_RUN), NONCE, 0))[0], Challenge)
 
 
 def test_a_server_is_not_its_own_replica() -> None:
-    feed = Feed(host(), OPTIONS, None, Timeline(0, 0), 0)
+    feed = ReplicaFeed(host(), OPTIONS, None, Timeline(0, 0), 0)
     assert refusal(feed.hello(Hello(1, 1, THEIR_NONCE, RUN), NONCE, 0)) is Code.SELF
 
 
@@ -204,7 +204,7 @@ def test_a_replica_that_heard_nothing_of_its_own_upstream_feeds_nobody() -> None
 
 
 def test_a_silent_stranger_is_dropped_but_not_before_its_time() -> None:
-    feed = Feed(host(), OPTIONS, None, Timeline(0, 0), 5 * MS)
+    feed = ReplicaFeed(host(), OPTIONS, None, Timeline(0, 0), 5 * MS)
     assert feed.tick(CANDIDATE, 5 * MS + OPTIONS.silence_ns) == []
     assert feed.deadline_ns == 5 * MS + OPTIONS.silence_ns + 1
     assert refusal(feed.tick(CANDIDATE, feed.deadline_ns)) is Code.SILENT
@@ -225,18 +225,20 @@ def test_a_replica_whose_history_is_a_prefix_gets_the_tail() -> None:
 def test_an_empty_store_gets_a_full_sync_and_has_nothing_to_set_aside() -> None:
     _, effects = judged(login(Mark(0, 0, 0), store_id=NO_STORE), None)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, None)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, None)
 
 
 @pytest.mark.parametrize(("epoch", "aside"), [(1, None), (0, 5)])
-def test_a_replica_from_before_the_log_gets_a_full_sync(epoch: int, aside: int | None) -> None:
+def test_a_replica_from_before_the_log_gets_a_full_sync(
+    epoch: int, diverged_after: int | None
+) -> None:
     # Within the reign that wrote our oldest batch it can have nothing that we do not have.
     _, effects = judged(login(Mark(epoch, 7, 1)), None)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, aside)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, diverged_after)
 
 
-def parted(theirs: Login, common: int, **changes: Any) -> tuple[Feed, list[fx.Effect]]:
+def parted(theirs: Login, common: int, **changes: Any) -> tuple[ReplicaFeed, list[fx.Effect]]:
     """A feed whose replica has the same history up to `common`, after they have compared."""
     feed, effects = judged(theirs, None, **changes)
     while isinstance(effects[-1], fx.FindMarks):
@@ -253,13 +255,13 @@ def parted(theirs: Login, common: int, **changes: Any) -> tuple[Feed, list[fx.Ef
 def test_a_diverged_replica_is_told_what_to_set_aside(common: int) -> None:
     _, effects = parted(login(), common)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, common)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, common)
 
 
 def test_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_there() -> None:
     feed, effects = parted(login(floor=42), 42)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.CUT, 42)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.ROLL_BACK, 42)
     assert effects[0] == fx.Hold(42)
     assert feed.receive(Ready(), 0) == [fx.Acked(42, 42), fx.OpenTail(42)]
     assert feed.sent == Mark(1, 42, 42)
@@ -268,14 +270,14 @@ def test_a_replica_that_can_go_back_to_the_common_place_gets_the_tail_from_there
 def test_histories_that_part_before_both_logs_are_set_aside_whole() -> None:
     _, effects = parted(login(), 9)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, 5)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 5)
 
 
 @pytest.mark.parametrize("sequence", [101, 10_000])
 def test_a_replica_that_is_ahead_of_its_primary_is_told_so(sequence: int) -> None:
     _, effects = parted(login(Mark(3, sequence, 1), epoch=3), 100)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, 100)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 100)
 
 
 def test_a_replica_that_feeds_others_sends_nobody_back_who_is_ahead_of_it() -> None:
@@ -287,7 +289,7 @@ def test_a_replica_that_feeds_others_knows_another_history_by_its_epochs() -> No
     # Batch 100 is of epoch 3 here: what is of epoch 2 behind it is another history.
     _, effects = parted(login(Mark(2, 120, 1), oldest=110), 100, is_primary=False)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, 110)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 110)
 
 
 def test_a_replica_that_feeds_others_cannot_tell_where_there_is_nothing_to_compare() -> None:
@@ -298,13 +300,13 @@ def test_a_replica_that_feeds_others_cannot_tell_where_there_is_nothing_to_compa
 def test_a_replica_that_feeds_others_knows_another_history_that_differs_everywhere() -> None:
     _, effects = parted(login(Mark(3, 120, 1), oldest=90, epoch=3), 80, is_primary=False)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, 90)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 90)
 
 
 def test_a_replica_that_feeds_others_knows_another_history_where_it_sees_it() -> None:
     _, effects = parted(login(Mark(3, 120, 1), epoch=3), 60, is_primary=False)
     (welcome,) = sent(effects)
-    assert (welcome.plan, welcome.aside) == (Plan.FULL, 60)
+    assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, 60)
 
 
 def test_an_index_of_no_mark_is_refused() -> None:
@@ -447,7 +449,7 @@ def test_what_was_not_sent_cannot_be_acknowledged(ack: Ack) -> None:
 def test_heartbeats_tell_how_things_stand() -> None:
     timeline = Timeline(50, 0)
     timeline.note(100, 5000, 1 * MS)
-    feed = Feed(host(), OPTIONS, None, timeline, 0)
+    feed = ReplicaFeed(host(), OPTIONS, None, timeline, 0)
     feed.hello(HELLO, NONCE, 0)
     feed.receive(login(), 0)
     feed.found([HERE], OLDEST, NEWEST, 0)

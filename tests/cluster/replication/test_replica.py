@@ -35,7 +35,7 @@ from marram.cluster.replication.messages import (
     SnapshotEnd,
     Welcome,
 )
-from marram.cluster.replication.replica import Follower, FollowerOptions, Own, State
+from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
 from marram.foundation.coding.batch import delete, encode, put
 from tests.cluster.replication.wire import messages
 from tests.depth import deep
@@ -50,27 +50,27 @@ STORE, NODE, RUN, UPSTREAM = (
 NONCE, THEIR_NONCE = b"m" * 16, b"u" * 16
 GREETING = Greeting(NONCE, RUN, THEIR_NONCE, UPSTREAM)
 TIP = Mark(2, 50, 555)
-OWN = Own(STORE, 2, TIP, 10, 20)
-EMPTY = Own(NO_STORE, 1, Mark(0, 0, 0), 0, 0)
+OWN = StoreState(STORE, 2, TIP, 10, 20)
+EMPTY = StoreState(NO_STORE, 1, Mark(0, 0, 0), 0, 0)
 CHALLENGE = Challenge(1, THEIR_NONCE, UPSTREAM, b"")
 OPTIONS = FollowerOptions(window_bytes=1000, ack_bytes=300, retry_ns=100 * MS)
 
 
-def welcome(plan: Plan = Plan.TAIL, aside: int | None = None, **changes: Any) -> Welcome:
+def welcome(plan: Plan = Plan.TAIL, diverged_after: int | None = None, **changes: Any) -> Welcome:
     fields = {"proof": NO_PROOF, "store_id": STORE, "epoch": 2, "newest": Mark(2, 90, 9),
-              "plan": plan, "aside": aside, "primary": "p:6379", "heartbeat_ms": 1000,
+              "plan": plan, "aside": diverged_after, "primary": "p:6379", "heartbeat_ms": 1000,
               **changes}  # fmt: skip
     return Welcome(**fields)
 
 
-def connected(own: Own = OWN, *, has_password: bool = False) -> Follower:
+def connected(own: StoreState = OWN, *, has_password: bool = False) -> Follower:
     follower = Follower(NODE, RUN, OPTIONS, has_password=has_password, address="r:7381")
     assert follower.start(0) == [fx.Connect()]
     assert follower.connected(own, NONCE, 0) == [fx.Send(Hello(1, 1, NONCE, RUN))]
     return follower
 
 
-def logged_in(own: Own = OWN) -> Follower:
+def logged_in(own: StoreState = OWN) -> Follower:
     follower = connected(own)
     follower.receive(CHALLENGE, 0)
     return follower
@@ -83,7 +83,7 @@ def streaming() -> Follower:
     return follower
 
 
-def syncing(own: Own = EMPTY) -> Follower:
+def syncing(own: StoreState = EMPTY) -> Follower:
     follower = logged_in(own)
     follower.receive(welcome(Plan.FULL), 0)
     follower.epoch_raised(2, 0)
@@ -202,8 +202,8 @@ def test_a_higher_epoch_is_durable_before_ready() -> None:
 def test_own_batches_are_set_aside_before_ready() -> None:
     follower = logged_in()
     assert follower.receive(welcome(Plan.FULL, 42, epoch=3), 0) == [fx.RaiseEpoch(3)]
-    assert follower.epoch_raised(3, 1) == [fx.SetAside(42)]
-    assert sent(follower.was_set_aside(42, 2)) == [Ready()]
+    assert follower.epoch_raised(3, 1) == [fx.SaveDiverged(42)]
+    assert sent(follower.diverged_saved(42, 2)) == [Ready()]
 
 
 def test_where_there_is_nothing_of_its_own_nothing_is_set_aside() -> None:
@@ -212,8 +212,8 @@ def test_where_there_is_nothing_of_its_own_nothing_is_set_aside() -> None:
 
 def test_own_batches_are_taken_back_and_the_tail_goes_on_from_there() -> None:
     follower = logged_in()
-    assert follower.receive(welcome(Plan.CUT, 42), 0) == [fx.Cut(42)]
-    effects = follower.was_cut(Mark(1, 42, 444), 1)
+    assert follower.receive(welcome(Plan.ROLL_BACK, 42), 0) == [fx.RollBack(42)]
+    effects = follower.rolled_back(Mark(1, 42, 444), 1)
     assert sent(effects) == [Ready()]
     assert follower.state is State.STREAMING
     message = batches(43, 5, tip=Mark(1, 42, 444))
@@ -225,19 +225,19 @@ def test_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -> N
     follower.start(0)
     follower.connected(OWN, NONCE, 0)
     follower.receive(CHALLENGE, 0)
-    assert follower.receive(welcome(Plan.CUT, 42), 0) == [fx.Cut(42)]
-    follower.was_cut(Mark(1, 42, 444), 1)
+    assert follower.receive(welcome(Plan.ROLL_BACK, 42), 0) == [fx.RollBack(42)]
+    follower.rolled_back(Mark(1, 42, 444), 1)
     assert follower.committed == 42
 
 
 def test_a_member_gives_up_nothing_that_is_committed() -> None:
-    for plan, aside, is_refused in ((Plan.CUT, 29, True), (Plan.FULL, 29, True),
-                                    (Plan.CUT, 30, False), (Plan.FULL, 10, False)):  # fmt: skip
+    for plan, diverged_after, is_refused in ((Plan.ROLL_BACK, 29, True), (Plan.FULL, 29, True),
+                                    (Plan.ROLL_BACK, 30, False), (Plan.FULL, 10, False)):  # fmt: skip
         follower = Follower(NODE, RUN, OPTIONS, committed=30, is_member=True)
         follower.start(0)
         follower.connected(OWN, NONCE, 0)
         follower.receive(CHALLENGE, 0)
-        effects = follower.receive(welcome(plan, aside), 0)
+        effects = follower.receive(welcome(plan, diverged_after), 0)
         if is_refused:
             assert refusal(effects) is Code.FAILED
         else:
@@ -256,7 +256,7 @@ def test_while_it_prepares_the_upstream_hears_of_it() -> None:
 def test_what_could_not_be_made_durable_ends_the_link() -> None:
     follower = logged_in()
     follower.receive(welcome(epoch=5), 0)
-    assert refusal(follower.failed("the disk is full", 1, is_hopeless=True)) is Code.FAILED
+    assert refusal(follower.failed("the disk is full", 1, needs_operator=True)) is Code.FAILED
     assert "full" in follower.trouble
 
 
@@ -467,7 +467,7 @@ def test_whatever_ends_the_link_aborts_the_sync(how: str) -> None:
         "stop": follower.stop,
         "refused": lambda: follower.receive(Refusal(Code.RESTART, 2, "x"), 1),
         "silent": lambda: follower.tick(OPTIONS.silence_ns + 1),
-        "full disk": lambda: follower.failed("no room", 1, is_hopeless=True),
+        "full disk": lambda: follower.failed("no room", 1, needs_operator=True),
     }[how]()
     assert fx.AbortInstall() in effects
 
@@ -557,7 +557,7 @@ def test_a_later_epoch_is_not_vouched_for_before_the_history_is_known_to_be_of_i
     assert follower.receive(welcome(Plan.FULL, 40, epoch=3), 0) == [fx.RaiseEpoch(3)]
     assert not follower.is_verified
     follower.epoch_raised(3, 0)
-    follower.was_set_aside(40, 0)
+    follower.diverged_saved(40, 0)
     assert not follower.is_verified
     follower.lost("gone", 0)
     assert not follower.is_verified, "the epoch stays, and so does the doubt"
@@ -626,7 +626,7 @@ def report(follower: Follower, outcome: int, now: int) -> list[fx.Effect]:
     reports: list[Callable[[], list[fx.Effect]]] = [
         lambda: follower.found([], now),
         lambda: follower.epoch_raised(2, now),
-        lambda: follower.was_set_aside(42, now),
+        lambda: follower.diverged_saved(42, now),
         lambda: follower.appended(60, now),
         lambda: follower.synced(60, now),
         lambda: follower.rows_added(now),

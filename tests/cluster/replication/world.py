@@ -24,7 +24,7 @@ from typing import Any
 
 from marram.cluster.replication.acks import Level
 from marram.cluster.replication.messages import Batches, Mark
-from marram.cluster.replication.primary import Feed
+from marram.cluster.replication.primary import ReplicaFeed
 from marram.cluster.replication.replica import Follower
 from marram.foundation.coding.batch import delete, encode, put
 from marram.foundation.options import Options
@@ -66,7 +66,7 @@ class World:
         *,
         names: tuple[str, ...] = ("a", "b", "c"),
         follower: Callable[..., Follower] = Follower,
-        feed: Callable[..., Feed] = Feed,
+        feed: Callable[..., ReplicaFeed] = ReplicaFeed,
         store_class: type[ModelStore] = ModelStore,
         engine: str | None = None,
         replica_log_bytes: int | None = None,

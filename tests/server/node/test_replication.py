@@ -384,7 +384,7 @@ def test_a_deposed_primary_takes_no_writes_sets_its_tail_aside_and_follows(net: 
     old.client()("REPLICAOF", "b", "1001")
     net.settle()
     assert told(old.client(), "GET", "k") == b"kept"
-    (aside,) = old.node.replication.set_aside
+    (aside,) = old.node.replication.diverged_files
     assert aside == "/data/diverged-1-2-2.log"
     assert old.env.exists(aside)
 

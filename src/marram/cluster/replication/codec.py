@@ -182,7 +182,7 @@ def _encode_compare(m: Compare) -> tuple[int, bytes]:
 def _encode_welcome(m: Welcome) -> tuple[int, bytes]:
     route = m.route[:ROUTE_MAX]
     fixed = _WELCOME.pack(
-        m.proof, m.store_id, m.epoch, *m.newest, m.plan, m.aside is not None, m.aside or 0,
+        m.proof, m.store_id, m.epoch, *m.newest, m.plan, m.diverged_after is not None, m.diverged_after or 0,
         m.heartbeat_ms, len(route),
     )  # fmt: skip
     return _WELCOME_KIND, b"".join((fixed, *route, encode_text(m.primary)))
@@ -309,12 +309,12 @@ def _decode_compare(body: bytes) -> Message:
 
 def _decode_welcome(body: bytes) -> Message:
     (
-        proof, store_id, epoch, mark_epoch, sequence, chain, plan, has_aside, aside, beat, count,
+        proof, store_id, epoch, mark_epoch, sequence, chain, plan, has_diverged, diverged_after, beat, count,
     ) = fields_of(_WELCOME, body, _WELCOME.size)  # fmt: skip
-    if has_aside > 1 or (aside and not has_aside):
+    if has_diverged > 1 or (diverged_after and not has_diverged):
         raise ValueError("an invalid flag")
     newest = Mark(mark_epoch, sequence, chain)
-    left = aside if has_aside else None
+    left = diverged_after if has_diverged else None
     at, stop = _WELCOME.size, _WELCOME.size + count * ID_BYTES
     if count > ROUTE_MAX or stop > len(body):
         raise ValueError(f"a route of {count} servers")

@@ -161,14 +161,14 @@ class RaiseEpoch:
 
 
 @value
-class SetAside:
+class SaveDiverged:
     """Copy the batches after this position to a file, then diverged_saved(), or failed()."""
 
     after: int
 
 
 @value
-class Cut:
+class RollBack:
     """Roll back the batches after this position, then rolled_back(), or failed().
 
     They are saved to a file first, as by SaveDiverged. See storage/store/rollback.py.
@@ -245,8 +245,8 @@ Effect = (
     | Connect
     | Derive
     | RaiseEpoch
-    | SetAside
-    | Cut
+    | SaveDiverged
+    | RollBack
     | Append
     | Committed
     | FollowTime

@@ -78,7 +78,7 @@ class Plan(IntEnum):
 
     TAIL = 1  # its history is a prefix of the upstream's: stream the log from there
     FULL = 2  # send a snapshot, then stream the log
-    CUT = 3  # it rolls back the batches that the upstream lacks; then stream the log
+    ROLL_BACK = 3  # it rolls back the batches that the upstream lacks; then stream the log
 
 
 # -- from the replica ------------------------------------------------------------------------------
@@ -196,7 +196,7 @@ class Welcome:
     epoch: int
     newest: Mark
     plan: Plan
-    aside: int | None
+    diverged_after: int | None
     primary: str
     heartbeat_ms: int
     route: tuple[bytes, ...] = ()

@@ -132,7 +132,7 @@ class FeedOptions:
     wrong_password_ns: int = 1_000 * _MS_NS
 
 
-class Standing(NamedTuple):
+class UpstreamStatus(NamedTuple):
     """The upstream's positions and clock, which the shell passes in.
 
     newest: its last durable sequence.
@@ -165,11 +165,11 @@ class Phase(Enum):
 
 
 _STREAMING: Final = (Phase.SNAPSHOT, Phase.SWITCHING, Phase.OPENING, Phase.TAIL)
-_BEATING: Final = (Phase.WELCOMED, *_STREAMING)
+_SENDS_HEARTBEATS: Final = (Phase.WELCOMED, *_STREAMING)
 """The phases in which heartbeats are sent."""
 
 
-class Feed:
+class ReplicaFeed:
     """One replica's link. Begin with hello(); the shell makes one for every connection."""
 
     def __init__(
@@ -200,17 +200,17 @@ class Feed:
         self._newest = Mark(0, 0, 0)  # our last durable batch, when the histories were compared
         self._plan = Plan.TAIL
         self._reading = False  # the shell has been asked to read, and has not answered yet
-        self._dry = False  # the last read reached the end of the durable log
-        self._news = False  # more has become durable since the last read was asked for
+        self._is_at_end = False  # the last read reached the end of the durable log
+        self._has_more = False  # more has become durable since the last read was asked for
         self._pending: deque[Streamed] = deque()  # read, and waiting for room in the window
         self._lists = 0
         self._checksum = 0
         self._throttle = Throttle(options.sync_rate, 0)
         self._open_ns = 0  # when the throttle lets more through
-        self._told = 0  # the last `committed` that was sent
-        self._standing = Standing(0, 0, 0)
+        self._sent_committed = 0  # the last `committed` that was sent
+        self._status = UpstreamStatus(0, 0, 0)
         self._heard_ns = now_ns
-        self._beat_ns = 0  # when the next heartbeat is due
+        self._heartbeat_due_ns = 0  # when the next heartbeat is due
         self._refuse_ns = 0
 
     # -- the connection ----------------------------------------------------------------------------
@@ -278,45 +278,47 @@ class Feed:
             ours = tuple(mark for mark in marks if mark is not None)
             self._marks.update((mark.sequence, mark) for mark in ours)
             return [Send(Compare(ours))]
-        return self._judge(self._login, marks[0], oldest, now_ns)
+        return self._choose_plan(self._login, marks[0], oldest, now_ns)
 
-    def tail_opened(self, standing: Standing, now_ns: int) -> list[Effect]:
+    def tail_opened(self, status: UpstreamStatus, now_ns: int) -> list[Effect]:
         """The log is open after the replica's position."""
         if self.phase is not Phase.OPENING:
             return []
         self.phase = Phase.TAIL
-        self._standing = standing
+        self._status = status
         return self._pump(now_ns)
 
     def log_gone(self) -> list[Effect]:
         """The log does not reach the replica's position any more: it needs a full sync."""
         return self._refuse(Code.LOG_GONE, f"the log after {self.sent.sequence} is gone")
 
-    def frames(self, frames: Sequence[LogFrame], standing: Standing, now_ns: int) -> list[Effect]:
+    def frames(
+        self, frames: Sequence[LogFrame], status: UpstreamStatus, now_ns: int
+    ) -> list[Effect]:
         """Take the result of ReadTail; it is empty at the end of the durable log."""
         if self.phase is not Phase.TAIL:
             return []
         self._reading = False
-        self._standing = standing
+        self._status = status
         if frames:
             last = frames[-1]
             # If the newest batch was read, don't read again: an empty read costs as much as any.
-            self._dry = last.first_sequence + last.count - 1 >= standing.newest
+            self._is_at_end = last.first_sequence + last.count - 1 >= status.newest
         else:
-            self._dry = not self._news
+            self._is_at_end = not self._has_more
         for frame in _joined(frames, self._options.chunk_bytes):
             self._queue(frame)
         return self._pump(now_ns)
 
-    def pinned(self, mark: Mark, rows: int, standing: Standing, now_ns: int) -> list[Effect]:
+    def pinned(self, mark: Mark, rows: int, status: UpstreamStatus, now_ns: int) -> list[Effect]:
         """The snapshot is pinned at `mark`, which is durable. rows: about how many it has."""
         if self.phase is not Phase.SNAPSHOT:
             return [ReleaseState()]
         self._reading = False
-        self._standing = standing
+        self._status = status
         self.sent = mark
         self._throttle = Throttle(self._options.sync_rate, now_ns)
-        self._pending.append(SnapshotBegin(mark, standing.time_ms, rows))
+        self._pending.append(SnapshotBegin(mark, status.time_ms, rows))
         return [Hold(mark.sequence), *self._pump(now_ns)]
 
     def rows(self, rows: Sequence[Row], now_ns: int) -> list[Effect]:
@@ -337,17 +339,17 @@ class Feed:
 
     # -- progress and time -------------------------------------------------------------------------
 
-    def advanced(self, standing: Standing, now_ns: int) -> list[Effect]:
+    def advanced(self, status: UpstreamStatus, now_ns: int) -> list[Effect]:
         """More is durable here, or committed."""
         if self.phase is not Phase.TAIL:
             return []
-        self._standing = standing
-        if standing.newest > self.sent.sequence:
-            self._dry = False
-            self._news = True
+        self._status = status
+        if status.newest > self.sent.sequence:
+            self._is_at_end = False
+            self._has_more = True
         return self._pump(now_ns)
 
-    def tick(self, standing: Standing, now_ns: int) -> list[Effect]:
+    def tick(self, status: UpstreamStatus, now_ns: int) -> list[Effect]:
         """Check timeouts, and send what is due. Call it at deadline_ns, or often."""
         if self.phase is Phase.CLOSED:
             return []
@@ -357,12 +359,12 @@ class Feed:
             return self._refuse(Code.WRONG_PASSWORD, "wrong password")
         if now_ns - self._heard_ns > self._options.silence_ns:
             return self._refuse(Code.SILENT, "the replica says nothing")
-        if self.phase not in _BEATING:
+        if self.phase not in _SENDS_HEARTBEATS:
             return []
-        self._standing = standing
+        self._status = status
         effects = self._pump(now_ns)
-        if now_ns >= self._beat_ns:
-            effects.append(self._beat(now_ns))
+        if now_ns >= self._heartbeat_due_ns:
+            effects.append(self._heartbeat(now_ns))
         return effects
 
     @property
@@ -371,9 +373,9 @@ class Feed:
         if self.phase is Phase.REFUSING:
             return self._refuse_ns
         silent_ns = self._heard_ns + self._options.silence_ns + 1
-        if self.phase not in _BEATING:
+        if self.phase not in _SENDS_HEARTBEATS:
             return silent_ns
-        due_ns = min(silent_ns, self._beat_ns)
+        due_ns = min(silent_ns, self._heartbeat_due_ns)
         if self.phase is Phase.SNAPSHOT and not self._reading and self.window.room_bytes > 0:
             due_ns = min(due_ns, self._open_ns)
         return due_ns
@@ -408,7 +410,9 @@ class Feed:
         self.phase = Phase.JUDGING
         return [Admit(login.node_id, login.address), FindMarks((login.newest.sequence,))]
 
-    def _judge(self, login: Login, here: Mark | None, oldest: Mark, now_ns: int) -> list[Effect]:
+    def _choose_plan(
+        self, login: Login, here: Mark | None, oldest: Mark, now_ns: int
+    ) -> list[Effect]:
         """Choose how the replica catches up. here: our mark at the replica's newest sequence."""
         if login.store_id == NO_STORE:
             return self._welcome(Plan.FULL, None, now_ns)
@@ -423,7 +427,7 @@ class Feed:
         low = max(oldest.sequence, login.oldest)
         high = min(self._newest.sequence, theirs.sequence)
         if low > high:
-            return self._parted(login, None, now_ns, is_compared=False)
+            return self._diverged(login, None, now_ns, is_compared=False)
         self._search = Search(low, high)
         return [FindMarks(self._search.probes)]
 
@@ -435,11 +439,11 @@ class Feed:
         except ValueError as error:
             return self._refuse(Code.MALFORMED, str(error))
         if search.done:
-            return self._parted(login, search.common, now_ns)
+            return self._diverged(login, search.common, now_ns)
         self.phase = Phase.JUDGING
         return [FindMarks(search.probes)]
 
-    def _parted(
+    def _diverged(
         self, login: Login, common: int | None, now_ns: int, *, is_compared: bool = True
     ) -> list[Effect]:
         """The histories diverge after `common`; None: before the older of what both logs have.
@@ -456,9 +460,9 @@ class Feed:
             return self._refuse(Code.BEHIND, text)
         if common is None:
             return self._welcome(Plan.FULL, login.oldest, now_ns)
-        return self._welcome(Plan.CUT if common >= login.floor else Plan.FULL, common, now_ns)
+        return self._welcome(Plan.ROLL_BACK if common >= login.floor else Plan.FULL, common, now_ns)
 
-    def _welcome(self, plan: Plan, aside: int | None, now_ns: int) -> list[Effect]:
+    def _welcome(self, plan: Plan, diverged_after: int | None, now_ns: int) -> list[Effect]:
         assert self._login is not None
         host = self._host
         proof = NO_PROOF
@@ -466,14 +470,16 @@ class Feed:
             proof = prove_upstream(self._secret.digest, self._greeting)
         self._plan = plan
         self.phase = Phase.WELCOMED
-        self._beat_ns = now_ns + self._options.heartbeat_ns
+        self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
         effects: list[Effect] = []
         if plan is not Plan.FULL:
-            self.sent = self._login.newest if aside is None else self._marks[aside]
+            self.sent = (
+                self._login.newest if diverged_after is None else self._marks[diverged_after]
+            )
             effects.append(Hold(self.sent.sequence))
         heartbeat_ms = self._options.heartbeat_ns // _MS_NS
         message = Welcome(
-            proof, host.store_id, host.epoch, self._newest, plan, aside, host.primary, heartbeat_ms,
+            proof, host.store_id, host.epoch, self._newest, plan, diverged_after, host.primary, heartbeat_ms,
             (host.run_id, *host.route),
         )  # fmt: skip
         return [*effects, Send(message)]
@@ -496,17 +502,19 @@ class Feed:
         may_read = not self._reading and not self._pending and self.window.room_bytes > 0
         wanted = min(self._options.chunk_bytes, self.window.room_bytes)
         if self.phase is Phase.TAIL:
-            reads = may_read and not self._dry
+            reads = may_read and not self._is_at_end
             # HOT: Batches carry `committed` too, so no heartbeat is sent before a read; that
             # doubled the number of messages. If the read finds nothing, the next pump sends it.
             # Only the first `committed` is sent ahead: a replica may refuse reads until it has one.
-            is_told_soon = reads and self._told
-            if not is_told_soon and self._told < min(self._standing.committed, self.sent.sequence):
+            is_sent_soon = reads and self._sent_committed
+            if not is_sent_soon and self._sent_committed < min(
+                self._status.committed, self.sent.sequence
+            ):
                 # The replica's readers wait for batches that it has, and that are committed now.
-                effects.append(self._beat(now_ns))
+                effects.append(self._heartbeat(now_ns))
             if reads:
                 self._reading = True
-                self._news = False
+                self._has_more = False
                 effects.append(ReadTail(wanted))
         elif self.phase is Phase.SNAPSHOT and may_read:
             self._open_ns = self._throttle.open_at_ns(now_ns)
@@ -526,7 +534,7 @@ class Feed:
             self.window.sent += weight
             self.stream += 1
             if isinstance(message, Batches):
-                self._told = message.committed
+                self._sent_committed = message.committed
                 self.sent = Mark(message.epoch, message.first + message.count - 1, message.chain)
             elif isinstance(message, Rows):
                 self._throttle.spend(weight, now_ns)
@@ -546,7 +554,7 @@ class Feed:
             chain = crc32(payload, chain) if known is None else known
             self._pending.append(
                 Batches(
-                    sequence + 1, count, frame.epoch, frame.time_ms, self._standing.committed,
+                    sequence + 1, count, frame.epoch, frame.time_ms, self._status.committed,
                     chain, payload,
                 )
             )  # fmt: skip
@@ -582,15 +590,15 @@ class Feed:
                 effects += [Acked(self.received, self.durable), Hold(self.durable)]
         return effects + self._pump(now_ns)
 
-    def _beat(self, now_ns: int) -> Send:
-        self._beat_ns = now_ns + self._options.heartbeat_ns
-        standing = self._standing
-        self._told = standing.committed
+    def _heartbeat(self, now_ns: int) -> Send:
+        self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
+        status = self._status
+        self._sent_committed = status.committed
         behind = self.lag(now_ns)
         return Send(
             Heartbeat(
-                standing.newest, standing.committed, standing.time_ms, self.stream,
-                behind.bytes, int(behind.seconds * 1000), standing.ahead_ms,
+                status.newest, status.committed, status.time_ms, self.stream,
+                behind.bytes, int(behind.seconds * 1000), status.ahead_ms,
             )
         )  # fmt: skip
 

@@ -54,7 +54,6 @@ from marram.cluster.replication.effects import (
     Close,
     Committed,
     Connect,
-    Cut,
     Derive,
     Effect,
     FindMarks,
@@ -62,9 +61,10 @@ from marram.cluster.replication.effects import (
     FollowTime,
     InstallRows,
     RaiseEpoch,
+    RollBack,
     Row,
+    SaveDiverged,
     Send,
-    SetAside,
 )
 from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.messages import (
@@ -98,7 +98,7 @@ from marram.foundation.coding.batch import PUT, decode
 from marram.foundation.coding.checksum import crc32
 
 _MS_NS: Final = 1_000_000
-_HOPELESS: Final = frozenset(
+_NEEDS_OPERATOR: Final = frozenset(
     {
         Code.UNKNOWN_VERSION,
         Code.SELF,
@@ -113,7 +113,7 @@ _HOPELESS: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Own:
+class StoreState:
     """What the replica's store has when a link begins; Login explains the fields.
 
     store_id: NO_STORE if the store is empty, and may become a copy of any store. newest: its last
@@ -216,8 +216,8 @@ class Follower:
         self._is_member = is_member
         self._tries = 0  # since the last link that streamed
         self._retry_ns = 0  # when the next try is due
-        self._beat_ns = 0
-        self._own = Own(NO_STORE, 0, Mark(0, 0, 0), 0, 0)
+        self._heartbeat_due_ns = 0
+        self._own = StoreState(NO_STORE, 0, Mark(0, 0, 0), 0, 0)
         self._greeting = Greeting(b"", b"", b"", b"")
         self._digest = b""
         self._welcome: Welcome | None = None
@@ -244,7 +244,7 @@ class Follower:
         assert self.state is State.WAITING
         return self._connect(now_ns)
 
-    def connected(self, own: Own, nonce: bytes, now_ns: int) -> list[Effect]:
+    def connected(self, own: StoreState, nonce: bytes, now_ns: int) -> list[Effect]:
         """The shell has connected: send Hello. nonce: 16 fresh random bytes."""
         if self.state is not State.CONNECTING:
             return []
@@ -307,9 +307,9 @@ class Follower:
             if self.state is State.CONNECTING:
                 return self._end("no connection in time", now_ns, None)
             return self._refuse(Code.SILENT, "the upstream says nothing", now_ns)
-        if self.state in _BEATING and now_ns >= self._beat_ns:
+        if self.state in _SENDS_HEARTBEATS and now_ns >= self._heartbeat_due_ns:
             if self.state is State.PREPARING:
-                self._beat_ns = now_ns + self._options.heartbeat_ns
+                self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
                 return [Send(Preparing())]
             return [self._ack(now_ns)]
         return []
@@ -322,12 +322,18 @@ class Follower:
         if self.state is State.WAITING:
             return self._retry_ns
         silent_ns = self.heard_ns + self._options.silence_ns + 1
-        return min(silent_ns, self._beat_ns) if self.state in _BEATING else silent_ns
+        return (
+            min(silent_ns, self._heartbeat_due_ns) if self.state in _SENDS_HEARTBEATS else silent_ns
+        )
 
     @property
     def frame_limit_bytes(self) -> int:
         """The largest frame to accept now. It is small until the upstream is authenticated."""
-        return self._options.max_frame_bytes if self.state in _BEATING else GREETING_FRAME_BYTES
+        return (
+            self._options.max_frame_bytes
+            if self.state in _SENDS_HEARTBEATS
+            else GREETING_FRAME_BYTES
+        )
 
     # -- what the shell reports --------------------------------------------------------------------
 
@@ -352,15 +358,15 @@ class Follower:
             return self._prepared(now_ns)
         return []
 
-    def was_set_aside(self, after: int, now_ns: int) -> list[Effect]:
+    def diverged_saved(self, after: int, now_ns: int) -> list[Effect]:
         """The batches after this position, if there were any, are durably saved to a file."""
-        if self.state is State.PREPARING and self._todo and self._todo[0] == SetAside(after):
+        if self.state is State.PREPARING and self._todo and self._todo[0] == SaveDiverged(after):
             return self._prepared(now_ns)
         return []
 
-    def was_cut(self, tip: Mark, now_ns: int) -> list[Effect]:
+    def rolled_back(self, tip: Mark, now_ns: int) -> list[Effect]:
         """The store has been rolled back to `tip`, and the later batches are saved to a file."""
-        if self.state is State.PREPARING and self._todo and self._todo[0] == Cut(tip.sequence):
+        if self.state is State.PREPARING and self._todo and self._todo[0] == RollBack(tip.sequence):
             self.tip = tip
             self.committed = min(self.committed, tip.sequence)  # other batches will follow `tip`
             return self._prepared(now_ns)
@@ -370,18 +376,18 @@ class Follower:
         """Batches up to this one are applied; the shell may report several Appends at once."""
         if self.state is not State.STREAMING:
             return []
-        self._is_well()
+        self._note_progress()
         self._received = max(self._received, min(last, self.tip.sequence))
         while self._appending and self._appending[0][0] <= last:
             self._consumed += self._appending.popleft()[1]
-        return self._settle(now_ns) or self._maybe_ack(now_ns)
+        return self._ack_durable(now_ns) or self._maybe_ack(now_ns)
 
     def synced(self, last: int, now_ns: int) -> list[Effect]:
         """Batches up to this one survive a power cut."""
         if self.state is not State.STREAMING:
             return []
         self._synced = max(self._synced, last)
-        return self._settle(now_ns)
+        return self._ack_durable(now_ns)
 
     def rows_added(self, now_ns: int) -> list[Effect]:
         """InstallRows is done."""
@@ -403,14 +409,14 @@ class Follower:
         self._sync = None
         return [*self._streams(), self._ack(now_ns)]
 
-    def failed(self, why: str, now_ns: int, *, is_hopeless: bool = False) -> list[Effect]:
+    def failed(self, why: str, now_ns: int, *, needs_operator: bool = False) -> list[Effect]:
         """The shell could not finish an effect. What it did of it stays; the link starts over.
 
         needs_operator: retrying will not help, as with a full disk or a failed store.
         """
         if self.state in (State.WAITING, State.CONNECTING, State.STOPPED):
             return []
-        return self._refuse(Code.FAILED if is_hopeless else Code.RESTART, why, now_ns)
+        return self._refuse(Code.FAILED if needs_operator else Code.RESTART, why, now_ns)
 
     # -- private: the handshake --------------------------------------------------------------------
 
@@ -475,25 +481,36 @@ class Follower:
         if self._run_id in message.route:
             text = "the upstream follows this server, by a circle of replicas"
             return self._refuse(Code.SELF, text, now_ns)
-        aside = message.aside
+        diverged_after = message.diverged_after
         # Rule keep-committed-batches. `oldest` proves no divergence: the search only ended there.
-        is_known = message.plan is Plan.CUT or (aside is not None and aside > own.oldest)
-        if self._is_member and is_known and aside is not None and aside < self.committed:
-            text = f"{self.committed} was committed, and the leader has other batches after {aside}"
+        is_known = message.plan is Plan.ROLL_BACK or (
+            diverged_after is not None and diverged_after > own.oldest
+        )
+        if (
+            self._is_member
+            and is_known
+            and diverged_after is not None
+            and diverged_after < self.committed
+        ):
+            text = f"{self.committed} was committed, and the leader has other batches after {diverged_after}"
             return self._refuse(Code.FAILED, text, now_ns)
         self._welcome = message
         self.primary = message.primary
         self.route = message.route
         self.upstream_newest = message.newest.sequence
         self.state = State.PREPARING
-        self._beat_ns = now_ns + self._options.heartbeat_ns
+        self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
         if message.epoch > own.epoch:
             # Until it streams, this node must not feed an older epoch's batches as the new one's.
             self.is_verified = False
             self._todo.append(RaiseEpoch(message.epoch))
-        if message.aside is not None and message.aside < own.newest.sequence:
-            is_cut = message.plan is Plan.CUT
-            self._todo.append(Cut(message.aside) if is_cut else SetAside(message.aside))
+        if message.diverged_after is not None and message.diverged_after < own.newest.sequence:
+            is_rollback = message.plan is Plan.ROLL_BACK
+            self._todo.append(
+                RollBack(message.diverged_after)
+                if is_rollback
+                else SaveDiverged(message.diverged_after)
+            )
         return [self._todo[0]] if self._todo else self._ready()
 
     def _prepared(self, now_ns: int) -> list[Effect]:
@@ -514,7 +531,7 @@ class Follower:
         self.is_verified = True
         return [Committed(self.committed)]  # new batches are uncommitted until the upstream says so
 
-    def _is_well(self) -> None:
+    def _note_progress(self) -> None:
         """The link has made progress. A handshake is not enough: the first batch may still fail."""
         self.trouble = ""
         self._tries = 0
@@ -555,9 +572,9 @@ class Follower:
         effects: list[Effect] = []
         if self.state is State.STREAMING:
             if self._received >= message.newest:
-                self._is_well()
-            told = FollowTime(message.time_ms, message.ahead_ms)
-            effects = [told, *self._committed(message.committed)]
+                self._note_progress()
+            follow_time = FollowTime(message.time_ms, message.ahead_ms)
+            effects = [follow_time, *self._committed(message.committed)]
         return effects
 
     def _committed(self, committed: int) -> list[Effect]:
@@ -611,7 +628,7 @@ class Follower:
             return f"{waiting + weight} bytes were sent in a window of {self._options.window_bytes}"
         return ""
 
-    def _settle(self, now_ns: int) -> list[Effect]:
+    def _ack_durable(self, now_ns: int) -> list[Effect]:
         """Acknowledge what is both applied and durable (rule ack-only-durable)."""
         durable = min(self._synced, self._received)
         if durable <= self._durable:
@@ -627,7 +644,7 @@ class Follower:
         return []
 
     def _ack(self, now_ns: int) -> Send:
-        self._beat_ns = now_ns + self._options.heartbeat_ns
+        self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
         self._acked_bytes = self._consumed
         return Send(Ack(self._received, self._durable, self._consumed))
 
@@ -648,7 +665,7 @@ class Follower:
         options = self._options
         doublings = min(max(0, self._tries - 1), 20)
         wait_ns = min(options.retry_max_ns, options.retry_ns << doublings)
-        if code in _HOPELESS:
+        if code in _NEEDS_OPERATOR:
             wait_ns = options.retry_max_ns
         # Jitter of up to a half, so that the replicas of a primary don't all reconnect at once.
         spread = crc32(b"%d" % self.links, crc32(self._run_id)) % 1000
@@ -656,7 +673,7 @@ class Follower:
         return effects
 
 
-_BEATING: Final = frozenset(
+_SENDS_HEARTBEATS: Final = frozenset(
     {State.PREPARING, State.STREAMING, State.EXPECTING, State.SYNCING, State.FINISHING}
 )
 _HANDLERS: Final[dict[tuple[State, type[Any]], Callable[..., list[Effect]]]] = {
@@ -667,7 +684,7 @@ _HANDLERS: Final[dict[tuple[State, type[Any]], Callable[..., list[Effect]]]] = {
     (State.EXPECTING, SnapshotBegin): Follower._sync_begins,
     (State.SYNCING, Rows): Follower._rows,
     (State.SYNCING, SnapshotEnd): Follower._sync_ends,
-    **{(state, Heartbeat): Follower._heartbeat for state in _BEATING},
+    **{(state, Heartbeat): Follower._heartbeat for state in _SENDS_HEARTBEATS},
 }
 
 

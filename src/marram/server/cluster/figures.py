@@ -127,7 +127,7 @@ def stats(part: Replication) -> dict[str, Any]:
         "full_syncs_given": part.full_syncs,
         "received_batches": part.received_batches,
         "received_bytes": part.received_bytes,
-        "set_aside": list(part.set_aside),
+        "set_aside": list(part.diverged_files),
         "replicas": [_replica(link) for link in part.replica_connections if link.feed.node_id],
     }
     if part.upstream_connection is not None:

@@ -465,7 +465,7 @@ class Membership:
         part = self.part
         if part.upstream_connection is not None:
             return part.upstream_connection.follower.committed
-        return part.standing().committed if self.leads else self._known
+        return part.upstream_status().committed if self.leads else self._known
 
     def _settle(self) -> None:
         """Lead or follow as the election last asked, unless an earlier step is still running."""

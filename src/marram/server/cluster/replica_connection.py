@@ -20,7 +20,7 @@ from marram.cluster.replication import effects as fx
 from marram.cluster.replication.codec import Decoder, encode, refusal_line
 from marram.cluster.replication.lag import Lag
 from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hello, Mark, Refusal
-from marram.cluster.replication.primary import Feed, Phase
+from marram.cluster.replication.primary import Phase, ReplicaFeed
 from marram.errors import Error, LogGone
 from marram.foundation.protocol.frames import encode_error, encode_ok
 from marram.server.cluster.wire import Wire
@@ -45,7 +45,9 @@ _STATES: Final = {
 class ReplicaConnection:
     """The link to one replica."""
 
-    def __init__(self, part: Replication, wire: Wire, feed: Feed, name: str, peer: str) -> None:
+    def __init__(
+        self, part: Replication, wire: Wire, feed: ReplicaFeed, name: str, peer: str
+    ) -> None:
         """name: of its hold on the log; peer: "host:port" of its end of the connection."""
         self.feed = feed
         self.name = name
@@ -100,12 +102,12 @@ class ReplicaConnection:
 
     def advanced(self) -> None:
         """More is durable, or committed."""
-        self.do(self.feed.advanced(self._part.standing(), self._now()))
+        self.do(self.feed.advanced(self._part.upstream_status(), self._now()))
 
     def tick(self, now_ns: int) -> None:
         """Time passed."""
         if self.feed.deadline_ns <= now_ns:
-            self.do(self.feed.tick(self._part.standing(), now_ns))
+            self.do(self.feed.tick(self._part.upstream_status(), now_ns))
 
     def stop(self, code: Code, text: str) -> None:
         """End the link from this side."""
@@ -190,7 +192,7 @@ class ReplicaConnection:
     def _open_tail(self, effect: fx.OpenTail) -> None:
         def opened(tail: LogTail) -> list[fx.Effect]:
             self._tail = tail
-            return self.feed.tail_opened(self._part.standing(), self._now())
+            return self.feed.tail_opened(self._part.upstream_status(), self._now())
 
         history = self._store.history
         self._report(lambda: history.tail(effect.after), opened)
@@ -201,7 +203,7 @@ class ReplicaConnection:
         if self._part.behind_bytes(self.feed.sent.sequence) > LIVE_BYTES:
             self._report(
                 lambda: tail.read(effect.max_bytes),
-                lambda frames: self.feed.frames(frames, self._part.standing(), self._now()),
+                lambda frames: self.feed.frames(frames, self._part.upstream_status(), self._now()),
             )
             return
         try:
@@ -212,7 +214,7 @@ class ReplicaConnection:
             self._part.note_trouble(self, error)
             self.do(self.feed.failed(str(error)))
         else:
-            self.do(self.feed.frames(frames, self._part.standing(), self._now()))
+            self.do(self.feed.frames(frames, self._part.upstream_status(), self._now()))
 
     def _pin_state(self, effect: fx.PinState) -> None:
         store = self._store
@@ -224,7 +226,7 @@ class ReplicaConnection:
             self._part.full_syncs += 1
             about = sum(space.about() for space in store.engine.spaces)
             own = Mark(*mark)
-            return self.feed.pinned(own, about, self._part.standing(), self._now())
+            return self.feed.pinned(own, about, self._part.upstream_status(), self._now())
 
         def unused(outcome: Any) -> None:
             if not isinstance(outcome, Exception):

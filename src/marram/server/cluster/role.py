@@ -35,7 +35,7 @@ from marram.cluster.replication.acks import AckRules, Level
 from marram.cluster.replication.codec import decode_hello, refusal_line
 from marram.cluster.replication.lag import Timeline
 from marram.cluster.replication.messages import Code, Refusal
-from marram.cluster.replication.primary import Feed, FeedOptions, Host, Standing
+from marram.cluster.replication.primary import FeedOptions, Host, ReplicaFeed, UpstreamStatus
 from marram.cluster.replication.replica import FollowerOptions
 from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument, ProtocolError
@@ -164,7 +164,7 @@ class Replication:
         self.full_syncs = 0  # as upstream
         self.received_bytes = 0
         self.received_batches = 0
-        self.set_aside: list[str] = []
+        self.diverged_files: list[str] = []
         self.deposed_by: int = 0
         self._store: Store = store
         self._work = Work(node.env, node.loop, "marram-role")
@@ -296,7 +296,7 @@ class Replication:
         trouble = "" if self.membership is None else self.membership.health.own.trouble
         return self.read_refusal or (trouble and f"this node {trouble}")
 
-    def standing(self) -> Standing:
+    def upstream_status(self) -> UpstreamStatus:
         """This node's positions and clock, as its replicas are sent them."""
         store = self._store
         if self.is_replica:
@@ -313,7 +313,9 @@ class Replication:
         # must reach a replica before the clock that passes that deadline.
         if store.positions.durable == store.positions.last:
             self._told_ms = store.now_ms()
-        return Standing(store.positions.durable, committed, self._told_ms, store.clock.ahead_ms)
+        return UpstreamStatus(
+            store.positions.durable, committed, self._told_ms, store.clock.ahead_ms
+        )
 
     def behind_bytes(self, sequence: int) -> int:
         """About how many bytes of the log are after a position."""
@@ -337,7 +339,7 @@ class Replication:
         upstream = join_address(host, port)
 
         def recorded(outcome: Any) -> None:
-            known = self.standing().committed
+            known = self.upstream_status().committed
             if isinstance(outcome, Exception):
                 self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
             else:
@@ -360,7 +362,7 @@ class Replication:
         deferred = Deferred()
         store, env = self._store, self._store.env
         upstream = "" if self.upstream_connection is None else self.upstream_connection.upstream
-        known = self.standing().committed
+        known = self.upstream_status().committed
 
         def stopped() -> None:
             epoch = max(store.epoch, self.deposed_by) + 1
@@ -524,7 +526,9 @@ class Replication:
         password = self.node.settings.password
         secret = None if password is None else password.secret
         options = replace(FeedOptions(), sync_rate=settings.sync_rate)
-        feed = Feed(self._host(), options, secret, self.timeline, self.node.env.monotonic_ns())
+        feed = ReplicaFeed(
+            self._host(), options, secret, self.timeline, self.node.env.monotonic_ns()
+        )
         self._links += 1
         link = ReplicaConnection(self, wire, feed, f"{peer} #{self._links}", peer)
         self.replica_connections.append(link)
@@ -611,10 +615,10 @@ class Replication:
         self._restart_links("another history")
         self._settle()
 
-    def note_set_aside(self, path: str | None) -> None:
+    def note_diverged_file(self, path: str | None) -> None:
         """Record the file to which diverged batches were saved, if there is one."""
         if path is not None:
-            self.set_aside.append(path)
+            self.diverged_files.append(path)
 
     # -- positions ---------------------------------------------------------------------------------
 

@@ -36,7 +36,7 @@ from marram.cluster.replication.messages import (
     Hello,
     Mark,
 )
-from marram.cluster.replication.replica import Follower, FollowerOptions, Own, State
+from marram.cluster.replication.replica import Follower, FollowerOptions, State, StoreState
 from marram.errors import Error, ProtocolError, StoreFailed, StoreFull
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
@@ -59,7 +59,7 @@ UNWRITTEN_BYTES: Final = 32 << 20
 lets the upstream send more, and it can read faster than a slow disk writes.
 """
 _FAR_BYTES: Final = 8 << 20  # a replica that lacks more is far behind
-_STALL_LOOK_S: Final = 0.01
+_STALL_POLL_S: Final = 0.01
 _SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
 
 
@@ -95,7 +95,7 @@ class UpstreamConnection:
         self._installation: Installation | None = None
         self._sync_mark = Mark(0, 0, 0)
         self._waiting: deque[Any] = deque()  # messages that arrived during a stall
-        self._told_trouble = ""
+        self._logged_trouble = ""
 
     @property
     def upstream(self) -> str:
@@ -221,16 +221,16 @@ class UpstreamConnection:
             if self._wire is not None:
                 self._wire.pause()
             link = self.link
-            self._node.loop.call_later(_STALL_LOOK_S, lambda: self._look(link))
+            self._node.loop.call_later(_STALL_POLL_S, lambda: self._end_stall(link))
 
-    def _look(self, link: int) -> None:
+    def _end_stall(self, link: int) -> None:
         """Handle the waiting messages if the stall is over; otherwise check again later."""
         while self._waiting and link == self.link and not self._must_wait():
             self.do(self.follower.receive(self._waiting.popleft(), self._now()))
         if link != self.link:
             return
         if self._waiting:
-            self._node.loop.call_later(_STALL_LOOK_S, lambda: self._look(link))
+            self._node.loop.call_later(_STALL_POLL_S, lambda: self._end_stall(link))
             return
         if self._wire is not None:
             self._wire.resume()
@@ -289,9 +289,9 @@ class UpstreamConnection:
 
     def _failed(self, error: Exception) -> None:
         """Report to the machine that an effect has failed."""
-        hopeless = isinstance(error, StoreFull | StoreFailed | OSError)
+        needs_operator = isinstance(error, StoreFull | StoreFailed | OSError)
         text = str(error) or type(error).__name__
-        self.do(self.follower.failed(text, self._now(), is_hopeless=hopeless))
+        self.do(self.follower.failed(text, self._now(), needs_operator=needs_operator))
 
     # -- effects: the connection -------------------------------------------------------------------
 
@@ -312,13 +312,13 @@ class UpstreamConnection:
         # Connect only after the earlier link's jobs, and once all that it appended is durable.
         self._work.do(lambda: store.wait_durable(store.last), told)
 
-    def _own(self) -> Own:
+    def _own(self) -> StoreState:
         store = self._store
         store_id = store.store_id if store.last else NO_STORE
         membership, epoch = self._part.membership, store.epoch
         if membership is not None:
             epoch = max(epoch, membership.epoch)
-        return Own(
+        return StoreState(
             store_id, epoch, Mark(*store.history.newest()), store.history.oldest,
             store.generations.position,
         )  # fmt: skip
@@ -330,8 +330,8 @@ class UpstreamConnection:
         wire, self._wire = self._wire, None
         if wire is not None:
             wire.close()
-        if effect.why != self._told_trouble and self.follower.state is not State.STOPPED:
-            self._told_trouble = effect.why
+        if effect.why != self._logged_trouble and self.follower.state is not State.STOPPED:
+            self._logged_trouble = effect.why
             _logger.warning("replication from %s: %s", self.upstream, effect.why)
 
     def _derive(self, effect: fx.Derive) -> None:
@@ -370,25 +370,27 @@ class UpstreamConnection:
             lambda _: self._part.epoch_changed(),
         )
 
-    def _set_aside(self, effect: fx.SetAside) -> None:
+    def _save_diverged(self, effect: fx.SaveDiverged) -> None:
         self._report(
             lambda: set_aside(self._store, effect.after),
-            lambda _: self.follower.was_set_aside(effect.after, self._now()),
-            self._part.note_set_aside,
+            lambda _: self.follower.diverged_saved(effect.after, self._now()),
+            self._part.note_diverged_file,
         )
 
-    def _cut(self, effect: fx.Cut) -> None:
+    def _roll_back(self, effect: fx.RollBack) -> None:
         store, before = self._store, self._store.last
 
-        def cut() -> tuple[str | None, Mark]:
+        def roll_back() -> tuple[str | None, Mark]:
             path = truncate(store, effect.after, is_committed=False)
             return path, Mark(*store.history.newest())
 
         def note(outcome: tuple[str | None, Mark]) -> None:
-            self._part.note_set_aside(outcome[0])
+            self._part.note_diverged_file(outcome[0])
             self._part.history_changed(outcome[1].sequence, before)
 
-        self._report(cut, lambda outcome: self.follower.was_cut(outcome[1], self._now()), note)
+        self._report(
+            roll_back, lambda outcome: self.follower.rolled_back(outcome[1], self._now()), note
+        )
 
     def _append(self, effect: fx.Append) -> None:
         # HOT: every replicated write. One call of the store for a message, however many batches.
@@ -400,7 +402,7 @@ class UpstreamConnection:
                     batches.chain,
                 )  # fmt: skip
                 if node.is_heard:
-                    self._tell(frame)
+                    self._notify_clients(frame)
                 store.write_frame(frame)
                 self._received_frame(batches)
         except (ValueError, Error, OSError) as error:
@@ -413,11 +415,11 @@ class UpstreamConnection:
     def _received_frame(self, batches: Batches) -> None:
         self._part.received_bytes += len(batches.payload)
         self._part.received_batches += batches.count
-        if self._told_trouble:
-            self._told_trouble = ""
+        if self._logged_trouble:
+            self._logged_trouble = ""
             _logger.info("replication from %s goes on", self.upstream)
 
-    def _tell(self, frame: Frame) -> None:
+    def _notify_clients(self, frame: Frame) -> None:
         """Notify the clients that watch, wait for or cache the keys which the frame changes."""
         for position, batch in enumerate(batches_of(frame), frame.first_sequence):
             self._node.replicated(changes_of(batch), position)
@@ -477,8 +479,8 @@ _STEPS: Final[dict[type[Any], Callable[[UpstreamConnection, Any], None]]] = {
     fx.Derive: UpstreamConnection._derive,
     fx.FindMarks: UpstreamConnection._find_marks,
     fx.RaiseEpoch: UpstreamConnection._raise_epoch,
-    fx.SetAside: UpstreamConnection._set_aside,
-    fx.Cut: UpstreamConnection._cut,
+    fx.SaveDiverged: UpstreamConnection._save_diverged,
+    fx.RollBack: UpstreamConnection._roll_back,
     fx.Append: UpstreamConnection._append,
     fx.Committed: UpstreamConnection._committed,
     fx.FollowTime: UpstreamConnection._follow_time,
