@@ -170,9 +170,9 @@ def moved_to(frame: bytes, port: int) -> bytes:
     if isinstance(word, Introduction):
         told = f"frame={address} resp={address}"
         return encode_message(
-            Introduction(word.proof, word.group_id, word.node_id, word.is_joining, told)
+            Introduction(word.proof, word.shard_id, word.node_id, word.is_joining, told)
         )
-    return encode_message(Reception(word.proof, word.group_id, word.node_id, False, address))
+    return encode_message(Reception(word.proof, word.shard_id, word.node_id, False, address))
 
 
 @pytest.mark.parametrize("release", RELEASES)

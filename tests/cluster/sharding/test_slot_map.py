@@ -10,21 +10,21 @@ from hypothesis import strategies as st
 
 from marram.cluster.sharding import moves, slot_map
 from marram.cluster.sharding.moves import Arrival, Moves
-from marram.cluster.sharding.slot_map import Atlas, Claim, Neighbour
+from marram.cluster.sharding.slot_map import Claim, ShardInfo, SlotMap
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots
 from tests.depth import deep
 
 A, B, C = (name * 16 for name in (b"a", b"b", b"c"))
 
 
-def neighbour(epoch: int, *before: bytes) -> Neighbour:
-    return Neighbour((epoch, 0), ((f"{epoch:032x}", f"resp=h:{epoch}"),), before)
+def neighbour(epoch: int, *before: bytes) -> ShardInfo:
+    return ShardInfo((epoch, 0), ((f"{epoch:032x}", f"resp=h:{epoch}"),), before)
 
 
 def test_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
     for seed in range(deep(10)):
         rng = random.Random(seed)
-        truth = Atlas().given(ALL_SLOTS, A)
+        truth = SlotMap().given(ALL_SLOTS, A)
         told = [truth]
         for _ in range(8):
             owner = rng.choice((A, B, C))
@@ -33,7 +33,7 @@ def test_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
             truth = truth.given(slots, rng.choice((A, B, C)))
             told.append(truth)
         rng.shuffle(told)
-        heard = Atlas()
+        heard = SlotMap()
         for each in told:
             heard = heard.merged(each, b"another")
         assert heard == truth
@@ -41,15 +41,15 @@ def test_whoever_hears_in_whatever_order_comes_to_the_same() -> None:
 
 
 def test_what_others_say_of_us_is_ignored_until_we_said_it() -> None:
-    before = Atlas().given(ALL_SLOTS, A)
+    before = SlotMap().given(ALL_SLOTS, A)
     after = before.given(Slots.read("7"), B)
     assert before.merged(after, B).claim(7) == Claim(1, A)
     assert before.merged(after, C).claim(7) == Claim(2, B)
 
 
 def test_a_repaired_group_has_what_it_had() -> None:
-    mine = Atlas(groups={A: neighbour(1)}).given(ALL_SLOTS, A)
-    told = Atlas(groups={B: neighbour(5, A)})
+    mine = SlotMap(groups={A: neighbour(1)}).given(ALL_SLOTS, A)
+    told = SlotMap(groups={B: neighbour(5, A)})
     merged = mine.merged(told, C)
     assert set(merged.claims) == {Claim(1, B)}
     assert merged.groups.keys() == {B}
@@ -57,7 +57,9 @@ def test_a_repaired_group_has_what_it_had() -> None:
 
 
 def test_texts_there_and_back() -> None:
-    found = Atlas(groups={A: neighbour(3, B), C: neighbour(1)}).given(Slots.of(range(100, 200)), C)
+    found = SlotMap(groups={A: neighbour(3, B), C: neighbour(1)}).given(
+        Slots.of(range(100, 200)), C
+    )
     assert slot_map.decode(found.encode()) == found
     arrival = Arrival(Slots.read("1-3"), A, 4, 1700000000000)
     moving = Moves(Slots.read("9"), arrival, {B: Slots.read("5-6")}, Slots.read("0,16383"))
@@ -66,7 +68,7 @@ def test_texts_there_and_back() -> None:
 
 
 @settings(max_examples=deep(200))
-@given(st.sampled_from([Atlas().encode(), Moves(stray=Slots.read("1")).encode()]), st.data())
+@given(st.sampled_from([SlotMap().encode(), Moves(orphaned=Slots.read("1")).encode()]), st.data())
 def test_what_is_no_text_of_ours_is_refused(text: bytes, data: st.DataObject) -> None:
     at = data.draw(st.integers(0, len(text) - 1))
     broken = text[:at] + data.draw(st.binary(max_size=3)) + text[at + 1 :]

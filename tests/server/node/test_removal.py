@@ -150,10 +150,10 @@ def test_a_removed_node_starts_again_on_purpose_under_another_id(net: Net, conta
     assert part.node_id != before
     if contact == "new":
         assert client("SET", "k", "alone") == OK
-        assert part.group_id != membership(net, "b").group_id
+        assert part.shard_id != membership(net, "b").shard_id
     else:
         assert len(membership(net, "b").roster.members.voters) == 3
-        assert part.group_id == membership(net, "b").group_id
+        assert part.shard_id == membership(net, "b").shard_id
     assert net.worlds[leader(net, "bc")].client()("GET", "k") == b"old"
 
 
@@ -162,7 +162,7 @@ def test_a_removed_founder_sends_new_nodes_to_the_others(net: Net) -> None:
     net.restart("a", cluster="new")
     net.world("d", cluster="a")
     net.advance(10_000)
-    assert membership(net, "d").group_id == membership(net, "b").group_id
+    assert membership(net, "d").shard_id == membership(net, "b").shard_id
     assert len(membership(net, "b").roster.members.voters) == 3
 
 
@@ -205,7 +205,7 @@ def test_a_founder_whose_directory_was_copied_begins_no_second_cluster(net: Net)
     net.worlds["a"].store.close()
     net.world("a", cluster="b", machine=moved)
     net.advance(10_000)
-    assert membership(net, "a").group_id == membership(net, "b").group_id
+    assert membership(net, "a").shard_id == membership(net, "b").shard_id
 
 
 def test_recover_makes_no_survivor_of_a_removed_node(net: Net) -> None:
@@ -244,6 +244,6 @@ def test_the_founder_of_a_shard_among_others_stays_removed() -> None:
     assert REMOVED in membership(net, "d").trouble
     here = next(f"k{n}" for n in range(10**6) if client("CLUSTER", "KEYSLOT", f"k{n}") < 100)
     assert client.error("SET", here, "v").startswith(f"CLUSTERDOWN {REMOVED}")
-    assert len(membership(net, "a").shard.neighbours.groups()) == 1
+    assert len(membership(net, "a").shard.connections.shard_ids()) == 1
     for world in net.worlds.values():
         world.store.close()

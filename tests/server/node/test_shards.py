@@ -18,7 +18,7 @@ from marram.foundation.coding.event import Event
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply
 from marram.server.cluster.shard import Shard
-from marram.server.cluster.slot_import import Arriving
+from marram.server.cluster.slot_import import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY
 from tests.depth import SEED, deep
 from tests.server.node import harness
@@ -106,7 +106,7 @@ def test_what_is_known_already_is_not_read_again(net: Net, monkeypatch: pytest.M
 
 def test_only_groups_give_and_tell(net: Net) -> None:
     clients = begin(net, "ab")
-    other = shard(net, "b").group_id.hex()
+    other = shard(net, "b").shard_id.hex()
     assert "only groups" in clients["a"].error("CLUSTER", "GIVE", "0-99", other)
     assert "only groups" in clients["a"].error("CLUSTER", "HEAR", other, "{}")
     clients["a"]("ACL", "SETUSER", "default", "-cluster")  # which members do not need
@@ -162,7 +162,7 @@ def test_what_is_deleted_while_the_taker_changes_its_leader_stays_so(net: Net) -
     clients["a"]("MSET", "{k}1", "v", "{k}2", "v")
     net.delay_ms = lambda: 5
     clients["b"]("CLUSTER", "TAKE", "0-16383")
-    while not shard(net, "b").arriving.rows:
+    while not shard(net, "b").importer.rows:
         net.advance(1)
     for name in "bcd":
         net.cut(net.worlds["a"], net.worlds[name])
@@ -183,9 +183,9 @@ def test_what_is_stray_is_swept_whoever_led_meanwhile(net: Net) -> None:
     giver = shard(net, "a")
     while not giver._sweep._slots:
         net.advance(1)
-    giver.rest()  # as an election has it
+    giver.reset()  # as an election has it
     net.advance(5000)
-    assert not giver.moves.stray
+    assert not giver.moves.orphaned
     assert len(net.worlds["a"].store.engine.spaces[0]) == 0
 
 
@@ -196,7 +196,7 @@ def test_slots_that_the_giver_may_have_given_come_though_all_is_cancelled(net: N
     clients["b"]("CLUSTER", "TAKE", "0-16383")
     while shard(net, "a").own:
         net.advance(1)
-    begin_anew(shard(net, "b"))
+    restart(shard(net, "b"))
     again = net.crash("b", 1, 1)
     while not again.node.replication.membership.leads:
         net.advance(1)
@@ -231,7 +231,7 @@ def test_slots_that_are_on_their_way_can_be_taken_on_only_once_they_are_whole(ne
     net.delay_ms = lambda: 5
     clients["b"]("CLUSTER", "TAKE", "0-16383")
     for may_cancel in (True, False):  # until b has a copy, and asks for the slots
-        while shard(net, "b").arriving.may_cancel != may_cancel:
+        while shard(net, "b").importer.may_cancel != may_cancel:
             net.advance(1)
     clients["a"]("SET", "k", "new")
     while not shard(net, "a").moves.leaving:
@@ -399,7 +399,7 @@ def test_publish_reaches_everybody_and_spublish_the_group_that_has_the_slot(net:
 def test_a_group_that_gave_all_away_can_go(net: Net) -> None:
     clients = begin(net, "abc")
     move(net, clients["b"], "0-9999")
-    left = shard(net, "b").group_id.hex()
+    left = shard(net, "b").shard_id.hex()
     assert "has slots" in clients["a"].error("CLUSTER", "REMOVE", left[:9])
     move(net, clients["c"], "0-9999")
     net.advance(5000)
@@ -414,7 +414,7 @@ HITCHES: dict[str, Callable[[Net], Any]] = {
     "the giver dies": lambda net: net.crash("a", 0.5, 1),
     "the taker dies": lambda net: net.crash("b", 0.5, 1),
     "it is cancelled": lambda net: net.worlds["b"].client()("CLUSTER", "TAKE", "NOTHING"),
-    "the copy begins anew": lambda net: begin_anew(shard(net, "b")),
+    "the copy begins anew": lambda net: restart(shard(net, "b")),
 }
 
 
@@ -426,9 +426,9 @@ def test_at_whatever_step_of_a_move_something_happens_all_keys_are_there(hitch: 
         move_with(HITCHES[hitch], at)
 
 
-def begin_anew(taker: Shard) -> None:
+def restart(taker: Shard) -> None:
     if taker.moves.arrival is not None:
-        taker.arriving.begin_anew()
+        taker.importer.restart()
 
 
 def move_with(hitch: Callable[[Net], Any], at: int) -> int:
@@ -625,7 +625,7 @@ class Story:
     def are_whole(self) -> bool:
         """Whether all groups know each other, and have all their voters."""
         return all(
-            len(shard(self.net, name).atlas.present) == len(self.groups) - 1
+            len(shard(self.net, name).slot_map.present) == len(self.groups) - 1
             and len(part.roster.members.voting) == len(self.groups[name])
             for name in self.groups
             for part in [self.net.worlds[name].node.replication.membership]
@@ -695,7 +695,7 @@ def keeps_what_it_gives(monkeypatch: pytest.MonkeyPatch) -> None:
     def say_so(shard: Shard, slots: Slots, group: bytes) -> Any:
         store = shard.store
         position = str(store.position_at(store.last)).encode()
-        return [position, shard.atlas.given(slots, group).encode()]
+        return [position, shard.slot_map.given(slots, group).encode()]
 
     monkeypatch.setattr(Shard, "give", say_so)
 
@@ -709,7 +709,7 @@ def takes_without_the_tail(monkeypatch: pytest.MonkeyPatch) -> None:
         else:
             arriving._again(arrival, "no answer")
 
-    monkeypatch.setattr(Arriving, "_was_given", take_at_once)
+    monkeypatch.setattr(SlotImporter, "_was_given", take_at_once)
 
 
 def shows_what_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -751,8 +751,8 @@ def test_a_stranger_at_the_address_of_a_group_is_told_nothing(net: Net) -> None:
     net.world("b", cluster="new", machine=MemoryEnv(seed=7))  # of another cluster
     net.advance(30_000)
     assert shard(net, "b").own == ALL_SLOTS
-    assert not shard(net, "b").atlas.present
-    assert len(shard(net, "a").atlas.present) == 1
+    assert not shard(net, "b").slot_map.present
+    assert len(shard(net, "a").slot_map.present) == 1
 
 
 def test_a_neighbour_that_goes_before_it_has_told_anything_is_asked_again(net: Net) -> None:
@@ -761,13 +761,13 @@ def test_a_neighbour_that_goes_before_it_has_told_anything_is_asked_again(net: N
     net.delay_ms = lambda: 30
     net.world("b", cluster="new", beside="a")
     net.advance(320)  # they have met
-    assert not shard(net, "b").atlas.present
+    assert not shard(net, "b").slot_map.present
     net.delay_ms = lambda: 0
     net.stop("a")
     net.advance(1000)
     net.world("a", machine=net.worlds["a"].machine)
     net.advance(9000)
-    assert shard(net, "b").atlas.present
+    assert shard(net, "b").slot_map.present
 
 
 @pytest.mark.parametrize("newest", "bcd")

@@ -39,7 +39,7 @@ from marram.foundation.values import value
 MEMBERS_VERSION: Final = 2
 """The newest version of this protocol. Version 1 closes the connection on an unknown message, so a
 newer message is sent only to a member that speaks its version."""
-NO_GROUP: Final = bytes(ID_BYTES)
+NO_SHARD: Final = bytes(ID_BYTES)
 """The shard id of a node that has not joined a shard yet."""
 
 
@@ -47,13 +47,13 @@ NO_GROUP: Final = bytes(ID_BYTES)
 class Introduction:
     """Answers Challenge: the node that connected identifies itself.
 
-    proof: credentials.prove_replica(), or zeros if no password is asked for. group_id: its shard,
+    proof: credentials.prove_replica(), or zeros if no password is asked for. shard_id: its shard,
     as far as it knows. is_joining: it asks to become a member. address: where it is reached,
     "frame=host:port resp=host:port ...".
     """
 
     proof: bytes
-    group_id: bytes
+    shard_id: bytes
     node_id: bytes
     is_joining: bool
     address: str
@@ -67,7 +67,7 @@ class Reception:
     """
 
     proof: bytes
-    group_id: bytes
+    shard_id: bytes
     node_id: bytes
     is_removed: bool
     leader: str
@@ -169,7 +169,7 @@ def _encode_meeting(kind: int) -> Callable[[Any], tuple[int, bytes]]:
         flag, text = (
             (m.is_joining, m.address) if isinstance(m, Introduction) else (m.is_removed, m.leader)
         )
-        return kind, _MEETING.pack(m.proof, m.group_id, m.node_id, flag) + encode_text(text)
+        return kind, _MEETING.pack(m.proof, m.shard_id, m.node_id, flag) + encode_text(text)
 
     return encode_one
 
@@ -202,8 +202,8 @@ _ENCODERS: Final[dict[type[Any], Callable[[Any], tuple[int, bytes]]]] = {
 
 def _meeting(make: Callable[..., Any]) -> Decode:
     def decode(body: bytes) -> Any:
-        proof, group_id, node_id, flag = fields_of(_MEETING, body, _MEETING.size)
-        return make(proof, group_id, node_id, _flag(flag), text_at(body, _MEETING.size))
+        proof, shard_id, node_id, flag = fields_of(_MEETING, body, _MEETING.size)
+        return make(proof, shard_id, node_id, _flag(flag), text_at(body, _MEETING.size))
 
     return decode
 

@@ -146,7 +146,7 @@ def wanted(members: Members, ready: Iterable[bytes], lost: Iterable[bytes]) -> l
 class Roster:
     """The content of the membership row.
 
-    group_id: the shard's id, 16 bytes.
+    shard_id: the shard's id, 16 bytes.
     addresses: where each member is reached, "frame=host:port resp=host:port ...".
     before: the ids of the shards whose data this one began with.
     replaced: those of `before` that this shard replaces, because it was recovered from them (rule
@@ -154,7 +154,7 @@ class Roster:
     removed: the node ids that were removed most recently.
     """
 
-    group_id: bytes
+    shard_id: bytes
     members: Members
     addresses: Mapping[bytes, str] = field(default_factory=dict)
     before: tuple[bytes, ...] = ()
@@ -179,7 +179,7 @@ class Roster:
         lists = {"before": self.before}
         lists |= {} if self.replaced == self.before else {"replaced": self.replaced}
         lists |= {"removed": self.removed} if self.removed else {}
-        found = {"group": self.group_id.hex(), **sets, "addresses": addresses}
+        found = {"group": self.shard_id.hex(), **sets, "addresses": addresses}
         found |= {name: [each.hex() for each in ids] for name, ids in lists.items()}
         return json.dumps(found).encode()
 
@@ -196,7 +196,7 @@ def decode(value: bytes) -> Roster:
         addresses = {bytes.fromhex(member): str(at) for member, at in found["addresses"].items()}
         lists = [found["before"], found.get("replaced", found["before"]), found.get("removed", ())]
         before, replaced, removed = (tuple(map(bytes.fromhex, ids)) for ids in lists)
-        group_id = bytes.fromhex(found["group"])
-        return Roster(group_id, Members(*sets), addresses, before, replaced, removed)
+        shard_id = bytes.fromhex(found["group"])
+        return Roster(shard_id, Members(*sets), addresses, before, replaced, removed)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"this is not a membership row: {error}") from None

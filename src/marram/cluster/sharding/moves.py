@@ -48,7 +48,7 @@ class Moves:
     wanted: Slots = NO_SLOTS
     arrival: Arrival | None = None
     leaving: Mapping[bytes, Slots] = field(default_factory=dict)
-    stray: Slots = NO_SLOTS
+    orphaned: Slots = NO_SLOTS
     promised: Slots = NO_SLOTS
 
     @property
@@ -62,10 +62,10 @@ class Moves:
         if self.arrival is not None:
             slots, source, number, since_ms = self.arrival
             arrival = [str(slots), source.hex(), number, since_ms]
-        leaving = {group.hex(): str(slots) for group, slots in self.leaving.items()}
+        leaving = {shard_id.hex(): str(slots) for shard_id, slots in self.leaving.items()}
         found = {
             "wanted": str(self.wanted), "arrival": arrival, "leaving": leaving,
-            "stray": str(self.stray), "promised": str(self.promised),
+            "stray": str(self.orphaned), "promised": str(self.promised),
         }  # fmt: skip
         return json.dumps(found).encode()
 
@@ -84,7 +84,7 @@ class Sources:
 
     def encode(self) -> bytes:
         """As JSON."""
-        newest = {group.hex(): position for group, position in self.newest.items()}
+        newest = {shard_id.hex(): position for shard_id, position in self.newest.items()}
         return json.dumps({"origin": self.origin, "newest": newest}).encode()
 
 
@@ -92,7 +92,7 @@ def read_sources(text: bytes) -> Sources:
     """The inverse of Sources.encode(). Raises ValueError if the text is malformed."""
     try:
         found: dict[str, Any] = json.loads(text)
-        newest = {bytes.fromhex(group): str(at) for group, at in found["newest"].items()}
+        newest = {bytes.fromhex(shard_id): str(at) for shard_id, at in found["newest"].items()}
         return Sources(str(found["origin"]), newest)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"this is not a row of slot sources: {error}") from None
@@ -107,9 +107,9 @@ def decode(text: bytes) -> Moves:
             slots, source, number, since_ms = found["arrival"]
             arrival = Arrival(Slots.read(slots), bytes.fromhex(source), int(number), int(since_ms))
         leaving = {bytes.fromhex(g): Slots.read(slots) for g, slots in found["leaving"].items()}
-        wanted, stray, promised = (
+        wanted, orphaned, promised = (
             Slots.read(found[name]) for name in ("wanted", "stray", "promised")
         )
-        return Moves(wanted, arrival, leaving, stray, promised)
+        return Moves(wanted, arrival, leaving, orphaned, promised)
     except (KeyError, TypeError, AttributeError) as error:
         raise ValueError(f"this is not a row of slot moves: {error}") from None

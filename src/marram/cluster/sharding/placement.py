@@ -46,21 +46,35 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
     total = sum(weights.values())
     if total <= 0 or min(weights.values()) < 0:
         raise InvalidArgument("some shard needs a weight above 0, and none may be below it")
-    share = {group: len(present) * weight / total for group, weight in weights.items() if weight}
+    share = {
+        shard_id: len(present) * weight / total for shard_id, weight in weights.items() if weight
+    }
     fair = _whole(share, len(present))
     state = _State(fair, weights, present)
-    homeless = [slot for slot, group in enumerate(present) if group not in share]
-    state.place(homeless, [group for group in share if state.has_room(group)])
-    crowded = {group for group in share if state.count[group] > ceil(share[group] * (1 + SLACK))}
-    needy = [group for group in share if state.count[group] < floor(share[group] * (1 - SLACK))]
-    limits = {group: ceil(share[group] * (1 + SLACK)) for group in crowded}
+    homeless = [slot for slot, shard_id in enumerate(present) if shard_id not in share]
+    state.place(homeless, [shard_id for shard_id in share if state.has_room(shard_id)])
+    crowded = {
+        shard_id
+        for shard_id in share
+        if state.count[shard_id] > ceil(share[shard_id] * (1 + SLACK))
+    }
+    needy = [
+        shard_id
+        for shard_id in share
+        if state.count[shard_id] < floor(share[shard_id] * (1 - SLACK))
+    ]
+    limits = {shard_id: ceil(share[shard_id] * (1 + SLACK)) for shard_id in crowded}
     for takers in (needy, share):  # shards that are short of slots are served first
-        if any(state.count[group] > limits[group] for group in crowded):
-            roomy = [group for group in takers if state.has_room(group)]
+        if any(state.count[shard_id] > limits[shard_id] for shard_id in crowded):
+            roomy = [shard_id for shard_id in takers if state.has_room(shard_id)]
             state.place(_slots_of(state.owners, crowded), roomy, limits)
     if needy:
         # Down to SLACK below their share: much from a few shards keeps the runs longer.
-        givers = {group: floor(share[group] * (1 - SLACK)) for group in share if group not in needy}
+        givers = {
+            shard_id: floor(share[shard_id] * (1 - SLACK))
+            for shard_id in share
+            if shard_id not in needy
+        }
         state.place(_slots_of(state.owners, givers), needy, givers)
     return [
         Move(slot, before, after)
@@ -69,9 +83,9 @@ def plan(weights: Mapping[bytes, float], present: Sequence[bytes]) -> list[Move]
     ]
 
 
-def score(run: int, group: bytes, weight: float) -> float:
+def score(run: int, shard_id: bytes, weight: float) -> float:
     """The rendezvous score of a run of slots for a shard. The highest score wins the run."""
-    digest = blake2b(group + run.to_bytes(2, "big"), digest_size=8).digest()
+    digest = blake2b(shard_id + run.to_bytes(2, "big"), digest_size=8).digest()
     return -weight / log((int.from_bytes(digest, "big") + 1) / (2**64 + 2))
 
 
@@ -86,9 +100,9 @@ class _State:
         self._fair = fair
         self._weights = weights
 
-    def has_room(self, group: bytes) -> bool:
+    def has_room(self, shard_id: bytes) -> bool:
         """Whether a shard has less than its share."""
-        return self.count[group] < self._fair[group]
+        return self.count[shard_id] < self._fair[shard_id]
 
     def place(
         self, slots: Iterable[int], takers: list[bytes], least: Mapping[bytes, int] | None = None
@@ -101,31 +115,33 @@ class _State:
         for slot in slots:
             runs.setdefault(slot // RUN, []).append(slot)
         wishes = sorted(
-            (-score(run, group, self._weights[group]), run, group)
+            (-score(run, shard_id, self._weights[shard_id]), run, shard_id)
             for run in runs
-            for group in takers
+            for shard_id in takers
         )
         placed: set[int] = set()
-        for slot, group in ((slot, group) for _, run, group in wishes for slot in runs[run]):
-            if slot in placed or not self.has_room(group):
+        for slot, shard_id in (
+            (slot, shard_id) for _, run, shard_id in wishes for slot in runs[run]
+        ):
+            if slot in placed or not self.has_room(shard_id):
                 continue
             before = self.owners[slot]
             if least is None or self.count[before] > least[before]:
                 placed.add(slot)
-                self.owners[slot] = group
+                self.owners[slot] = shard_id
                 self.count[before] -= 1
-                self.count[group] += 1
+                self.count[shard_id] += 1
 
 
 def _whole(share: dict[bytes, float], total: int) -> dict[bytes, int]:
     """Round the shares so that they add up to `total`: the largest remainders are rounded up."""
-    fair = {group: floor(part) for group, part in share.items()}
-    by_rest = sorted(share, key=lambda group: (fair[group] - share[group], group))
-    for group in by_rest[: total - sum(fair.values())]:
-        fair[group] += 1
+    fair = {shard_id: floor(part) for shard_id, part in share.items()}
+    by_rest = sorted(share, key=lambda shard_id: (fair[shard_id] - share[shard_id], shard_id))
+    for shard_id in by_rest[: total - sum(fair.values())]:
+        fair[shard_id] += 1
     return fair
 
 
 def _slots_of(owners: list[bytes], groups: Iterable[bytes]) -> list[int]:
     wanted = set(groups)
-    return [slot for slot, group in enumerate(owners) if group in wanted]
+    return [slot for slot, shard_id in enumerate(owners) if shard_id in wanted]

@@ -34,10 +34,10 @@ class Claim(NamedTuple):
     group: bytes
 
 
-NOBODYS: Final = Claim(0, b"")
+UNCLAIMED: Final = Claim(0, b"")
 
 
-class Neighbour(NamedTuple):
+class ShardInfo(NamedTuple):
     """A shard, as its leader last described it.
 
     stamp: (epoch, number of changes); the higher one is newer. members: (node id in hex, addresses)
@@ -49,12 +49,12 @@ class Neighbour(NamedTuple):
     before: tuple[bytes, ...] = ()
 
 
-GONE: Final = Neighbour((1 << 62, 0), ())
+REMOVED_SHARD: Final = ShardInfo((1 << 62, 0), ())
 """Marks a removed shard. Its stamp is newer than any that the shard itself could send."""
 
 
 @dataclass(frozen=True, slots=True)
-class Atlas:
+class SlotMap:
     """The owner of every slot, in runs of slots with the same claim.
 
     starts: the first slot of each run. claims: the claim of each run; adjacent claims differ.
@@ -62,13 +62,13 @@ class Atlas:
     """
 
     starts: tuple[int, ...] = (0,)
-    claims: tuple[Claim, ...] = (NOBODYS,)
-    groups: Mapping[bytes, Neighbour] = field(default_factory=dict)
+    claims: tuple[Claim, ...] = (UNCLAIMED,)
+    groups: Mapping[bytes, ShardInfo] = field(default_factory=dict)
 
     @property
-    def present(self) -> dict[bytes, Neighbour]:
+    def present(self) -> dict[bytes, ShardInfo]:
         """The shards that have not been removed."""
-        return {group: about for group, about in sorted(self.groups.items()) if about.members}
+        return {shard_id: about for shard_id, about in sorted(self.groups.items()) if about.members}
 
     def claim(self, slot: int) -> Claim:
         """The owner of a slot."""
@@ -79,33 +79,33 @@ class Atlas:
         runs = zip(pairwise((*self.starts, SLOTS)), self.claims, strict=True)
         return Slots.of(*(range(*run) for run, claim in runs if claim.group in groups))
 
-    def given(self, slots: Slots, to: bytes) -> Atlas:
+    def given(self, slots: Slots, to: bytes) -> SlotMap:
         """A copy in which these slots belong to shard `to`, each with its next version."""
         return self._but(slots, self.starts, lambda at: Claim(self.claim(at).version + 1, to))
 
-    def taken(self, slots: Slots, told: Atlas) -> Atlas:
+    def taken(self, slots: Slots, other: SlotMap) -> SlotMap:
         """A copy that has the other map's claims for these slots."""
-        return self._but(slots, (*self.starts, *told.starts), told.claim)
+        return self._but(slots, (*self.starts, *other.starts), other.claim)
 
-    def known_to(self, other: Atlas) -> Slots:
+    def known_to(self, other: SlotMap) -> Slots:
         """The slots for which the other map has the same version as this one, or a newer one."""
         beside = self._beside(other)
         return Slots.of(*(run for run, mine, theirs in beside if theirs.version >= mine.version))
 
-    def merged(self, told: Atlas, own: bytes) -> Atlas:
+    def merged(self, other: SlotMap, own: bytes) -> SlotMap:
         """Merge another shard's gossip into the map of shard `own`; self if nothing is new."""
         groups = dict(self.groups)
-        for group, neighbour in told.groups.items():
-            if group != own and (group not in groups or neighbour.stamp > groups[group].stamp):
-                groups[group] = neighbour
+        for shard_id, info in other.groups.items():
+            if shard_id != own and (shard_id not in groups or info.stamp > groups[shard_id].stamp):
+                groups[shard_id] = info
         # By former id, the shard that continues it.
-        successor = {old: group for group, neighbour in groups.items() for old in neighbour.before}
+        successor = {old: shard_id for shard_id, info in groups.items() for old in info.before}
         for old in successor:
             groups.pop(old, None)
         merged = replace(self, groups=groups)
-        if successor or (told.starts, told.claims) != (self.starts, self.claims):
+        if successor or (other.starts, other.claims) != (self.starts, self.claims):
             runs = []
-            for run, mine, theirs in self._beside(told):
+            for run, mine, theirs in self._beside(other):
                 newest = theirs if theirs.version > mine.version and theirs.group != own else mine
                 if newest.group in successor:
                     newest = Claim(newest.version, successor[newest.group])
@@ -113,16 +113,16 @@ class Atlas:
             merged = _joined(runs, groups)
         return self if merged == self else merged
 
-    def _beside(self, other: Atlas) -> Iterator[tuple[range, Claim, Claim]]:
+    def _beside(self, other: SlotMap) -> Iterator[tuple[range, Claim, Claim]]:
         """Yield (run, this map's claim, the other's), in runs within which neither changes."""
         own = dict(zip(self.starts, self.claims, strict=True))
         others = dict(zip(other.starts, other.claims, strict=True))
-        mine = theirs = NOBODYS
+        mine = theirs = UNCLAIMED
         for start, stop in pairwise((*sorted({*own, *others}), SLOTS)):
             mine, theirs = own.get(start, mine), others.get(start, theirs)
             yield range(start, stop), mine, theirs
 
-    def _but(self, slots: Slots, starts: Iterable[int], claim: Callable[[int], Claim]) -> Atlas:
+    def _but(self, slots: Slots, starts: Iterable[int], claim: Callable[[int], Claim]) -> SlotMap:
         """A copy in which `slots` have the claims of claim(). These change only at `starts`."""
         edges = {edge for first, last in slots.runs for edge in (first, last + 1)}
         cuts = sorted({*starts, *edges} - {SLOTS})
@@ -133,7 +133,7 @@ class Atlas:
     def encode(self) -> bytes:
         """As JSON. A run of slots is [first, last, version, index into "groups"]."""
         ids = sorted({claim.group for claim in self.claims} | self.groups.keys())
-        number = {group: at for at, group in enumerate(ids)}
+        number = {shard_id: at for at, shard_id in enumerate(ids)}
         slots = [
             [start, stop - 1, claim.version, number[claim.group]]
             for (start, stop), claim in zip(
@@ -141,17 +141,19 @@ class Atlas:
             )
         ]
         groups = [
-            [group.hex(), *_plain(self.groups[group])] if group in self.groups else [group.hex()]
-            for group in ids
+            [shard_id.hex(), *_plain(self.groups[shard_id])]
+            if shard_id in self.groups
+            else [shard_id.hex()]
+            for shard_id in ids
         ]
         return json.dumps({"slots": slots, "groups": groups}).encode()
 
 
-def decode(text: bytes) -> Atlas:
+def decode(text: bytes) -> SlotMap:
     """The inverse of SlotMap.encode(). Raises ValueError if the text is malformed."""
     try:
         found: dict[str, Any] = json.loads(text)
-        ids = [bytes.fromhex(group[0]) for group in found["groups"]]
+        ids = [bytes.fromhex(entry[0]) for entry in found["groups"]]
         runs: list[tuple[int, Claim]] = []
         count = 0
         for first, last, version, number in found["slots"]:
@@ -162,7 +164,7 @@ def decode(text: bytes) -> Atlas:
         if count != SLOTS:
             raise ValueError(f"{count} slots")
         groups = {
-            id_: Neighbour(
+            id_: ShardInfo(
                 (int(stamp[0]), int(stamp[1])),
                 tuple((str(node), str(at)) for node, at in members),
                 tuple(map(bytes.fromhex, before)),
@@ -176,12 +178,17 @@ def decode(text: bytes) -> Atlas:
         raise ValueError(f"this is not a slot map: {error}") from None
 
 
-def _joined(runs: Sequence[tuple[int, Claim]], groups: Mapping[bytes, Neighbour]) -> Atlas:
+def _joined(runs: Sequence[tuple[int, Claim]], groups: Mapping[bytes, ShardInfo]) -> SlotMap:
     """Make a map of (first slot, claim) pairs. Adjacent runs with the same claim become one."""
     before = (None, *(claim for _, claim in runs))
     kept = [run for run, last in zip(runs, before, strict=False) if run[1] != last]
-    return Atlas(tuple(start for start, _ in kept), tuple(claim for _, claim in kept), groups)
+    return SlotMap(tuple(start for start, _ in kept), tuple(claim for _, claim in kept), groups)
 
 
-def _plain(neighbour: Neighbour) -> list[Any]:
-    return [neighbour.stamp, neighbour.members, [old.hex() for old in neighbour.before]]
+def _plain(info: ShardInfo) -> list[Any]:
+    return [info.stamp, info.members, [old.hex() for old in info.before]]
+
+
+# The names that benchmarks/hearsay.py imports.
+Atlas = SlotMap
+Neighbour = ShardInfo

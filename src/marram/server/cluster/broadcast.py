@@ -42,8 +42,8 @@ class Broadcast:
         def leave() -> None:
             membership = self._membership
             _tell(membership.reached(), Published(channel, message))
-            neighbours = membership.shard.neighbours.reached()
-            _tell(neighbours, Published(channel, message, is_for_all=True))
+            others = membership.shard.connections.reached()
+            _tell(others, Published(channel, message, is_for_all=True))
 
         self._outbox.put(position, leave)
 

@@ -50,7 +50,7 @@ from marram.cluster.replication.election import (
     StepDown,
 )
 from marram.cluster.replication.member_messages import (
-    NO_GROUP,
+    NO_SHARD,
     Introduction,
     Located,
     Published,
@@ -116,7 +116,7 @@ class Membership:
     """This node's membership of its shard."""
 
     def __init__(
-        self, part: Replication, ballot: Ballot | None, contact: str, neighbour: str = ""
+        self, part: Replication, ballot: Ballot | None, contact: str, other_shard: str = ""
     ) -> None:
         """ballot: the content of the file `member`; None if this node is not a member yet.
 
@@ -130,7 +130,7 @@ class Membership:
         if ballot is None:
             ballot = Ballot(env.random_bytes(16))
         self.node_id: bytes = ballot.node_id
-        self.roster: Roster = Roster(NO_GROUP, Members())
+        self.roster: Roster = Roster(NO_SHARD, Members())
         self.trouble: str = ""
         """Why this node has withdrawn, for the operator; "" if it has not."""
         self.elections: int = 0
@@ -169,7 +169,7 @@ class Membership:
         self._timer: Timer | None = None
         self._is_heartbeat_wanted = False
         self._votes = Work(env, node.loop, "marram-vote")
-        self.shard: Shard = Shard(self, neighbour)
+        self.shard: Shard = Shard(self, other_shard)
         self.whereabouts: Whereabouts = Whereabouts(self)
         self._broadcast = Broadcast(self)
         self._reconfiguration = Reconfiguration(self)
@@ -226,15 +226,15 @@ class Membership:
             raise InvalidArgument(f"{store.directory} holds keys: a shard that joins others begins "
                                   "empty, and takes its share from them")  # fmt: skip
         store.lead()
-        ids = (*before.before, before.group_id) if before.group_id != NO_GROUP else ()
-        group_id = self.part.node.env.random_bytes(16)
+        ids = (*before.before, before.shard_id) if before.shard_id != NO_SHARD else ()
+        shard_id = self.part.node.env.random_bytes(16)
         members = Members(frozenset([self.node_id]))
-        roster = Roster(group_id, members, {self.node_id: self.part.address}, ids)
+        roster = Roster(shard_id, members, {self.node_id: self.part.address}, ids)
         self.write(roster)
         self.shard.found()
         store.wait_durable(store.last)
         self._ballot = replace(self._ballot, has_joined=True)
-        _logger.info("founded shard %s", group_id.hex())
+        _logger.info("founded shard %s", shard_id.hex())
 
     def close(self) -> None:
         """The server is stopping: close the connections to all other nodes."""
@@ -287,9 +287,9 @@ class Membership:
         return self.election.epoch
 
     @property
-    def group_id(self) -> bytes:
+    def shard_id(self) -> bytes:
         """The shard's id; NO_SHARD while it joins, even if its store still has another shard's."""
-        return NO_GROUP if self.is_joining else self.roster.group_id
+        return NO_SHARD if self.is_joining else self.roster.shard_id
 
     @property
     def is_joining(self) -> bool:
@@ -368,7 +368,7 @@ class Membership:
             self._record(has_joined=True)
         if self.leads:
             with suppress(StoreFull):  # health.py reports it
-                self._reconfiguration.go_on(now_ns)
+                self._reconfiguration.advance(now_ns)
         elif self.is_seeking and now_ns - self._seeks_from_ns > _SEEK_NS:
             self.part.node.clients.await_leader(False)  # the commands get CLUSTERDOWN
 
@@ -437,7 +437,7 @@ class Membership:
     def _rest(self) -> None:
         """Stop leading or following at once, and hold commands back until there is a leader."""
         part = self.part
-        self.shard.rest()
+        self.shard.reset()
         self._known = self._known_committed()
         self._wish = None
         was_reigning, self._is_reigning = self._is_reigning, False
@@ -530,7 +530,7 @@ class Membership:
 
     def _settled(self) -> None:
         """This leader's first batch is committed, and so is all before it: answer clients."""
-        self.shard.rest()
+        self.shard.reset()
         self._is_settled = True
         self._was_leading = False
         self.part.node.clients.await_leader(False)
@@ -572,7 +572,7 @@ class Membership:
         Returns whether it was removed from this shard, and the leader's frame port, or "".
         """
         roster = self.roster
-        is_removed = message.group_id in roster.replaced or message.node_id in roster.removed
+        is_removed = message.shard_id in roster.replaced or message.node_id in roster.removed
         if message.is_joining and self.leads and not is_removed:
             with suppress(StoreFull):  # it asks again
                 self._reconfiguration.admit(message)
@@ -591,7 +591,7 @@ class Membership:
     def part_from(self, peer: Peer) -> None:
         """That member reports that this node was removed from its shard."""
         if not self._is_leaving:
-            self._be_removed(peer.group_id)
+            self._be_removed(peer.shard_id)
 
     def _be_removed(self, by: bytes) -> None:
         """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
@@ -621,15 +621,15 @@ class Membership:
 
     def is_foreign(self, peer: Peer) -> bool:
         """Whether the other node is of another shard. One without a shard yet may join this one."""
-        return len({peer.group_id, self.group_id} - {NO_GROUP}) > 1
+        return len({peer.shard_id, self.shard_id} - {NO_SHARD}) > 1
 
     def left(self, peer: Peer, why: str) -> None:
         """A connection has ended."""
         if peer in self.peers:
             self.peers.remove(peer)
         _logger.debug("member %s: %s", peer.address or peer.node_id.hex(), why)
-        self.shard.neighbours.left(peer)
-        self.shard.errands.left(peer)
+        self.shard.connections.left(peer)
+        self.shard.requests.left(peer)
         if self._is_leaving or not peer.node_id:
             return
         if all(other.node_id != peer.node_id for other in self.peers):
@@ -697,15 +697,15 @@ class Membership:
         held = self._store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
         value = None if held is None else entry_of(held).value
         if value == self._row:
-            self.shard.look()
+            self.shard.load()
             return
         self._row, self._row_tip = value, self._tip
-        self.roster = Roster(NO_GROUP, Members()) if value is None else decode(value)
+        self.roster = Roster(NO_SHARD, Members()) if value is None else decode(value)
         self.election.set_members(self.roster.members)
         is_member = self.node_id in self.roster.members.everybody
         if value is not None and not is_member and self._ballot.has_joined and not self._is_leaving:
-            self._be_removed(self.roster.group_id)
-        self.shard.look()
+            self._be_removed(self.roster.shard_id)
+        self.shard.load()
         if self._is_reigning:
             self.part.levels.change_voters(self.roster.members.sets)
         self._note_moment()

@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from marram.server.cluster.shard import Shard
 
 _SLICE_KEYS: Final = 500
-_REST_S: Final = 0.002
+_PAUSE_S: Final = 0.002
 
 
-class Sweep:
+class OrphanSweeper:
     """On a leader, deletes the keys of slots that are not served here, a slice at a time.
 
     A slot stops being orphaned only after a whole pass that began while it was, so none of its keys
@@ -35,13 +35,13 @@ class Sweep:
         self._shard = shard
         self._slots: Slots = NO_SLOTS  # of the running pass
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Begin a pass if there are orphaned slots, and none is running."""
-        if not self._slots and self._shard.moves.stray:
-            self._slots = self._shard.moves.stray
+        if not self._slots and self._shard.moves.orphaned:
+            self._slots = self._shard.moves.orphaned
             self._slice(b"")
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """This node has begun or ceased to lead: drop the running pass."""
         self._slots = NO_SLOTS
 
@@ -49,15 +49,15 @@ class Sweep:
         """Delete the orphans in the slice of keys from `start` on, and schedule the next slice."""
         shard, store = self._shard, self._shard.store
         keys = store.engine.spaces[0].keys(start, None, _SLICE_KEYS, False)
-        gone = [delete(0, key) for key in keys if slot_of(key) in self._slots]
+        deletes = [delete(0, key) for key in keys if slot_of(key) in self._slots]
         try:
-            if gone:
-                shard.write_moved(gone)
+            if deletes:
+                shard.write_moved(deletes)
             if len(keys) < _SLICE_KEYS:
                 swept, self._slots = self._slots, NO_SLOTS
-                shard.write(moves=replace(shard.moves, stray=shard.moves.stray - swept))
+                shard.write(moves=replace(shard.moves, orphaned=shard.moves.orphaned - swept))
                 return
         except Error:  # such as a full disk; the next tick begins another pass
             self._slots = NO_SLOTS
             return
-        shard.later(_REST_S, lambda: self._slice(keys[-1] + b"\0"))
+        shard.later(_PAUSE_S, lambda: self._slice(keys[-1] + b"\0"))

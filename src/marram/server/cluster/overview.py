@@ -53,26 +53,26 @@ def members_of(membership: Membership) -> list[GroupMember]:
 
 def shards(membership: Membership) -> list[ShardMembers]:
     """All shards of the cluster, this one first; the others as gossip last described them."""
-    known = membership.shard.atlas
-    found = [ShardMembers(membership.group_id, membership.shard.own, members_of(membership))]
-    for group, neighbour in known.present.items():
+    known = membership.shard.slot_map
+    found = [ShardMembers(membership.shard_id, membership.shard.own, members_of(membership))]
+    for shard_id, info in known.present.items():
         members = []
-        for number, (node, text) in enumerate(neighbour.members):
+        for number, (node, text) in enumerate(info.members):
             host, _, port = read_addresses(text).get("resp", ":0").rpartition(":")
             role = "voter" if number else "leader"
             members.append(
                 GroupMember(node, host.strip("[]"), int(port), text, role, False, True, None)
             )
-        found.append(ShardMembers(group, membership.shard.slots_of(group), members))
+        found.append(ShardMembers(shard_id, membership.shard.slots_of(shard_id), members))
     return found
 
 
 def standing(membership: Membership) -> Standing:
     """The position of this shard's change feed, and where its slots came from."""
     roster, shard = membership.roster, membership.shard
-    gone = [group for group, about in shard.atlas.groups.items() if not about.members]
+    gone = [shard_id for shard_id, about in shard.slot_map.groups.items() if not about.members]
     sources = shard.sources
-    store, ids = membership.part.node.store, (roster.group_id, *roster.before)
+    store, ids = membership.part.node.store, (roster.shard_id, *roster.before)
     position = store.position_at(store.last)
     return Standing(ids, position, sources.origin, sources.newest, gone)
 
@@ -82,8 +82,8 @@ def status(membership: Membership) -> dict[str, Any]:
     members = members_of(membership)
     leader = next((each for each in members if each.role == "leader"), None)
     advice = _advice(membership, members, leader)
-    group = {
-        "id": membership.group_id.hex(),
+    own = {
+        "id": membership.shard_id.hex(),
         "leader": None if leader is None else leader.node,
         "epoch": membership.epoch,
         "elections": [
@@ -97,7 +97,7 @@ def status(membership: Membership) -> dict[str, Any]:
          **_told(shard.slots, shard.members)}
         for shard in shards(membership)[1:]
     ]  # fmt: skip
-    return {"healthy": not advice, "problems": advice, "groups": [group, *others]}
+    return {"healthy": not advice, "problems": advice, "groups": [own, *others]}
 
 
 def _told(slots: Slots, members: list[GroupMember]) -> dict[str, Any]:
@@ -165,7 +165,7 @@ def _advice(
     moving = membership.shard.status()
     if "arriving" in moving and "trouble" in moving:
         found.append(
-            f"group {membership.group_id.hex()[:8]} cannot take its slots: {moving['trouble']}. "
+            f"group {membership.shard_id.hex()[:8]} cannot take its slots: {moving['trouble']}. "
             "It tries again until that is mended, or `marram cluster rebalance --cancel` ends it"
         )
     return found

@@ -40,7 +40,7 @@ from marram.cluster.replication.member_messages import (
     DECODERS,
     LARGE,
     MEMBERS_VERSION,
-    NO_GROUP,
+    NO_SHARD,
     Health,
     Introduction,
     Located,
@@ -89,7 +89,7 @@ class Peer:
         self.host: str = address.rpartition(":")[0] or host
         self.node_id: bytes = b""
         """The other node's id, once it is authenticated."""
-        self.group_id: bytes = NO_GROUP
+        self.shard_id: bytes = NO_SHARD
         """Its shard, as of the handshake."""
         self.announced: str = ""
         """Its addresses, as it announced them. Only the node that connects announces any."""
@@ -198,9 +198,9 @@ class Peer:
         elif isinstance(message, Removed) and self.node_id:
             self._membership.part_from(self)
         elif isinstance(message, Request) and self.node_id:
-            self._membership.shard.errands.do(self, message)
+            self._membership.shard.requests.run(self, message)
         elif isinstance(message, Response) and self.node_id:
-            self._membership.shard.neighbours.answered(message)
+            self._membership.shard.connections.answered(message)
         elif isinstance(message, Challenge) and self.address and not self._greeting.upstream_run:
             self._challenged(message)
         elif isinstance(message, Introduction) and not self.address and not self.node_id:
@@ -237,7 +237,7 @@ class Peer:
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
         self.tell(
             Introduction(
-                proof, membership.group_id, membership.node_id, membership.is_joining,
+                proof, membership.shard_id, membership.node_id, membership.is_joining,
                 self._part.address,
             )
         )  # fmt: skip
@@ -250,11 +250,11 @@ class Peer:
                 return
             proof = prove_upstream(self._digest, self._greeting)
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES
-        self.node_id, self.group_id = message.node_id, message.group_id
+        self.node_id, self.shard_id = message.node_id, message.shard_id
         self.announced = message.address
         is_removed, leader = self._membership.introduced(self, message)
         membership = self._membership
-        self.tell(Reception(proof, membership.group_id, membership.node_id, is_removed, leader))
+        self.tell(Reception(proof, membership.shard_id, membership.node_id, is_removed, leader))
         membership.whereabouts.spread(self)
 
     def _received(self, message: Reception) -> None:
@@ -263,7 +263,7 @@ class Peer:
         ):
             self.close(f"{self.address} does not know the password")
             return
-        self.node_id, self.group_id = message.node_id, message.group_id
+        self.node_id, self.shard_id = message.node_id, message.shard_id
         self._membership.received(self, message)
         self._membership.whereabouts.spread(self)
 

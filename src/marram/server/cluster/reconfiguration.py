@@ -39,7 +39,7 @@ class Reconfiguration:
         self._membership = membership
         self._store = membership.part.node.store
 
-    def go_on(self, now_ns: int) -> None:
+    def advance(self, now_ns: int) -> None:
         """Take the next step that is due, if the last one is committed. Raises StoreFull."""
         membership = self._membership
         members = membership.roster.members

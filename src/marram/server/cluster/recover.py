@@ -49,7 +49,7 @@ def recover(env: Env, directory: str, *, is_sure: bool) -> Survivor:
             raise InvalidArgument(f"{directory} has not joined its group yet")
         roster = decode(entry_of(held).value)
         if ballot.has_joined and ballot.node_id not in roster.members.everybody:
-            raise InvalidArgument(f"{directory} is no survivor: {why_removed(roster.group_id)}")
+            raise InvalidArgument(f"{directory} is no survivor: {why_removed(roster.shard_id)}")
         newest = Position(*store.history.newest()[:2])
         if is_sure:
             _go_on_alone(store, ballot, roster)
@@ -66,7 +66,7 @@ def _go_on_alone(store: Store, ballot: Ballot, roster: Roster) -> None:
     addresses = {me: roster.addresses[me]} if me in roster.addresses else {}
     alone = Roster(
         store.env.random_bytes(16), Members(frozenset([me])), addresses,
-        (*roster.before, roster.group_id), (*roster.replaced, roster.group_id), roster.removed,
+        (*roster.before, roster.shard_id), (*roster.replaced, roster.shard_id), roster.removed,
     )  # fmt: skip
     store.wait(store.write(Batch(None, [put(OWN_KEYSPACE, MEMBERS_KEY, alone.encode())])))
     write_ballot(store.env, store.directory, Ballot(me, epoch, UNKNOWN_VOTE, has_joined=True))

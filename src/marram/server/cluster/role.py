@@ -188,7 +188,7 @@ class Replication:
 
     # -- starting ----------------------------------------------------------------------------------
 
-    def open(self, upstream: str, cluster: str = "", neighbour: str = "") -> None:
+    def open(self, upstream: str, cluster: str = "", other_shard: str = "") -> None:
         """Take the role that the options and the files say. It blocks: call it before serving.
 
         upstream: "host:port" to follow; NO_ONE to be the primary; "" for what the file `role` says.
@@ -201,7 +201,7 @@ class Replication:
         if cluster or ballot is not None:
             if upstream:
                 raise InvalidArgument("a member of a group follows whom the group elects")
-            self.membership = Membership(self, ballot, cluster, neighbour)
+            self.membership = Membership(self, ballot, cluster, other_shard)
             self.node_id = self.membership.node_id
             self.node.is_member = True
             self.membership.open()

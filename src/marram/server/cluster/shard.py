@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from marram.cluster.sharding import moves, slot_map
 from marram.cluster.sharding.moves import Arrival, Moves, Sources, read_sources
-from marram.cluster.sharding.slot_map import GONE, Atlas, Neighbour
+from marram.cluster.sharding.slot_map import REMOVED_SHARD, ShardInfo, SlotMap
 from marram.commands.spec import CommandError
 from marram.errors import Error
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, Change, put
@@ -35,12 +35,12 @@ from marram.foundation.coding.event import GIVEN_KEY, MOVED_KEY, TAKEN_KEY, WITH
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK
 from marram.server.cluster.address import read_addresses
-from marram.server.cluster.orphaned_keys import Sweep
+from marram.server.cluster.orphaned_keys import OrphanSweeper
 from marram.server.cluster.outbox import Outbox
 from marram.server.cluster.routing import is_moving
-from marram.server.cluster.shard_connections import NOT_LEADER, Neighbours
-from marram.server.cluster.shard_requests import Errands
-from marram.server.cluster.slot_import import Arriving
+from marram.server.cluster.shard_connections import NOT_LEADER, ShardConnections
+from marram.server.cluster.shard_requests import ShardRequests
+from marram.server.cluster.slot_import import SlotImporter
 from marram.storage.store.store import ARRIVES_KEY, Store
 
 if TYPE_CHECKING:
@@ -48,10 +48,10 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-ATLAS_KEY: Final = b"atlas"
+SLOT_MAP_KEY: Final = b"atlas"
 MOVES_KEY: Final = b"moves"
 SOURCES_KEY: Final = b"sources"
-_TELL_NS: Final = 10**9
+_GOSSIP_NS: Final = 10**9
 _HOLD_NS: Final = 2 * 10**9  # how long commands on a slot that was given away wait for its target
 
 
@@ -63,63 +63,63 @@ class Shard:
 
     def __init__(self, membership: Membership, contact: str) -> None:
         self.is_new: bool = bool(contact)
-        self.atlas: Atlas = Atlas()
+        self.slot_map: SlotMap = SlotMap()
         self.moves: Moves = Moves()
         self.own: Slots = ALL_SLOTS
         self.served: bytes | None = None
         """A byte for each slot, 1 where it is served here; None: all are."""
-        self.reign: int = 0
+        self.role_changes: int = 0
         """How often this node has begun or ceased to lead. It tells stale callbacks apart."""
         self.trouble: str = ""
         self.store: Store = membership.part.node.store
         self.now_ns: Callable[[], int] = membership.part.node.env.monotonic_ns
         self.sync_rate: int = membership.part.node.settings.replication.sync_rate
-        self.neighbours: Neighbours = Neighbours(membership, contact)
-        self.errands: Errands = Errands(membership.part)
-        self.arriving: Arriving = Arriving(self)
+        self.connections: ShardConnections = ShardConnections(membership, contact)
+        self.requests: ShardRequests = ShardRequests(membership.part)
+        self.importer: SlotImporter = SlotImporter(self)
         self._membership = membership
-        self._sweep = Sweep(self)
+        self._sweeper = OrphanSweeper(self)
         self._outbox = Outbox(membership.part)
         self._rows: tuple[bytes | None, bytes | None] = (None, None)
         self._row_at = 0
         self._given_ns = 0
-        self._told_ns = 0
+        self._gossiped_ns = 0
         self._shares: dict[bytes, Slots] = {}  # a cache of slots_of()
         self._stamp: tuple[Any, int] = (None, 0)  # (epoch, members) last sent; number of changes
-        self._news_of: tuple[Any, Any, bytes] = (None, None, b"")  # a cache: map, own info, text
+        self._encoded: tuple[Any, Any, bytes] = (None, None, b"")  # a cache: map, own info, text
 
     @property
-    def group_id(self) -> bytes:
+    def shard_id(self) -> bytes:
         """This shard's id."""
-        return self._membership.group_id
+        return self._membership.shard_id
 
     # -- the rows ----------------------------------------------------------------------------------
 
     def found(self) -> None:
         """Write a new shard's first rows. It has all slots, unless it joins other shards."""
-        known = Atlas() if self.is_new else Atlas().given(ALL_SLOTS, self.group_id)
+        known = SlotMap() if self.is_new else SlotMap().given(ALL_SLOTS, self.shard_id)
         origin = "" if self.is_new else "0-0"
         self.write(known, Moves(), [self._row(SOURCES_KEY, Sources(origin).encode())])
 
-    def look(self) -> None:
+    def load(self) -> None:
         """Read the rows if they have changed, and apply them to the store and the node."""
-        rows = self._read(ATLAS_KEY), self._read(MOVES_KEY)
+        rows = self._read(SLOT_MAP_KEY), self._read(MOVES_KEY)
         if rows == self._rows:
             return
         self._rows = rows
-        self.atlas = Atlas() if rows[0] is None else slot_map.decode(rows[0])
+        self.slot_map = SlotMap() if rows[0] is None else slot_map.decode(rows[0])
         self._shares = {}
         self.moves = Moves() if rows[1] is None else moves.decode(rows[1])
         roster = self._membership.roster
-        own = self.atlas.slots_of(roster.group_id, *roster.before)
+        own = self.slot_map.slots_of(roster.shard_id, *roster.before)
         own = ALL_SLOTS if rows[0] is None else own
         has_lost = bool(self.own - own)
         if own != self.own:
             self.own, self.served = own, None if own == ALL_SLOTS else own.flags
         arrival, node = self.moves.arrival, self._membership.part.node
-        has_others = arrival is not None or self.moves.leaving or self.moves.stray
+        has_foreign_keys = arrival is not None or self.moves.leaving or self.moves.orphaned
         self.store.serve(
-            self.served if has_others else None, 0 if arrival is None else arrival.since_ms
+            self.served if has_foreign_keys else None, 0 if arrival is None else arrival.since_ms
         )
         has_all = arrival is None and self.served is None
         node.show_slots(self.served, None if has_all else self.on_clear)
@@ -133,18 +133,18 @@ class Shard:
             node.tracking.forget_all(self.store.last)
 
     def write(
-        self, known: Atlas | None = None, moves: Moves | None = None, also: Sequence[Change] = ()
+        self, known: SlotMap | None = None, moves: Moves | None = None, also: Sequence[Change] = ()
     ) -> None:
         """As the leader, write a new slot map or new moves in one batch. Raises StoreFull, ..."""
         rows = list(also)
-        rows += [] if known is None else [self._row(ATLAS_KEY, known.encode())]
+        rows += [] if known is None else [self._row(SLOT_MAP_KEY, known.encode())]
         if moves is not None:
             since_ms = 0 if moves.arrival is None else moves.arrival.since_ms
             rows += [
                 self._row(MOVES_KEY, moves.encode()), self._row(ARRIVES_KEY, b"%d" % since_ms)
             ]  # fmt: skip
         self._row_at = self._append(rows)
-        self.look()
+        self.load()
 
     def write_moved(self, changes: Sequence[Change], progress: bytes | None = None) -> None:
         """Write changes that only move keys: the change feed skips them. Raises StoreFull, ..."""
@@ -156,7 +156,7 @@ class Shard:
         """The progress of the running import, as this leader or an earlier one last wrote it."""
         return self._read(MOVED_KEY) or b""
 
-    def write_taken(self, known: Atlas, moves: Moves, arrival: Arrival, position: str) -> None:
+    def write_taken(self, known: SlotMap, moves: Moves, arrival: Arrival, position: str) -> None:
         """Write that an import is complete, and its slots are served here. Raises StoreFull, ...
 
         position: up to where the changes of the source were imported.
@@ -171,7 +171,7 @@ class Shard:
     def on_clear(self, batch: Batch) -> Batch:
         """Limit a batch that deletes ranges to this shard's slots; return the batch to write."""
         if self.moves.arrival is not None:
-            self.arriving.begin_anew()  # the range may include keys that are being imported
+            self.importer.restart()  # the range may include keys that are being imported
         if self.served is None:
             return batch
         within = self._row(WITHIN_KEY, str(self.own).encode())
@@ -199,71 +199,71 @@ class Shard:
 
     def tick(self, now_ns: int) -> None:
         """Keep up the connections, migrations and gossip. Called every 100 ms."""
-        self.neighbours.tick(now_ns)
+        self.connections.tick(now_ns)
         if self._membership.leads:
-            self.go_on()
-            if now_ns - self._told_ns > _TELL_NS:
-                self._told_ns = now_ns
-                groups = self.neighbours.groups()
+            self.advance()
+            if now_ns - self._gossiped_ns > _GOSSIP_NS:
+                self._gossiped_ns = now_ns
+                groups = self.connections.shard_ids()
                 if groups:
-                    self._tell(groups[now_ns // _TELL_NS % len(groups)])
+                    self._gossip(groups[now_ns // _GOSSIP_NS % len(groups)])
         if self.moves.leaving and now_ns - self._given_ns > _HOLD_NS:
             self._membership.part.node.clients.release()
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """As the leader, continue importing slots and deleting orphaned keys."""
         try:
-            self.arriving.go_on()
-            self._sweep.go_on()
+            self.importer.advance()
+            self._sweeper.advance()
         except Error as error:  # such as a full disk; the next tick tries again
             self.trouble = str(error)
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """This node has begun or ceased to lead: drop the work in progress and its callbacks."""
-        self.reign += 1
-        self.arriving.rest()
-        self._sweep.rest()
+        self.role_changes += 1
+        self.importer.reset()
+        self._sweeper.reset()
 
     def later(self, delay_s: float, call: Callable[[], None]) -> None:
         """Call it after a delay, unless this node's role has changed by then."""
-        reign = self.reign
+        role_changes = self.role_changes
         self._membership.part.node.loop.call_later(
-            delay_s, lambda: call() if reign == self.reign else None
+            delay_s, lambda: call() if role_changes == self.role_changes else None
         )
 
     def after(self, position: int, call: Callable[[], None]) -> None:
         """Call it once a position is committed, unless this node's role has changed by then."""
-        reign = self.reign
-        self._outbox.put(position, lambda: call() if reign == self.reign else None)
+        role_changes = self.role_changes
+        self._outbox.put(position, lambda: call() if role_changes == self.role_changes else None)
 
     # -- gossip ------------------------------------------------------------------------------------
 
-    def tell_all(self) -> None:
+    def gossip_to_all(self) -> None:
         """Send the slot map to all other shards, as soon as it is committed."""
 
-        def tell() -> None:
-            for group in self.neighbours.groups():
-                self._tell(group)
+        def send() -> None:
+            for shard_id in self.connections.shard_ids():
+                self._gossip(shard_id)
 
-        self.after(self._row_at, tell)
+        self.after(self._row_at, send)
 
-    def _tell(self, group: bytes) -> None:
+    def _gossip(self, shard_id: bytes) -> None:
         """Send the slot map to one shard, and merge the map in its reply."""
         if self.store.committed < self._row_at:  # gossip only what is committed
             return
-        reign = self.reign
+        role_changes = self.role_changes
 
-        def told(reply: Any) -> None:
-            if isinstance(reply, bytes) and reign == self.reign:
+        def on_reply(reply: Any) -> None:
+            if isinstance(reply, bytes) and role_changes == self.role_changes:
                 try:
-                    self._hear(group, reply)
+                    self._merge_gossip(shard_id, reply)
                 except (Error, ValueError) as error:  # such as a full disk; gossip repeats
                     self.trouble = str(error)
 
-        words = [b"CLUSTER", b"HEAR", self.group_id.hex().encode(), self._news()]
-        self.neighbours.ask(group, words, told)
+        words = [b"CLUSTER", b"HEAR", self.shard_id.hex().encode(), self._gossip_text()]
+        self.connections.ask(shard_id, words, on_reply)
 
-    def _news(self) -> bytes:
+    def _gossip_text(self) -> bytes:
         """The encoded slot map, with an up-to-date entry for this shard."""
         membership = self._membership
         ids = sorted(membership.roster.members.everybody, key=lambda m: (m != membership.leader, m))
@@ -273,39 +273,39 @@ class Shard:
         )
         if self._stamp[0] != (membership.epoch, members):
             self._stamp = (membership.epoch, members), self._stamp[1] + 1
-        own = Neighbour((membership.epoch, self._stamp[1]), members, membership.roster.before)
-        if self._news_of[0] is not self.atlas or self._news_of[1] != own:
-            groups = {**self.atlas.groups, self.group_id: own}
-            self._news_of = self.atlas, own, replace(self.atlas, groups=groups).encode()
-        return self._news_of[2]
+        own = ShardInfo((membership.epoch, self._stamp[1]), members, membership.roster.before)
+        if self._encoded[0] is not self.slot_map or self._encoded[1] != own:
+            groups = {**self.slot_map.groups, self.shard_id: own}
+            self._encoded = self.slot_map, own, replace(self.slot_map, groups=groups).encode()
+        return self._encoded[2]
 
-    def hear(self, group: bytes, text: bytes) -> Any:
+    def hear(self, shard_id: bytes, text: bytes) -> Any:
         """CLUSTER HEAR: merge another shard's map, and return ours. Raises CommandError."""
         self._check_member()
         self.check_leads()
         try:
-            self._hear(group, text)
+            self._merge_gossip(shard_id, text)
         except ValueError as error:
             raise CommandError(f"ERR {error}") from None
         self._membership.part.node.depend_on(self._row_at)  # gossip only what is committed
-        return self._news()
+        return self._gossip_text()
 
-    def _hear(self, group: bytes, text: bytes) -> None:
-        leaving = self.moves.leaving.get(group, NO_SLOTS)
-        if text == self._news() and not leaving:  # both know the same
+    def _merge_gossip(self, shard_id: bytes, text: bytes) -> None:
+        leaving = self.moves.leaving.get(shard_id, NO_SLOTS)
+        if text == self._gossip_text() and not leaving:  # both know the same
             return
-        told = slot_map.decode(text)
-        known = self.atlas.merged(told, self.group_id)
+        theirs = slot_map.decode(text)
+        known = self.slot_map.merged(theirs, self.shard_id)
         # The target has the slots once its map has their new version. A higher version proves that
         # too: it can pass a slot on only after it had it (rule only-owner-gives-slot).
-        arrived = leaving and leaving & self.atlas.known_to(told)
+        arrived = leaving and leaving & self.slot_map.known_to(theirs)
         if arrived:
-            left = {**self.moves.leaving, group: leaving - arrived}
-            left = {whom: slots for whom, slots in left.items() if slots}
-            stray = self.moves.stray | arrived
-            self.write(known, replace(self.moves, leaving=left, stray=stray))
+            left = {**self.moves.leaving, shard_id: leaving - arrived}
+            left = {target: slots for target, slots in left.items() if slots}
+            orphaned = self.moves.orphaned | arrived
+            self.write(known, replace(self.moves, leaving=left, orphaned=orphaned))
             self._membership.part.node.clients.release()
-        elif known is not self.atlas:
+        elif known is not self.slot_map:
             self.write(known)
 
     # -- commands that move slots ------------------------------------------------------------------
@@ -321,7 +321,7 @@ class Shard:
         if not slots <= self.own | self.moves.unsettled:
             raise CommandError("TRYAGAIN not all keys of these slots are here")
 
-    def give(self, slots: Slots, group: bytes) -> Any:
+    def give(self, slots: Slots, shard_id: bytes) -> Any:
         """CLUSTER GIVE: give slots to a shard that has copied them, except the newest changes.
 
         Returns a position after their last change, and the slot map; the reply waits until that is
@@ -329,24 +329,24 @@ class Shard:
         """
         self._check_member()
         self.check_leads()
-        gone = self.atlas.slots_of(group)
+        gone = self.slot_map.slots_of(shard_id)
         if not slots <= self.own | gone:
             raise CommandError("ERR this shard does not have all of these slots")
-        if group not in self.atlas.present:
+        if shard_id not in self.slot_map.present:
             raise CommandError("ERR that shard is not known here yet, or was removed")
         if slots & self.own:
             self._check_databases()
-            leaving = self.moves.leaving.get(group, NO_SLOTS) | (slots & self.own)
+            leaving = self.moves.leaving.get(shard_id, NO_SLOTS) | (slots & self.own)
             self._given_ns = self.now_ns()
             self.write(
-                self.atlas.given(slots & self.own, group),
-                replace(self.moves, leaving={**self.moves.leaving, group: leaving}),
-                [self._row(GIVEN_KEY, group.hex().encode())],
+                self.slot_map.given(slots & self.own, shard_id),
+                replace(self.moves, leaving={**self.moves.leaving, shard_id: leaving}),
+                [self._row(GIVEN_KEY, shard_id.hex().encode())],
             )
-            _logger.info("gave %d slots to shard %s", len(slots), group.hex()[:8])
+            _logger.info("gave %d slots to shard %s", len(slots), shard_id.hex()[:8])
         node = self._membership.part.node
         node.depend_on(self.store.last)
-        return [str(self.store.position_at(self.store.last)).encode(), self.atlas.encode()]
+        return [str(self.store.position_at(self.store.last)).encode(), self.slot_map.encode()]
 
     def _check_member(self) -> None:
         """Refuse clients: they could give slots to a shard that does not have their keys."""
@@ -370,25 +370,25 @@ class Shard:
     def cancel(self) -> Any:
         """Cancel the imports, except those whose hand-over has begun. Raises CommandError."""
         self.check_leads()
-        if self.arriving.may_cancel:
-            self.arriving.begin_anew()
+        if self.importer.may_cancel:
+            self.importer.restart()
         promised = self.moves.wanted & self.moves.promised
         self.write(moves=replace(self.moves, wanted=promised, promised=promised))
         return OK
 
-    def forget(self, group: str) -> bool:
+    def forget(self, prefix: str) -> bool:
         """Remove an empty shard from all slot maps. prefix: the start of its id, in hex.
 
         Returns False unless exactly one shard matches. Raises CommandError if it still has slots.
         """
-        found = [each for each in self.atlas.present if each.hex().startswith(group)]
+        found = [each for each in self.slot_map.present if each.hex().startswith(prefix)]
         if len(found) != 1:
             return False
         self.check_leads()
-        if self.atlas.slots_of(found[0]):
+        if self.slot_map.slots_of(found[0]):
             raise CommandError("ERR the shard has slots: `marram cluster rebalance` moves them")
-        self.write(replace(self.atlas, groups={**self.atlas.groups, found[0]: GONE}))
-        self.tell_all()
+        self.write(replace(self.slot_map, groups={**self.slot_map.groups, found[0]: REMOVED_SHARD}))
+        self.gossip_to_all()
         return True
 
     # -- queries -----------------------------------------------------------------------------------
@@ -397,19 +397,19 @@ class Shard:
         """Whether commands on a slot wait until its target confirms that it has the slot."""
         return slot in self.moves.unsettled and self.now_ns() - self._given_ns < _HOLD_NS
 
-    def slots_of(self, group: bytes) -> Slots:
+    def slots_of(self, shard_id: bytes) -> Slots:
         """The slots of another shard."""
-        share = self._shares.get(group)
+        share = self._shares.get(shard_id)
         if share is None:
-            share = self._shares[group] = self.atlas.slots_of(group)
+            share = self._shares[shard_id] = self.slot_map.slots_of(shard_id)
         return share
 
     def address_of(self, slot: int, protocol: str) -> str:
         """The address of the leader of the shard that has a slot; "" if that is not known."""
-        neighbour = self.atlas.groups.get(self.atlas.claim(slot).group)
-        if neighbour is None or not neighbour.members:
+        info = self.slot_map.groups.get(self.slot_map.claim(slot).group)
+        if info is None or not info.members:
             return ""
-        return read_addresses(neighbour.members[0][1]).get(protocol, "")
+        return read_addresses(info.members[0][1]).get(protocol, "")
 
     def status(self) -> dict[str, Any]:
         """The running migrations, as plain values."""
@@ -418,11 +418,11 @@ class Shard:
         if arrival is not None or self.moves.wanted:
             coming = NO_SLOTS if arrival is None else arrival.slots
             found["arriving"] = str(coming | self.moves.wanted)
-            found["changes"] = self.arriving.rows
+            found["changes"] = self.importer.rows
         if self.moves.unsettled:
             found["leaving"] = str(self.moves.unsettled)
-        if self.moves.stray:
-            found["swept"] = str(self.moves.stray)
+        if self.moves.orphaned:
+            found["swept"] = str(self.moves.orphaned)
         if self.trouble and found:
             found["trouble"] = self.trouble
         return found

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.cluster.replication.member_messages import NO_GROUP, Request, Response
+from marram.cluster.replication.member_messages import NO_SHARD, Request, Response
 from marram.errors import ProtocolError
 from marram.foundation.protocol.replies import ErrorReply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 
 NOT_LEADER: Final = "NOTLEADER"
 """The error code by which a follower refuses a request. The leader's address follows it."""
-_PATIENCE_NS: Final = 10 * 10**9
+_TIMEOUT_NS: Final = 10 * 10**9
 
 Answered = Callable[[Any], None]
 
 
-class Neighbours:
+class ShardConnections:
     """Sends commands to other shards. contact: "host:port" of a node of another shard, or ""."""
 
     def __init__(self, membership: Membership, contact: str) -> None:
@@ -48,41 +48,41 @@ class Neighbours:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    def ask(self, group: bytes, words: Sequence[bytes], then: Answered) -> None:
+    def ask(self, shard_id: bytes, words: Sequence[bytes], then: Answered) -> None:
         """Have a shard's leader run a command; call then() with the reply, or with None."""
-        peer = self._peer_of(group)
+        peer = self._peer_of(shard_id)
         if peer is None:
             then(None)
             return
         number = next(self._numbers)
-        self._waiting[number] = (self._now() + _PATIENCE_NS, group, then)
+        self._waiting[number] = (self._now() + _TIMEOUT_NS, shard_id, then)
         peer.tell(Request(number, encode_command(words)))
 
     def answered(self, response: Response) -> None:
         """Handle a reply. Its request may have timed out already."""
-        _, group, then = self._waiting.pop(response.number, (0, b"", _nobody))
+        _, shard_id, then = self._waiting.pop(response.number, (0, b"", _ignore_reply))
         try:
             (reply,) = ReplyParser().feed(response.reply)
         except (ProtocolError, ValueError):
             then(None)
             return
         if isinstance(reply, ErrorReply) and reply.code == NOT_LEADER:
-            self._choose(group, reply.text.partition(" ")[2])
+            self._choose(shard_id, reply.text.partition(" ")[2])
             reply = None
         then(reply)
 
     # -- connections -------------------------------------------------------------------------------
 
-    def groups(self) -> list[bytes]:
+    def shard_ids(self) -> list[bytes]:
         """The ids of all shards that requests can be sent to."""
-        known = self._membership.shard.atlas
+        known = self._membership.shard.slot_map
         return sorted({*known.present, *(self._chosen.keys() - known.groups.keys())})
 
     def reached(self) -> list[Peer]:
         """One connection to each known shard that is connected."""
-        known = self._membership.shard.atlas.present  # others may be of another cluster
-        peers = filter(self._is_neighbour, self._membership.peers)
-        return list({peer.group_id: peer for peer in peers if peer.group_id in known}.values())
+        known = self._membership.shard.slot_map.present  # others may be of another cluster
+        peers = filter(self._is_of_other_shard, self._membership.peers)
+        return list({peer.shard_id: peer for peer in peers if peer.shard_id in known}.values())
 
     def tick(self, now_ns: int) -> None:
         """Connect to the shards that are not connected, and time out requests."""
@@ -92,60 +92,62 @@ class Neighbours:
         if self._contact and not self.reached():  # none is known yet, or all have moved
             membership.meet(self._contact, now_ns)
             peer = met.get(self._contact)
-            if peer is not None and self._is_neighbour(peer):
-                self._chosen.setdefault(peer.group_id, peer.address)
-        for group in self.groups():
-            peer = met.get(self._chosen.get(group, ""))
-            is_other = peer is not None and peer.group_id not in (group, NO_GROUP)
-            if is_other or group not in self._chosen:
-                self._choose(group)
-            if group in self._chosen and (peer is None or peer.group_id != group):
-                membership.meet(self._chosen[group], now_ns)
-        for number, (until_ns, group, then) in list(self._waiting.items()):
+            if peer is not None and self._is_of_other_shard(peer):
+                self._chosen.setdefault(peer.shard_id, peer.address)
+        for shard_id in self.shard_ids():
+            peer = met.get(self._chosen.get(shard_id, ""))
+            is_other = peer is not None and peer.shard_id not in (shard_id, NO_SHARD)
+            if is_other or shard_id not in self._chosen:
+                self._choose(shard_id)
+            if shard_id in self._chosen and (peer is None or peer.shard_id != shard_id):
+                membership.meet(self._chosen[shard_id], now_ns)
+        for number, (until_ns, shard_id, then) in list(self._waiting.items()):
             if now_ns > until_ns:
                 del self._waiting[number]
-                self._choose(group)
+                self._choose(shard_id)
                 then(None)
 
     def left(self, peer: Peer) -> None:
         """A connection has ended: fail its requests, and choose another member of that shard."""
-        group = next((g for g, address in self._chosen.items() if address == peer.address), None)
-        if group is None or not peer.address:
+        shard_id = next((g for g, address in self._chosen.items() if address == peer.address), None)
+        if shard_id is None or not peer.address:
             return
-        self._choose(group)
-        for number, (_, whom, then) in list(self._waiting.items()):
-            if whom == group:
+        self._choose(shard_id)
+        for number, (_, asked, then) in list(self._waiting.items()):
+            if asked == shard_id:
                 del self._waiting[number]
                 then(None)
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _is_neighbour(self, peer: Peer) -> bool:
+    def _is_of_other_shard(self, peer: Peer) -> bool:
         """Whether the other end is connected, authenticated, and of another shard."""
         return peer.is_open and bool(peer.node_id) and self._membership.is_foreign(peer)
 
-    def _peer_of(self, group: bytes) -> Peer | None:
+    def _peer_of(self, shard_id: bytes) -> Peer | None:
         """The connection to the member that was chosen."""
-        address = self._chosen.get(group)
+        address = self._chosen.get(shard_id)
         found = (peer for peer in self._membership.peers if peer.address == address)
-        return next((p for p in found if self._is_neighbour(p) and p.group_id == group), None)
+        return next(
+            (p for p in found if self._is_of_other_shard(p) and p.shard_id == shard_id), None
+        )
 
-    def _choose(self, group: bytes, address: str = "") -> None:
+    def _choose(self, shard_id: bytes, address: str = "") -> None:
         """Use this address for a shard, or by default that of its next member, if any is known."""
-        address = address or self._next_of(group)
+        address = address or self._next_of(shard_id)
         if address:
-            self._chosen[group] = address
+            self._chosen[shard_id] = address
         else:
-            self._chosen.pop(group, None)
+            self._chosen.pop(shard_id, None)
 
-    def _next_of(self, group: bytes) -> str:
+    def _next_of(self, shard_id: bytes) -> str:
         """The address of the member after the one that was chosen; of the leader at first."""
-        neighbour = self._membership.shard.atlas.groups.get(group)
-        members = () if neighbour is None else neighbour.members
-        told = [read_addresses(at).get("frame", "") for _, at in members]
+        info = self._membership.shard.slot_map.groups.get(shard_id)
+        members = () if info is None else info.members
+        gossiped = [read_addresses(at).get("frame", "") for _, at in members]
         heard = self._membership.whereabouts.heard_of(bytes.fromhex(node) for node, _ in members)
-        addresses = list(dict.fromkeys([*told, *heard]))
-        before = self._chosen.get(group)
+        addresses = list(dict.fromkeys([*gossiped, *heard]))
+        before = self._chosen.get(shard_id)
         at = addresses.index(before) + 1 if before in addresses else 0
         return addresses[at % len(addresses)] if addresses else ""
 
@@ -153,5 +155,8 @@ class Neighbours:
         return self._membership.part.node.env.monotonic_ns()
 
 
-def _nobody(reply: Any) -> None:
+def _ignore_reply(reply: Any) -> None:
     """Ignore the reply to a request that has been given up."""
+
+
+Neighbours = ShardConnections  # the name that benchmarks/hearsay.py imports

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from marram.server.node.session import Session
 
 
-class Errands:
+class ShardRequests:
     """Runs the commands that other shards send, in one session for each connection.
 
     The sender has proved that it knows the password which all members share. If there is none, all
@@ -35,7 +35,7 @@ class Errands:
         self._outbox = Outbox(part)
         self._sessions: dict[Peer, Session] = {}
 
-    def do(self, peer: Peer, request: Request) -> None:
+    def run(self, peer: Peer, request: Request) -> None:
         """Run a command, and send its reply once what it reveals is committed."""
         node = self._part.node
         parser = RequestParser(authenticated=True)
@@ -57,9 +57,12 @@ class Errands:
     def _open(self, peer: Peer) -> Session:
         node = self._part.node
         session = node.open_session(
-            f"{peer.host or 'member'}:0", "", _unheard, lambda: peer.close("its session was ended")
+            f"{peer.host or 'member'}:0",
+            "",
+            _ignore_push,
+            lambda: peer.close("its session was ended"),
         )
-        session.name = b"group-" + peer.group_id.hex()[:8].encode()
+        session.name = b"group-" + peer.shard_id.hex()[:8].encode()
         session.user = node.users.member
         session.authenticated = True
         session.update()
@@ -74,5 +77,5 @@ class Errands:
         self._outbox.put(position, lambda: peer.tell(response))
 
 
-def _unheard(message: Any, position: int) -> None:
+def _ignore_push(message: Any, position: int) -> None:
     """Ignore a push message: shards subscribe to nothing."""

@@ -59,7 +59,7 @@ _WAIT_MS: Final = 50  # how long the source waits for a change, if it has sent a
 _RETRY_S: Final = 0.2
 
 
-class Arriving:
+class SlotImporter:
     """On a leader, imports slots: one Arrival at a time, and one request for changes at a time."""
 
     def __init__(self, shard: Shard) -> None:
@@ -69,7 +69,7 @@ class Arriving:
         self._shard = shard
         self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
         self._after = b""  # where the source's feed continues
-        self._given: tuple[str, slot_map.Atlas] | None = None  # the reply to CLUSTER GIVE
+        self._given: tuple[str, slot_map.SlotMap] | None = None  # the reply to CLUSTER GIVE
         self._ahead_ms = 0  # how far the store's clock is ahead of the source's wall clock
         self._throttle = Throttle(0, 0)
         self._seen: tuple[Any, Any] = (None, None)  # the import and map that _has_all() last passed
@@ -81,20 +81,20 @@ class Arriving:
         """Whether the present import can be cancelled: the source has surely not been asked."""
         return self._arrival is not None and self._arrival.number == self._unasked
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Begin the next wanted import, or resume the one that is recorded in the log."""
         shard = self._shard
         arrival = shard.moves.arrival
         if arrival is None:
             self._choose()
         elif not self._has_all(arrival):
-            self.begin_anew()  # some of them went elsewhere before they could come here
+            self.restart()  # some of them went elsewhere before they could come here
         elif arrival != self._arrival:
             number, _, position = shard.moved.partition(b" ")
             if number != b"%d" % arrival.number:
                 position = b""
             elif not position:
-                self.begin_anew()  # the first copy was interrupted, and cannot be resumed
+                self.restart()  # the first copy was interrupted, and cannot be resumed
                 return
             self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
             now_ns = shard.now_ns()
@@ -106,14 +106,14 @@ class Arriving:
 
     def _has_all(self, arrival: Arrival) -> bool:
         """Whether the source still has all of the slots, as far as is known here."""
-        known = self._shard.atlas
+        known = self._shard.slot_map
         if self._seen[0] is not arrival or self._seen[1] is not known:
             if not arrival.slots <= known.slots_of(arrival.source):
                 return False
             self._seen = arrival, known
         return True
 
-    def begin_anew(self) -> None:
+    def restart(self) -> None:
         """Abandon the present import: its keys become orphans, and its slots are wanted again."""
         moves = self._shard.moves
         self._arrival = None
@@ -122,12 +122,12 @@ class Arriving:
             promised = NO_SLOTS if moves.arrival.number == self._unasked else slots
             self._shard.write(
                 moves=replace(
-                    moves, arrival=None, wanted=moves.wanted | slots, stray=moves.stray | slots,
+                    moves, arrival=None, wanted=moves.wanted | slots, orphaned=moves.orphaned | slots,
                     promised=moves.promised | promised,
                 )
             )  # fmt: skip
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """This node has begun or ceased to lead: drop the state that is not in the log."""
         self._arrival, self._unasked = None, 0
 
@@ -137,12 +137,12 @@ class Arriving:
         """Choose the next wanted slots of one source, and record their import in the log."""
         shard, moves = self._shard, self._shard.moves
         wanted = moves.wanted - shard.own
-        if wanted & (moves.stray | moves.unsettled) or not wanted:  # old keys are swept first
+        if wanted & (moves.orphaned | moves.unsettled) or not wanted:  # old keys are swept first
             if wanted != moves.wanted:
                 shard.write(moves=replace(moves, wanted=wanted, promised=moves.promised & wanted))
             return
-        source = shard.atlas.claim(wanted.runs[0][0]).group
-        slots = wanted & shard.atlas.slots_of(source)
+        source = shard.slot_map.claim(wanted.runs[0][0]).group
+        slots = wanted & shard.slot_map.slots_of(source)
         if not source:
             return  # every slot has an owner, but gossip has not brought this one's yet
         arrival = Arrival(slots, source, shard.store.last + 1, shard.store.now_ms())
@@ -161,11 +161,11 @@ class Arriving:
             b"CHANGES", self._after, b"SLOTS", str(arrival.slots).encode(), b"SNAPSHOT",
             b"COUNT", b"%d" % _COUNT, b"BLOCK", b"%d" % (1 if self._given else _WAIT_MS),
         ]  # fmt: skip
-        ask = self._shard.neighbours.ask
-        ask(arrival.source, [b"TIME"], self._told_time)
+        ask = self._shard.connections.ask
+        ask(arrival.source, [b"TIME"], self._time_fetched)
         ask(arrival.source, words, lambda reply: self._fetched(arrival, reply))
 
-    def _told_time(self, reply: Any) -> None:
+    def _time_fetched(self, reply: Any) -> None:
         """Note the offset of the source's wall clock. If TIME failed, so will CHANGES."""
         if isinstance(reply, list):
             seconds, microseconds = map(int, reply)
@@ -182,20 +182,20 @@ class Arriving:
                 raise Error("its leader does not answer" if reply is None else reply.text)
             onward, fields = reply
             events = from_fields(fields)
-            self._take_over(arrival, onward, events)
+            self._apply(arrival, onward, events)
         except (Error, ValueError) as error:
-            self._again(arrival, str(error))
+            self._retry_later(arrival, str(error))
             return
         if arrival is self._arrival:
-            self._next(arrival, is_near=len(events) < _COUNT)
+            self._next(arrival, is_caught_up=len(events) < _COUNT)
 
-    def _take_over(self, arrival: Arrival, onward: bytes, events: list[Event]) -> None:
+    def _apply(self, arrival: Arrival, onward: bytes, events: list[Event]) -> None:
         """Apply the changes that have arrived. Raises Error, ValueError."""
         shard = self._shard
         if not self._after and events and events[0].kind == "delete_range":
             del events[0]  # every copy begins with one, and there is nothing to delete yet
         if any(event.kind == "delete_range" for event in events):
-            self.begin_anew()  # a range deletion names no slot
+            self.restart()  # a range deletion names no slot
             return
         position = b"" if onward.startswith(b"copy") else onward
         if events:
@@ -208,18 +208,18 @@ class Arriving:
         if position or self.rows > self._failed_at:
             shard.trouble = ""
 
-    def _next(self, arrival: Arrival, *, is_near: bool) -> None:
+    def _next(self, arrival: Arrival, *, is_caught_up: bool) -> None:
         """After each reply: fetch more, or, once caught up, ask for the slots or take them."""
         shard = self._shard
-        if self._after.startswith(b"copy") or not is_near:
+        if self._after.startswith(b"copy") or not is_caught_up:
             self._fetch(arrival)
         elif self._given is not None:
-            position, told = self._given
+            position, theirs = self._given
             if (
                 read_feed_position(self._after.decode()).sequence
                 >= read_feed_position(position).sequence
             ):
-                self._take(arrival, position, told)
+                self._take(arrival, position, theirs)
             else:
                 self._fetch(arrival)
         elif shard.store.committed < shard.store.last:  # ask only once our copy is committed
@@ -233,8 +233,8 @@ class Arriving:
             return
         shard, self._unasked = self._shard, 0
         slots = str(arrival.slots).encode()
-        words = [b"CLUSTER", b"GIVE", slots, shard.group_id.hex().encode()]
-        shard.neighbours.ask(arrival.source, words, lambda reply: self._was_given(arrival, reply))
+        words = [b"CLUSTER", b"GIVE", slots, shard.shard_id.hex().encode()]
+        shard.connections.ask(arrival.source, words, lambda reply: self._was_given(arrival, reply))
 
     def _was_given(self, arrival: Arrival, reply: Any) -> None:
         if arrival is not self._arrival:
@@ -245,28 +245,28 @@ class Arriving:
             position, text = reply
             self._given = str(read_feed_position(position.decode())), slot_map.decode(text)
         except ValueError as error:
-            self._again(arrival, str(error))
+            self._retry_later(arrival, str(error))
         else:
             self._fetch(arrival)
 
-    def _take(self, arrival: Arrival, position: str, told: slot_map.Atlas) -> None:
+    def _take(self, arrival: Arrival, position: str, theirs: slot_map.SlotMap) -> None:
         """All changes up to the source's `position` are here: begin to serve the slots."""
         shard = self._shard
-        if not arrival.slots <= told.slots_of(shard.group_id):
-            self._again(arrival, "the source gave them to another shard")
+        if not arrival.slots <= theirs.slots_of(shard.shard_id):
+            self._retry_later(arrival, "the source gave them to another shard")
             return
         self._arrival = None
         try:
-            known, moves = shard.atlas.taken(arrival.slots, told), shard.moves
+            known, moves = shard.slot_map.taken(arrival.slots, theirs), shard.moves
             moves = replace(moves, arrival=None, promised=moves.promised - arrival.slots)
             shard.write_taken(known, moves, arrival, position)
         except Error as error:
-            self._again(arrival, str(error))
+            self._retry_later(arrival, str(error))
             return
         _logger.info("imported %d slots, with %d changes", len(arrival.slots), self.rows)
-        shard.tell_all()
+        shard.gossip_to_all()
 
-    def _again(self, arrival: Arrival, why: str) -> None:
+    def _retry_later(self, arrival: Arrival, why: str) -> None:
         """A step failed: a little later, resume from what is recorded in the log."""
         _logger.info("slots from shard %s: %s", arrival.source.hex()[:8], why)
         self._shard.trouble, self._failed_at = why, self.rows
@@ -275,4 +275,4 @@ class Arriving:
     def _retry(self, arrival: Arrival) -> None:
         if self._arrival in (arrival, None):
             self._arrival = None
-            self._shard.go_on()
+            self._shard.advance()
