@@ -305,8 +305,8 @@ class ElectedWorld(World):
         elif not self.is_founded:
             self.is_founded = len(members.voters) == len(self.nodes)
             if not self.is_founded and all(node.store.last for node in self.live()):
-                everybody = [(Kind.VOTER, node.node_id) for node in self.nodes.values()]
-                self.write_members(leader, members.enter(everybody))
+                all_nodes = [(Kind.VOTER, node.node_id) for node in self.nodes.values()]
+                self.write_members(leader, members.enter(all_nodes))
         elif self.has_changes and self.rng.random() < 0.05:
             self.write_members(leader, members.enter(self.draw_changes()))
         leader.look_at_members()
@@ -315,9 +315,9 @@ class ElectedWorld(World):
 
     def draw_changes(self) -> list[Change]:
         """Another set of voters, of which one may always be missing."""
-        everybody = [node.node_id for node in self.nodes.values()]
-        chosen = set(self.rng.sample(everybody, self.rng.randrange(3, len(everybody) + 1)))
-        return [(Kind.VOTER if each in chosen else Kind.LEARNER, each) for each in everybody]
+        all_nodes = [node.node_id for node in self.nodes.values()]
+        chosen = set(self.rng.sample(all_nodes, self.rng.randrange(3, len(all_nodes) + 1)))
+        return [(Kind.VOTER if each in chosen else Kind.LEARNER, each) for each in all_nodes]
 
     def hand_over(self, leader: Member) -> None:
         others = sorted(leader.members.voting - {leader.node_id}) if leader.members else []

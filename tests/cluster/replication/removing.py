@@ -35,7 +35,7 @@ class Removable(Member):
     def look_at_members(self) -> None:
         super().look_at_members()
         if self.world.is_founded:
-            gone = self.world.everybody - self.roster().members.everybody
+            gone = self.world.all_nodes - self.roster().members.all_nodes
             self.world.excluded |= gone
             if self.node_id in gone:
                 self.be_removed("read it in its log")
@@ -82,7 +82,7 @@ class RemovingWorld(ElectedWorld):
         self.is_hasty = is_hasty
         self.whims = random.Random(seed)
         super().__init__(seed, names=NAMES, **options)
-        self.everybody = {node.node_id for node in self.nodes.values()}
+        self.all_nodes = {node.node_id for node in self.nodes.values()}
         self.has_changes = False
 
     def live(self) -> list[Node]:
@@ -129,6 +129,6 @@ class RemovingWorld(ElectedWorld):
     def check_end(self, current: Node, final: Op | None) -> None:
         current = current if current in self.live() else self.live()[0]
         assert isinstance(current, Removable)
-        back = self.excluded & current.roster().members.everybody
+        back = self.excluded & current.roster().members.all_nodes
         assert not back, f"removed nodes are members again: {back}"
         super().check_end(current, final)

@@ -94,7 +94,7 @@ def test_confchange_v2_replace_leader() -> None:
     elect(world, "a", "bcd")
     world.give("a", "bcd")
     change(world, "a", (Kind.LEARNER, "d"), takers="bcd")
-    enter(world, "a", (Kind.GONE, "a"), (Kind.VOTER, "d"))
+    enter(world, "a", (Kind.REMOVED, "a"), (Kind.VOTER, "d"))
     world.give("a", "bcd")
     elect(world, "d", "abc")
     leave(world, "d")

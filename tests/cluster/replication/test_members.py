@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from marram.cluster.replication.members import Change, Kind, Members, Roster, decode, wanted
+from marram.cluster.replication.members import Change, Kind, Members, Roster, decode, due_changes
 from marram.errors import InvalidArgument
 from tests.cluster.replication.vectors import FOLDER, cases
 
 FILES = sorted((FOLDER / "confchange").iterdir())
-KINDS = {"v": Kind.VOTER, "l": Kind.LEARNER, "r": Kind.GONE}
+KINDS = {"v": Kind.VOTER, "l": Kind.LEARNER, "r": Kind.REMOVED}
 REFUSED = ("can't", "config is", "more than one voter", "removed all voters")
 
 
@@ -78,10 +78,10 @@ def test_voters_are_an_odd_number_and_the_lost_are_replaced(
     voters: str, learners: str, ready: str, lost: str, then: str
 ) -> None:
     members = Members(ids(voters), learners=ids(learners))
-    changes = wanted(members, ids(ready), ids(lost))
+    changes = due_changes(members, ids(ready), ids(lost))
     changed = members.enter(changes).leave() if changes else members
     assert changed.voters == ids(then)
-    assert changed.everybody == members.everybody
+    assert changed.all_nodes == members.all_nodes
 
 
 def test_a_roster_survives_its_row() -> None:

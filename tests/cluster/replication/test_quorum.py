@@ -17,9 +17,9 @@ def answer(case: Case) -> str:
     fields = case.arguments
     old = "" if fields.get("cfgj") == "zero" else fields.get("cfgj", "")
     sets = ids(fields.get("cfg", "")), ids(old)
-    everybody = list(dict.fromkeys([*sets[0], *sets[1]]))
+    all_nodes = list(dict.fromkeys([*sets[0], *sets[1]]))
     given = [part.decode() for part in ids(fields.get("idx", "") or fields.get("votes", ""))]
-    told = dict(zip(everybody, given, strict=True))
+    told = dict(zip(all_nodes, given, strict=True))
     if case.command == "committed":
         found = reached({each: int(at) for each, at in told.items() if at != "_"}, *sets)
         return "∞" if found == EVERYTHING else str(found)

@@ -66,7 +66,7 @@ class Wire:
     def resume(self) -> None:
         self.is_paused = False
 
-    def untaken_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         return 0
 
     def deliver(self) -> bool:

@@ -65,7 +65,7 @@ def test_a_leader_that_is_removed_hands_over_and_is_gone(net: Net) -> None:
     assert net.worlds["a"].client()("CLUSTER", "REMOVE", node.hex()) == OK
     net.advance(5000)
     assert leader(net) in ("b", "c")
-    assert node not in membership(net, leader(net)).roster.members.everybody
+    assert node not in membership(net, leader(net)).roster.members.all_nodes
     assert "was removed" in membership(net, "a").trouble
 
 
@@ -110,7 +110,7 @@ def test_a_member_follows_anew_once_nothing_of_all_earlier_links_runs(
     net.advance(5000)
     follower, part = membership(net, "b"), net.worlds["b"].node.replication
     ends: list[Any] = []
-    monkeypatch.setattr(part, "rest", ends.append)
+    monkeypatch.setattr(part, "step_down", ends.append)
     begun: list[Any] = []
     monkeypatch.setattr(part, "begin_following", lambda *where: begun.append(where))
     for _ in range(2):

@@ -66,7 +66,7 @@ def check_removed(net: Net, name: str) -> None:
     assert client("CLUSTER", "SLOTS") == []
     assert REMOVED in (world.node.replication.read_refusal)
     others = "".join(each for each in "abc" if each != name)
-    assert part.node_id not in membership(net, leader(net, others)).roster.members.everybody
+    assert part.node_id not in membership(net, leader(net, others)).roster.members.all_nodes
 
 
 def write_as_first_release(env: MemoryEnv) -> None:

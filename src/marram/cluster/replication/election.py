@@ -230,9 +230,9 @@ class Election:
         """Set the shard's members, as the newest membership row in the log has them."""
         self._sets = members.sets
         self._voters = sorted(members.voting - {self._me})
-        self._others = sorted(members.everybody - {self._me})
+        self._others = sorted(members.all_nodes - {self._me})
         self._is_voter = self._me in members.voting
-        self._may_campaign = self._me in members.everybody
+        self._may_campaign = self._me in members.all_nodes
         self._is_alone = reached({self._me: 1}, *self._sets) == 1
 
     # -- time and leadership -----------------------------------------------------------------------

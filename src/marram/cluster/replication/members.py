@@ -36,7 +36,7 @@ MEMBERS_KEY: Final = b"members"
 VOTERS_MAX: Final = 7
 _REMOVED_MAX: Final = 64  # the row keeps the ids of so many removed nodes, the newest
 
-_NOBODY: Final[frozenset[bytes]] = frozenset()
+_EMPTY: Final[frozenset[bytes]] = frozenset()
 
 
 class Kind(Enum):
@@ -45,7 +45,7 @@ class Kind(Enum):
     VOTER = "voter"
     LEARNER = "learner"
     LEAVING = "leaving"  # a learner that is about to be removed
-    GONE = "gone"
+    REMOVED = "gone"
 
 
 Change = tuple[Kind, bytes]
@@ -61,10 +61,10 @@ class Members:
     Methods return a new value, and raise InvalidArgument if the change is not allowed.
     """
 
-    voters: frozenset[bytes] = _NOBODY
-    old: frozenset[bytes] = _NOBODY
-    learners: frozenset[bytes] = _NOBODY
-    leaving: frozenset[bytes] = _NOBODY
+    voters: frozenset[bytes] = _EMPTY
+    old: frozenset[bytes] = _EMPTY
+    learners: frozenset[bytes] = _EMPTY
+    leaving: frozenset[bytes] = _EMPTY
 
     @property
     def sets(self) -> tuple[frozenset[bytes], ...]:
@@ -77,7 +77,7 @@ class Members:
         return self.voters | self.old
 
     @property
-    def everybody(self) -> frozenset[bytes]:
+    def all_nodes(self) -> frozenset[bytes]:
         """Voters and learners."""
         return self.voters | self.old | self.learners
 
@@ -93,7 +93,7 @@ class Members:
         """Leave the joint consensus. Call it once the row of enter() is committed."""
         if not self.old:
             raise InvalidArgument("no change of members is in progress")
-        return replace(self, old=_NOBODY)
+        return replace(self, old=_EMPTY)
 
     def change(self, changes: Iterable[Change]) -> Members:
         """Change any learners, and at most one voter, in one step."""
@@ -107,11 +107,11 @@ class Members:
     def _changed(self, changes: Iterable[Change]) -> Members:
         voters, learners, leaving = set(self.voters), set(self.learners), set(self.leaving)
         for kind, member in changes:
-            for group in (voters, learners, leaving):
-                group.discard(member)
+            for ids in (voters, learners, leaving):
+                ids.discard(member)
             if kind is Kind.VOTER:
                 voters.add(member)
-            elif kind is not Kind.GONE:
+            elif kind is not Kind.REMOVED:
                 learners.add(member)
             if kind is Kind.LEAVING:
                 leaving.add(member)
@@ -120,7 +120,7 @@ class Members:
         return Members(frozenset(voters), self.old, frozenset(learners), frozenset(leaving))
 
 
-def wanted(members: Members, ready: Iterable[bytes], lost: Iterable[bytes]) -> list[Change]:
+def due_changes(members: Members, ready: Iterable[bytes], lost: Iterable[bytes]) -> list[Change]:
     """The changes of voters that are due; [] if there are none.
 
     ready: learners that have caught up. lost: members that have been silent for long.
@@ -129,8 +129,8 @@ def wanted(members: Members, ready: Iterable[bytes], lost: Iterable[bytes]) -> l
     with two voters both would have to be up, where one was enough before.
     """
     learners = sorted((members.learners - members.leaving) & set(ready))
-    gone = sorted(members.voters & set(lost))
-    swapped = list(zip(gone, learners, strict=False))
+    silent = sorted(members.voters & set(lost))
+    swapped = list(zip(silent, learners, strict=False))
     changes: list[Change] = []
     for old, new in swapped:
         changes += [(Kind.LEARNER, old), (Kind.VOTER, new)]
@@ -165,7 +165,7 @@ class Roster:
         """Remove a member. It must be committed that it is leaving (rule removed-for-good)."""
         addresses = {each: at for each, at in self.addresses.items() if each != member}
         return replace(
-            self, members=self.members.change([(Kind.GONE, member)]), addresses=addresses,
+            self, members=self.members.change([(Kind.REMOVED, member)]), addresses=addresses,
             removed=(*self.removed, member)[-_REMOVED_MAX:],
         )  # fmt: skip
 

@@ -23,10 +23,10 @@ from marram.foundation.env.api import Env
 from marram.server.node.loop import Loop, Timer
 from marram.storage.store.store import Store
 
-Told = Callable[[Verdict], None]
+OnVerdict = Callable[[Verdict], None]
 
 
-class Levels:
+class AckLevels:
     """The AckRules of the present leadership, and the callbacks of their waits."""
 
     def __init__(
@@ -40,14 +40,14 @@ class Levels:
         self._env = env
         self._loop = loop
         self._on_committed = on_committed
-        self._told: dict[int, Told] = {}
+        self._callbacks: dict[int, OnVerdict] = {}
         self._timer: Timer | None = None
         self._timer_ns = 0
 
     @property
     def is_urgent(self) -> bool:
         """Whether any write or client depends on the replicas' acknowledgements."""
-        return self.rules.is_bounded or bool(self._told)
+        return self.rules.is_bounded or bool(self._callbacks)
 
     @property
     def replicas(self) -> int:
@@ -72,7 +72,7 @@ class Levels:
     def _end(self) -> None:
         verdicts = self.rules.end()
         self.rules = AckRules()
-        self._tell(verdicts)
+        self._call_back(verdicts)
 
     # -- replicas ----------------------------------------------------------------------------------
 
@@ -95,14 +95,14 @@ class Levels:
     # -- waits -------------------------------------------------------------------------------------
 
     def wait(
-        self, sequence: int, replicas: int, level: Level, timeout_ms: int, told: Told
+        self, sequence: int, replicas: int, level: Level, timeout_ms: int, on_done: OnVerdict
     ) -> Callable[[], None]:
         """Call on_done() once so many replicas have `sequence`, or on timeout (0: no limit).
 
         That may be at once. Returns a function that ends the wait early, and calls on_done() with
         the number of replicas so far.
         """
-        return self._wait(sequence, replicas, level, timeout_ms, told, holds=False)
+        return self._wait(sequence, replicas, level, timeout_ms, on_done, holds=False)
 
     def hold_after(self, sequence: int) -> None:
         """Commit nothing after `sequence` until hold() or release(). Call it before the write."""
@@ -110,10 +110,10 @@ class Levels:
         self._store.group_commit.set_bound(sequence if bound is None else min(bound, sequence))
 
     def hold(
-        self, sequence: int, replicas: int, level: Level, timeout_ms: int, told: Told
+        self, sequence: int, replicas: int, level: Level, timeout_ms: int, on_done: OnVerdict
     ) -> Callable[[], None]:
         """Like wait(), but keep `sequence` uncommitted meanwhile. Call hold_after() first."""
-        cancel = self._wait(sequence, replicas, level, timeout_ms, told, holds=True)
+        cancel = self._wait(sequence, replicas, level, timeout_ms, on_done, holds=True)
         self._apply()
         return cancel
 
@@ -127,20 +127,20 @@ class Levels:
         replicas: int,
         level: Level,
         timeout_ms: int,
-        told: Told,
+        on_done: OnVerdict,
         *,
         holds: bool,
     ) -> Callable[[], None]:
         deadline_ns = self._env.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
         ticket = self.rules.wait(sequence, replicas, level, deadline_ns, holds=holds)
         if isinstance(ticket, Verdict):
-            told(ticket)
+            on_done(ticket)
             return lambda: None
-        self._told[ticket] = told
+        self._callbacks[ticket] = on_done
         self._arm()
 
         def cancel() -> None:
-            if self._told.get(ticket) is told:
+            if self._callbacks.get(ticket) is on_done:
                 self.rules.forget(ticket)
                 have = self.rules.count(sequence, level)
                 self._after([Verdict(ticket, have >= replicas, have)])
@@ -173,15 +173,15 @@ class Levels:
         The order matters. A write that missed its level must be reported before it is committed, or
         its reply would be sent as a success.
         """
-        self._tell(verdicts)
+        self._call_back(verdicts)
         self._apply()
 
     def _apply(self) -> None:
         if self.is_on and self._store.group_commit.set_bound(self.rules.bound):
             self._on_committed()
 
-    def _tell(self, verdicts: Iterable[Verdict]) -> None:
+    def _call_back(self, verdicts: Iterable[Verdict]) -> None:
         for verdict in verdicts:
-            told = self._told.pop(verdict.ticket, None)
-            if told is not None:
-                told(verdict)
+            on_done = self._callbacks.pop(verdict.ticket, None)
+            if on_done is not None:
+                on_done(verdict)

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from marram.server.cluster.peers import Peer
 
 
-class Whereabouts:
+class AddressBook:
     """The addresses of other nodes, as this member knows them."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
-        self._heard: dict[bytes, str] = {}  # from Located: the frame port, by node id
+        self._hints: dict[bytes, str] = {}  # from Located: the frame port, by node id
 
     def of(self, member: bytes) -> dict[str, str]:
         """A member's addresses, by protocol."""
@@ -39,21 +39,25 @@ class Whereabouts:
 
     def to_try(self, member: bytes) -> set[str]:
         """The frame ports to try for a member that is not connected."""
-        return {self.of(member).get("frame", ""), self._heard.get(member, "")} - {""}
+        return {self.of(member).get("frame", ""), self._hints.get(member, "")} - {""}
 
     def announced(self) -> Mapping[bytes, str]:
         """The addresses that each member announced last, as they belong in the membership row."""
         membership = self._membership
-        told = {peer.node_id: peer.announced for peer in self._who_told()}
-        return {**membership.roster.addresses, **told, membership.node_id: membership.part.address}
+        announced = {peer.node_id: peer.announced for peer in self._incoming()}
+        return {
+            **membership.roster.addresses,
+            **announced,
+            membership.node_id: membership.part.address,
+        }
 
     def hear(self, message: Located) -> None:
         """Record another member's hint about a node, which may be of any shard."""
-        self._heard[message.node_id] = message.address
+        self._hints[message.node_id] = message.address
 
     def heard_of(self, members: Iterable[bytes]) -> list[str]:
         """Frame ports to try for members of another shard, besides those in the slot map."""
-        places = {**self._heard, **self._places()}
+        places = {**self._hints, **self._places()}
         return [places[member] for member in members if member in places]
 
     def spread(self, met: Peer) -> None:
@@ -63,10 +67,10 @@ class Whereabouts:
             return
         for member in self._membership.reached():
             if member.node_id != met.node_id:
-                member.tell(Located(met.node_id, places[met.node_id]))
-        if met.node_id in self._membership.roster.members.everybody:
+                member.send(Located(met.node_id, places[met.node_id]))
+        if met.node_id in self._membership.roster.members.all_nodes:
             for node_id in places.keys() - {met.node_id}:
-                met.tell(Located(node_id, places[node_id]))
+                met.send(Located(node_id, places[node_id]))
 
     def _places(self) -> dict[bytes, str]:
         """The frame port of each connected node: the announced one, or else the one we dialled."""
@@ -77,7 +81,7 @@ class Whereabouts:
                 places[peer.node_id] = at or peer.address
         return {node_id: at for node_id, at in places.items() if at}
 
-    def _who_told(self) -> list[Peer]:
+    def _incoming(self) -> list[Peer]:
         """The connections that members of this shard opened to us, the newest one last."""
         membership = self._membership
         return [

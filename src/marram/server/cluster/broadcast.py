@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from marram.server.cluster.membership import Membership
     from marram.server.cluster.peers import Peer
 
-UNTAKEN_MAX: Final = 16 << 20
+UNSENT_MAX: Final = 16 << 20
 
 
 class Broadcast:
@@ -34,26 +34,26 @@ class Broadcast:
     def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
         """SPUBLISH: send to the members of this shard, once `position` is committed."""
         published = Published(channel, message, is_sharded=True)
-        self._outbox.put(position, lambda: _tell(self._membership.reached(), published))
+        self._outbox.put(position, lambda: _send_to(self._membership.reached(), published))
 
     def publish(self, channel: bytes, message: bytes, position: int) -> None:
         """PUBLISH: send to all nodes, once `position` is committed."""
 
-        def leave() -> None:
+        def send() -> None:
             membership = self._membership
-            _tell(membership.reached(), Published(channel, message))
+            _send_to(membership.reached(), Published(channel, message))
             others = membership.shard.connections.reached()
-            _tell(others, Published(channel, message, is_for_all=True))
+            _send_to(others, Published(channel, message, is_for_all=True))
 
-        self._outbox.put(position, leave)
+        self._outbox.put(position, send)
 
     def pass_on(self, published: Published) -> None:
         """Pass a message from another shard on to the other members of this one."""
-        _tell(self._membership.reached(), Published(published.channel, published.message))
+        _send_to(self._membership.reached(), Published(published.channel, published.message))
 
 
-def _tell(peers: Iterable[Peer], published: Published) -> None:
+def _send_to(peers: Iterable[Peer], published: Published) -> None:
     data = encode_message(published)
     for peer in peers:
-        if peer.untaken_bytes() < UNTAKEN_MAX:
+        if peer.unsent_bytes() < UNSENT_MAX:
             peer.write(data)

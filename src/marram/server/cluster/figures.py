@@ -64,9 +64,9 @@ def link_state(upstream_connection: UpstreamConnection) -> str:
 def fields(part: Replication) -> dict[str, Any]:
     """The fields of INFO replication."""
     store = part.node.store
-    told = stats(part)
+    values = stats(part)
     found: dict[str, Any] = {"role": "slave" if part.is_replica else "master"}
-    upstream = told.get("upstream")
+    upstream = values.get("upstream")
     if upstream is not None:
         found |= {
             "master_host": upstream["host"],
@@ -84,7 +84,7 @@ def fields(part: Replication) -> dict[str, Any]:
             "lag_seconds": f"{upstream['lag_seconds']:.3f}",
             "full_syncs_taken": upstream["full_syncs"],
         }
-    replicas = told["replicas"]
+    replicas = values["replicas"]
     found["connected_slaves"] = sum(each["state"] == "online" for each in replicas)
     for number, each in enumerate(replicas):
         host, _, port = each["address"].rpartition(":")
@@ -105,10 +105,10 @@ def fields(part: Replication) -> dict[str, Any]:
         "repl_backlog_size": history["limit_bytes"],
         "repl_backlog_first_byte_offset": history["oldest_sequence"],
         "repl_backlog_histlen": store.positions.durable - history["oldest_sequence"],
-        "history_mark": told["history_mark"],
+        "history_mark": values["history_mark"],
         "epoch": store.epoch,
         "deposed_by_epoch": part.deposed_by,
-        "min_acks": told["min_acks"],
+        "min_acks": values["min_acks"],
         "min_acks_good_replicas": part.levels.replicas,
         "full_syncs_given": part.full_syncs,
         "writes_refused": _line(part.write_refusal),
@@ -171,8 +171,8 @@ def _upstream(part: Replication, upstream_connection: UpstreamConnection) -> dic
 def _address(link: ReplicaConnection) -> tuple[str, str]:
     """A replica's host and port: where it serves RESP, or else where it connected from."""
     came_from = link.peer.rpartition(":")[0]
-    told = dict(word.partition("=")[::2] for word in link.feed.address.split() if "=" in word)
-    host, _, port = told.get("resp", link.peer).rpartition(":")
+    announced = dict(word.partition("=")[::2] for word in link.feed.address.split() if "=" in word)
+    host, _, port = announced.get("resp", link.peer).rpartition(":")
     return (came_from if host in ("", "0.0.0.0", "[::]") else host), port
 
 

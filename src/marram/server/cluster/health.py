@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.server.node")
 
-_LOOK_NS: Final = 10**9
+_CHECK_NS: Final = 10**9
 _FRESH_NS: Final = 3 * 10**9  # an older report does not count: its sender may be frozen
 _AGAIN_NS: Final = 5 * 10**9  # after a handover that failed
 _WRITE_BYTES: Final = 64 << 10  # a batch for which there should be room
@@ -44,47 +44,47 @@ class HealthReports:
         self.own: Health = Health(False, "")
         self._membership = membership
         self._is_short = False
-        self._told: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
+        self._reports: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
         self._now = membership.part.node.env.monotonic_ns
-        self._looked_ns = -_LOOK_NS
+        self._checked_ns = -_CHECK_NS
         self._handed_over_ns = -_AGAIN_NS
 
     def heard(self, member: bytes, report: Health) -> None:
         """Record a member's report."""
-        self._told[member] = self._now(), report
+        self._reports[member] = self._now(), report
 
     def left(self, member: bytes) -> None:
         """Forget the report of a member that has disconnected."""
-        self._told.pop(member, None)
+        self._reports.pop(member, None)
 
     def trouble_of(self, member: bytes) -> str:
         """Why a member cannot write, and what to do about it; "" if no trouble is known."""
         if member == self._membership.node_id:
             return self.own.trouble
-        return self._told[member][1].trouble if member in self._told else ""
+        return self._reports[member][1].trouble if member in self._reports else ""
 
     def has_room(self, member: bytes) -> bool:
         """Whether a member has recently reported that it could lead."""
-        if member not in self._told:
+        if member not in self._reports:
             return False
-        at_ns, report = self._told[member]
+        at_ns, report = self._reports[member]
         return report.has_room and self._now() - at_ns < _FRESH_NS
 
     def tick(self, now_ns: int) -> None:
         """Once a second: check this node, send the report, and hand over if necessary."""
-        if now_ns - self._looked_ns < _LOOK_NS:
+        if now_ns - self._checked_ns < _CHECK_NS:
             return
-        self._looked_ns = now_ns
+        self._checked_ns = now_ns
         was_short = self._is_short
-        self.own, self._is_short = self._look()
+        self.own, self._is_short = self._check()
         for peer in self._membership.reached():
             if peer.version >= MEMBERS_VERSION:
-                peer.tell(self.own)
+                peer.send(self.own)
         may_hand_over = self._membership.leads and now_ns > self._handed_over_ns + _AGAIN_NS
         if was_short and self._is_short and may_hand_over:  # twice, so the reports are up to date
             self._hand_over(now_ns)
 
-    def _look(self) -> tuple[Health, bool]:
+    def _check(self) -> tuple[Health, bool]:
         """Return this node's report, and whether it is too short of space to lead."""
         node = self._membership.part.node
         store = node.store

@@ -67,7 +67,7 @@ from marram.foundation.coding.entry import entry_of
 from marram.foundation.protocol.replies import OK, ErrorReply
 from marram.server.cluster import overview
 from marram.server.cluster.address import split_address
-from marram.server.cluster.addresses import Whereabouts
+from marram.server.cluster.addresses import AddressBook
 from marram.server.cluster.broadcast import Broadcast
 from marram.server.cluster.health import HealthReports
 from marram.server.cluster.peers import Peer
@@ -90,16 +90,16 @@ NEW: Final = "new"
 """In place of the address of a shard to join: found a new shard."""
 _MS_NS: Final = 1_000_000
 _DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
-_SEEK_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
+_AWAIT_LEADER_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
 _SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
 _ASK_AGAIN_NS: Final = 500 * _MS_NS  # after so long, a node repeats its request to join
 _HAND_OVER_S: Final = 1.0
 _STILL_LEADS: Final = ErrorReply("ERR no other node took over in time: this server still leads")
-_REIGNS_MAX: Final = 20
-_LOOK_S: Final = 0.002  # how often a resigning leader checks whether a voter has its whole log
+_LEADERSHIPS_MAX: Final = 20
+_POLL_S: Final = 0.002  # how often a resigning leader checks whether a voter has its whole log
 
 
-class Reign(NamedTuple):
+class Leadership(NamedTuple):
     """The leader of an epoch, and when this member learned of it."""
 
     time_ms: int
@@ -134,7 +134,7 @@ class Membership:
         self.trouble: str = ""
         """Why this node has withdrawn, for the operator; "" if it has not."""
         self.elections: int = 0
-        self.reigns: deque[Reign] = deque(maxlen=_REIGNS_MAX)
+        self.leaderships: deque[Leadership] = deque(maxlen=_LEADERSHIPS_MAX)
         self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
         self._ballot = ballot
         self._store = part.node.store
@@ -159,18 +159,18 @@ class Membership:
         """The position of the last membership row that this leader wrote, or of its first batch."""
         self._row_tip = (0, 0)  # the newest batch when the present row was first seen here
         self._known = 0  # known to be committed, as of the last step-down
-        self._wish: Lead | Follow | None = None  # asked for by the election, and not yet done
-        self._busy = 0  # steps of a change of role that have not finished
-        self._is_reigning = False
-        self._is_settled = False  # it leads, and its first batch is committed
+        self._next_role: Lead | Follow | None = None  # asked for by the election, and not yet done
+        self._running_steps = 0  # steps of a change of role that have not finished
+        self._is_leader = False
+        self._is_serving = False  # it leads, and its first batch is committed
         self._was_leading = False  # the connected clients may still take this node for the leader
-        self._seeks_from_ns = self._now()  # since when no leader is known
-        self._is_leaving = False
+        self._leaderless_since_ns = self._now()  # since when no leader is known
+        self._has_withdrawn = False
         self._timer: Timer | None = None
         self._is_heartbeat_wanted = False
         self._votes = Work(env, node.loop, "marram-vote")
         self.shard: Shard = Shard(self, other_shard)
-        self.whereabouts: Whereabouts = Whereabouts(self)
+        self.addresses: AddressBook = AddressBook(self)
         self._broadcast = Broadcast(self)
         self._reconfiguration = Reconfiguration(self)
         self.health: HealthReports = HealthReports(self)
@@ -186,10 +186,10 @@ class Membership:
         if store.options.durability != "sync":
             raise InvalidArgument("a member of a cluster votes by what its disk has: it needs "
                                   "durability sync")  # fmt: skip
-        self._look()
+        self._load_rows()
         if self.is_removed:
-            self._stand_aside()
-        is_member = not self.is_new and self.node_id in self.roster.members.everybody
+            self._stop_serving()
+        is_member = not self.is_new and self.node_id in self.roster.members.all_nodes
         is_founder = self.contact == NEW and not is_member and not self.is_removed
         if is_founder:
             self._found()
@@ -206,8 +206,8 @@ class Membership:
             row.run = run
         self.part.node.channels.tell_others = self._broadcast.publish
         self.part.node.shard_channels.tell_others = self._broadcast.publish_here
-        self._rest()
-        self._look()
+        self._step_down()
+        self._load_rows()
         if not self.is_removed:
             self._step(self.election.tick(self._tip, self._now()))
 
@@ -215,7 +215,7 @@ class Membership:
         """Found a shard with this node as its only member, and with the store's data."""
         store, before = self._store, self.roster
         original = copied_from(store.env, store.directory)
-        if original and before.members.everybody - {original}:
+        if original and before.members.all_nodes - {original}:
             # A founder usually keeps `--cluster new`, also after its directory was moved.
             raise InvalidArgument(
                 f"{store.directory} is a copy of a member's, whose cluster has other nodes: start "
@@ -238,7 +238,7 @@ class Membership:
 
     def close(self) -> None:
         """The server is stopping: close the connections to all other nodes."""
-        self._is_leaving = True
+        self._has_withdrawn = True
         if self._timer is not None:
             self._timer.cancel()
         for peer in list(self.peers):
@@ -252,24 +252,24 @@ class Membership:
         deadline_ns = self._now() + int(_HAND_OVER_S * 1e9)
         loop, asked = self.part.node.loop, False
 
-        def look() -> None:
+        def poll() -> None:
             nonlocal asked
-            heirs = self._heirs()
-            if not self.leads or not heirs or self._now() >= deadline_ns:
+            successors = self._successors()
+            if not self.leads or not successors or self._now() >= deadline_ns:
                 if self.leads:
                     self.part.node.clients.await_leader(False)
                 then()
                 return
-            if not asked and heirs[0][0] >= self._store.last:
+            if not asked and successors[0][0] >= self._store.last:
                 asked = True
-                self._step(self.election.transfer_leadership(heirs[0][1]))
-            loop.call_later(_LOOK_S, look)
+                self._step(self.election.transfer_leadership(successors[0][1]))
+            loop.call_later(_POLL_S, poll)
 
-        if self.leads and self._heirs():
-            self._seek()  # hold back new writes, so that a successor can catch up
-        look()
+        if self.leads and self._successors():
+            self._await_leader()  # hold back new writes, so that a successor can catch up
+        poll()
 
-    def _heirs(self) -> list[tuple[int, bytes]]:
+    def _successors(self) -> list[tuple[int, bytes]]:
         """(position on disk, node id) of the other voters that are connected.
 
         The best comes first: those with room for writes, and among them the one with most log.
@@ -294,7 +294,7 @@ class Membership:
     @property
     def is_joining(self) -> bool:
         """Whether this node asks to become a member."""
-        is_member = self.node_id in self.roster.members.everybody
+        is_member = self.node_id in self.roster.members.all_nodes
         return bool(self.contact) and not is_member and not self.is_removed
 
     @property
@@ -305,7 +305,7 @@ class Membership:
     @property
     def leads(self) -> bool:
         """Whether this node is the leader, and has committed a batch of its own epoch."""
-        return self._is_reigning and self.part.levels.rules.is_known
+        return self._is_leader and self.part.levels.rules.is_known
 
     @property
     def leader(self) -> bytes:
@@ -328,7 +328,7 @@ class Membership:
 
     def describe(self) -> str:
         """How many members this one has a connection to, for messages."""
-        others = self.roster.members.everybody - {self.node_id}
+        others = self.roster.members.all_nodes - {self.node_id}
         met = {peer.node_id for peer in self.peers} & others
         return f"{len(met) + 1} of {len(others) + 1} members are connected"
 
@@ -342,7 +342,7 @@ class Membership:
 
     def address_of(self, member: bytes) -> dict[str, str]:
         """Where a member is reached, by protocol."""
-        return self.whereabouts.of(member)
+        return self.addresses.of(member)
 
     def rules(self, since: int) -> AckRules:
         """The rules that commit writes, for a leadership whose first batch is `since`."""
@@ -353,14 +353,14 @@ class Membership:
     def tick(self, now_ns: int) -> None:
         """Called every 100 ms, and at the election's deadline."""
         self.health.tick(now_ns)
-        if self._is_leaving:
+        if self._has_withdrawn:
             return
         if self._store.failure is not None:
             self._withdraw(f"the store failed: {self._store.failure}")
             for peer in list(self.peers):  # so that the others elect a leader at once
                 peer.close("the store failed")
             return
-        self._look()
+        self._load_rows()
         self._dial(now_ns)
         self._step(self.election.tick(self._tip, now_ns))
         self.shard.tick(now_ns)
@@ -369,13 +369,13 @@ class Membership:
         if self.leads:
             with suppress(StoreFull):  # health.py reports it
                 self._reconfiguration.advance(now_ns)
-        elif self.is_seeking and now_ns - self._seeks_from_ns > _SEEK_NS:
+        elif self.is_seeking and now_ns - self._leaderless_since_ns > _AWAIT_LEADER_NS:
             self.part.node.clients.await_leader(False)  # the commands get CLUSTERDOWN
 
     def acked(self) -> None:
         """A member has more on disk, so this leader's first batch may be committed now."""
-        if self._is_reigning and not self._is_settled and self.leads:
-            self._settled()
+        if self._is_leader and not self._is_serving and self.leads:
+            self._begin_serving()
 
     def ask(self) -> None:
         """A read waits for confirmation: see that a heartbeat is sent after it.
@@ -389,41 +389,41 @@ class Membership:
         else:
             self._step(self.election.send_heartbeat(self._now()))
 
-    def hears_epoch(self, epoch: int) -> None:
+    def observe_epoch(self, epoch: int) -> None:
         """A replication link has reported a higher epoch."""
         self._step(self.election.observe_epoch(epoch, self._now()))
 
     def _withdraw(self, trouble: str) -> None:
         """Take no part any more: this node no longer votes, leads or follows."""
-        self._is_leaving = True
+        self._has_withdrawn = True
         self.trouble = trouble
         _logger.error("%s", trouble)
         if self.leader == self.node_id:  # otherwise keep redirecting clients to the known leader
             self.election.retire()
-        self._rest()
+        self._step_down()
 
     # -- the election's effects --------------------------------------------------------------------
 
     def _step(self, todo: list[Effect]) -> None:
         for effect in todo:
             if isinstance(effect, SendMessage):
-                if self._is_reigning or not isinstance(effect.message, LeaderHeartbeat):
-                    self._tell(effect)
+                if self._is_leader or not isinstance(effect.message, LeaderHeartbeat):
+                    self._send(effect)
             elif isinstance(effect, PersistVote):
                 self._persist_vote(effect)
             elif isinstance(effect, StepDown):
-                self._rest()
+                self._step_down()
             else:
-                self._wish = effect
-                self._settle()
-        self._note_moment()
+                self._next_role = effect
+                self._take_next_role()
+        self._update_gate()
         self._arm()
 
     def _persist_vote(self, persist: PersistVote) -> None:
         def persisted(outcome: Any) -> None:
             if isinstance(outcome, Exception):
                 _logger.error("a vote could not be written to disk: %s", outcome)
-            elif not self._is_leaving:
+            elif not self._has_withdrawn:
                 self._step(self.election.persisted(persist, self._now()))
 
         self._record(persisted, epoch=persist.epoch, vote=persist.vote)
@@ -434,31 +434,31 @@ class Membership:
         store = self._store
         self._votes.do(lambda: write_ballot(store.env, store.directory, ballot), then)
 
-    def _rest(self) -> None:
+    def _step_down(self) -> None:
         """Stop leading or following at once, and hold commands back until there is a leader."""
         part = self.part
         self.shard.reset()
         self._known = self._known_committed()
-        self._wish = None
-        was_reigning, self._is_reigning = self._is_reigning, False
-        self._is_settled = False
-        self._note_moment()
-        self._was_leading = self._was_leading or was_reigning
-        self._seek()
-        self._busy += 1
+        self._next_role = None
+        was_leader, self._is_leader = self._is_leader, False
+        self._is_serving = False
+        self._update_gate()
+        self._was_leading = self._was_leading or was_leader
+        self._await_leader()
+        self._running_steps += 1
 
         def over() -> None:
-            self._busy -= 1
-            self._settle()
+            self._running_steps -= 1
+            self._take_next_role()
 
-        part.rest(over)
-        if was_reigning:
+        part.step_down(over)
+        if was_leader:
             _logger.warning("leads no longer, in epoch %d", self.epoch)
 
-    def _seek(self) -> None:
+    def _await_leader(self) -> None:
         """Hold commands back until there is a leader, for a while; not if this node withdrew."""
-        self._seeks_from_ns = self._now()
-        self.part.node.clients.await_leader(not self._is_leaving)
+        self._leaderless_since_ns = self._now()
+        self.part.node.clients.await_leader(not self._has_withdrawn)
 
     def _known_committed(self) -> int:
         """Up to where the log is known to be committed, from a leader or by leading."""
@@ -467,42 +467,42 @@ class Membership:
             return part.upstream_connection.follower.committed
         return part.upstream_status().committed if self.leads else self._known
 
-    def _settle(self) -> None:
+    def _take_next_role(self) -> None:
         """Lead or follow as the election last asked, unless an earlier step is still running."""
-        wish = self._wish
-        if self._busy or wish is None:
+        role = self._next_role
+        if self._running_steps or role is None:
             return
-        if isinstance(wish, Follow):
-            self._wish = None
-            self._follow(wish)
+        if isinstance(role, Follow):
+            self._next_role = None
+            self._follow(role)
             return
-        self._busy += 1
+        self._running_steps += 1
 
         def raised(outcome: Any) -> None:
-            self._busy -= 1
-            if self._wish is not wish:
-                self._settle()
+            self._running_steps -= 1
+            if self._next_role is not role:
+                self._take_next_role()
             elif isinstance(outcome, Exception):
-                _logger.error("cannot lead in epoch %d: %s", wish.epoch, outcome)
+                _logger.error("cannot lead in epoch %d: %s", role.epoch, outcome)
                 self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
             else:
-                self._wish = None
-                self._lead(wish)
+                self._next_role = None
+                self._lead(role)
 
-        self.part.prepare(wish.epoch, lambda: None, raised)
+        self.part.prepare_to_lead(role.epoch, lambda: None, raised)
 
-    def _note_reign(self, epoch: int, leader: bytes) -> None:
-        if not self.reigns or self.reigns[-1][1:] != (epoch, leader):
-            self.reigns.append(Reign(self.part.node.env.wall_ms(), epoch, leader))
+    def _note_leadership(self, epoch: int, leader: bytes) -> None:
+        if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
+            self.leaderships.append(Leadership(self.part.node.env.wall_ms(), epoch, leader))
 
-    def _follow(self, wish: Follow) -> None:
-        self._note_reign(wish.epoch, wish.leader)
-        address = self.address_of(wish.leader).get("frame")
+    def _follow(self, role: Follow) -> None:
+        self._note_leadership(role.epoch, role.leader)
+        address = self.address_of(role.leader).get("frame")
         for peer in self.peers:
-            if peer.node_id == wish.leader and peer.address:
+            if peer.node_id == role.leader and peer.address:
                 address = peer.address  # it is known to work
         if address is None:
-            _logger.error("member %s leads, but its address is not known", wish.leader.hex())
+            _logger.error("member %s leads, but its address is not known", role.leader.hex())
             return
         host, port = split_address(address)
         self.part.begin_following(host, port, self._known)
@@ -512,35 +512,35 @@ class Membership:
             self._was_leading = False
             self.part.shell.dismiss()
 
-    def _lead(self, wish: Lead) -> None:
-        self._is_reigning = True
+    def _lead(self, role: Lead) -> None:
+        self._is_leader = True
         self.elections += 1
-        self._note_reign(wish.epoch, self.node_id)
+        self._note_leadership(role.epoch, self.node_id)
         try:
             self.part.lead()
         except Error as error:
-            _logger.error("cannot lead in epoch %d: %s", wish.epoch, error)
+            _logger.error("cannot lead in epoch %d: %s", role.epoch, error)
             self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
             return
-        _logger.warning("leads in epoch %d, from position %d on", wish.epoch, self._store.last)
+        _logger.warning("leads in epoch %d, from position %d on", role.epoch, self._store.last)
         self.row_at = self._store.last
         self._step(self.election.send_heartbeat(self._now()))
         if self.leads:
-            self._settled()
+            self._begin_serving()
 
-    def _settled(self) -> None:
+    def _begin_serving(self) -> None:
         """This leader's first batch is committed, and so is all before it: answer clients."""
         self.shard.reset()
-        self._is_settled = True
+        self._is_serving = True
         self._was_leading = False
         self.part.node.clients.await_leader(False)
         self.part.node.roles_changed()
 
-    def _note_moment(self) -> None:
+    def _update_gate(self) -> None:
         """Set the heartbeat that reads must wait for, and release those that are confirmed."""
         election, gate = self.election, self.part.shell.gate
         is_alone = not self.part.levels.rules.is_bounded
-        gate.moment = 0 if is_alone or not self._is_reigning else election.last_heartbeat + 1
+        gate.moment = 0 if is_alone or not self._is_leader else election.last_heartbeat + 1
         gate.leased_until_ns = election.leased_until_ns
         if gate.confirmed != election.confirmed:
             gate.confirmed = election.confirmed
@@ -549,7 +549,7 @@ class Membership:
     def _arm(self) -> None:
         """Set the timer to the election's next deadline."""
         due_ns = self.election.deadline_ns
-        if due_ns is None or self._is_leaving:
+        if due_ns is None or self._has_withdrawn:
             return
         left_ns = due_ns - self._now()
         if self._timer is not None:
@@ -578,41 +578,41 @@ class Membership:
                 self._reconfiguration.admit(message)
         at = self.leader
         if self.is_removed:  # new nodes may still name this one, and the others know the leader
-            at = min(roster.members.everybody - {self.node_id}, default=b"")
+            at = min(roster.members.all_nodes - {self.node_id}, default=b"")
         return is_removed, self.address_of(at).get("frame", "")
 
     def received(self, peer: Peer, message: Reception) -> None:
         """This node has connected to another, which answers with `message`."""
         if message.is_removed:
-            self.part_from(peer)
+            self.removed_by(peer)
         elif self.is_joining and message.leader and message.leader != peer.address:
             self.meet(message.leader, self._now())
 
-    def part_from(self, peer: Peer) -> None:
+    def removed_by(self, peer: Peer) -> None:
         """That member reports that this node was removed from its shard."""
-        if not self._is_leaving:
+        if not self._has_withdrawn:
             self._be_removed(peer.shard_id)
 
     def _be_removed(self, by: bytes) -> None:
         """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
         self._record(removed_by=by)
-        self._stand_aside()
+        self._stop_serving()
         self.part.shell.dismiss()  # clients look for the others
         for peer in list(self.peers):
             peer.close("this node was removed")
 
-    def _stand_aside(self) -> None:
+    def _stop_serving(self) -> None:
         self._withdraw(why_removed(self._ballot.removed_by))
 
     def heard(self, peer: Peer, message: ElectionMessage) -> None:
         """Pass a member's message to the election."""
-        if self._is_leaving or self.is_foreign(peer):
+        if self._has_withdrawn or self.is_foreign(peer):
             return
         now_ns = self._now()
         self.heard_ns[peer.node_id] = now_ns
-        self._look()
+        self._load_rows()
         if isinstance(message, RequestVote) and self._has_removed(peer.node_id, message.tip):
-            peer.tell(Removed())
+            peer.send(Removed())
             return
         self._step(self.election.receive(peer.node_id, message, self._tip, now_ns))
         if self._is_heartbeat_wanted and self.election.confirmed == self.election.last_heartbeat:
@@ -630,7 +630,7 @@ class Membership:
         _logger.debug("member %s: %s", peer.address or peer.node_id.hex(), why)
         self.shard.connections.left(peer)
         self.shard.requests.left(peer)
-        if self._is_leaving or not peer.node_id:
+        if self._has_withdrawn or not peer.node_id:
             return
         if all(other.node_id != peer.node_id for other in self.peers):
             self.health.left(peer.node_id)
@@ -639,7 +639,7 @@ class Membership:
     def heard_of(self, peer: Peer, message: Located) -> None:
         """Record a hint about a node's address, if it comes from this shard."""
         if not self.is_foreign(peer):
-            self.whereabouts.hear(message)
+            self.addresses.hear(message)
 
     def heard_message(self, message: Published) -> None:
         """Deliver a message that was published on another node."""
@@ -653,20 +653,20 @@ class Membership:
         """One connection to each connected member of this shard."""
         return {
             peer.node_id: peer for peer in self.peers
-            if peer.is_open and peer.node_id in self.roster.members.everybody
+            if peer.is_open and peer.node_id in self.roster.members.all_nodes
         }.values()  # fmt: skip
 
-    def _tell(self, effect: SendMessage) -> None:
+    def _send(self, effect: SendMessage) -> None:
         for peer in self.peers:
             if peer.node_id == effect.member and peer.is_open:
-                peer.tell(effect.message)
+                peer.send(effect.message)
                 return
 
     def _dial(self, now_ns: int) -> None:
         """Connect to each member without an outgoing connection; to the contact if none leads."""
         connected = {peer.node_id for peer in self.peers if peer.address}
-        for member in self.roster.members.everybody - connected - {self.node_id}:
-            for address in self.whereabouts.to_try(member):
+        for member in self.roster.members.all_nodes - connected - {self.node_id}:
+            for address in self.addresses.to_try(member):
                 self.meet(address, now_ns)
         if self.contact in ("", NEW) or self.leader:
             return
@@ -692,47 +692,52 @@ class Membership:
         positions = self._store.positions
         return (positions.newest_epoch, positions.last) if positions.last else (0, 0)
 
-    def _look(self) -> None:
+    def _load_rows(self) -> None:
         """Read the membership row, committed or not (rule members-from-log), and the slot rows."""
-        held = self._store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
-        value = None if held is None else entry_of(held).value
+        stored = self._store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
+        value = None if stored is None else entry_of(stored).value
         if value == self._row:
             self.shard.load()
             return
         self._row, self._row_tip = value, self._tip
         self.roster = Roster(NO_SHARD, Members()) if value is None else decode(value)
         self.election.set_members(self.roster.members)
-        is_member = self.node_id in self.roster.members.everybody
-        if value is not None and not is_member and self._ballot.has_joined and not self._is_leaving:
+        is_member = self.node_id in self.roster.members.all_nodes
+        if (
+            value is not None
+            and not is_member
+            and self._ballot.has_joined
+            and not self._has_withdrawn
+        ):
             self._be_removed(self.roster.shard_id)
         self.shard.load()
-        if self._is_reigning:
+        if self._is_leader:
             self.part.levels.change_voters(self.roster.members.sets)
-        self._note_moment()
+        self._update_gate()
 
     def _has_removed(self, member: bytes, tip: tuple[int, int]) -> bool:
         """Whether it is committed that `member`, whose newest batch is `tip`, was removed."""
-        everybody, (_, row_at) = self.roster.members.everybody, self._row_tip
-        is_known = self.node_id in everybody and self._known_committed() >= row_at
-        return is_known and member not in everybody and tip <= self._row_tip
+        all_nodes, (_, row_at) = self.roster.members.all_nodes, self._row_tip
+        is_known = self.node_id in all_nodes and self._known_committed() >= row_at
+        return is_known and member not in all_nodes and tip <= self._row_tip
 
     def _is_committed_member(self) -> bool:
         """Whether it is committed that this node is a member, so that it can't be rolled back."""
-        is_member = self.node_id in self.roster.members.everybody
+        is_member = self.node_id in self.roster.members.all_nodes
         return is_member and self._known_committed() >= self._row_tip[1]
 
     def write(self, roster: Roster) -> None:
         """As the leader, write a new membership row. Raises StoreFull, StoreFailed."""
         row = put(OWN_KEYSPACE, MEMBERS_KEY, roster.encode())
         self.row_at = self._store.write(Batch(None, [row]))
-        self._look()
+        self._load_rows()
         self.part.shell.appended()
 
-    def leave_to_others(self) -> None:
+    def transfer_if_possible(self) -> None:
         """Transfer leadership to the best successor, if that has the whole log."""
-        heirs = self._heirs()
-        if heirs and heirs[0][0] >= self._store.last:
-            self._step(self.election.transfer_leadership(heirs[0][1]))
+        successors = self._successors()
+        if successors and successors[0][0] >= self._store.last:
+            self._step(self.election.transfer_leadership(successors[0][1]))
 
     # -- for commands ------------------------------------------------------------------------------
 
@@ -767,7 +772,7 @@ class Membership:
     def transfer_leadership(self) -> Any:
         """Transfer leadership to another member. Raises CommandError."""
         self._check_leads()
-        if not self._heirs():
+        if not self._successors():
             raise CommandError("ERR no other voter is connected")
         deferred, node = Deferred(), self.part.node
         self.resign(lambda: node.settle(deferred, _STILL_LEADS if self.leads else OK))

@@ -28,10 +28,10 @@ class Outbox(Waiter):
         self._part = part
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
 
-    def put(self, position: int, leave: Callable[[], None]) -> None:
+    def put(self, position: int, send: Callable[[], None]) -> None:
         """Call send() once `position` is committed, which it often is already."""
         is_first = not self._waiting
-        self._waiting.append((position, leave))
+        self._waiting.append((position, send))
         if is_first:
             self.release(self._part.node.store.committed)
 

@@ -30,7 +30,7 @@ def members_of(membership: Membership) -> list[GroupMember]:
     }
     last = membership.part.node.store.last
     found = []
-    for member in sorted(roster.members.everybody, key=lambda each: (each != leader, each)):
+    for member in sorted(roster.members.all_nodes, key=lambda each: (each != leader, each)):
         at = membership.address_of(member)
         host, _, port = at.get("resp", ":0").rpartition(":")
         is_own = member == membership.node_id
@@ -70,11 +70,11 @@ def shards(membership: Membership) -> list[ShardMembers]:
 def standing(membership: Membership) -> Standing:
     """The position of this shard's change feed, and where its slots came from."""
     roster, shard = membership.roster, membership.shard
-    gone = [shard_id for shard_id, about in shard.slot_map.groups.items() if not about.members]
+    removed = [shard_id for shard_id, about in shard.slot_map.groups.items() if not about.members]
     sources = shard.sources
     store, ids = membership.part.node.store, (roster.shard_id, *roster.before)
     position = store.position_at(store.last)
-    return Standing(ids, position, sources.origin, sources.newest, gone)
+    return Standing(ids, position, sources.origin, sources.newest, removed)
 
 
 def status(membership: Membership) -> dict[str, Any]:
@@ -87,20 +87,20 @@ def status(membership: Membership) -> dict[str, Any]:
         "leader": None if leader is None else leader.node,
         "epoch": membership.epoch,
         "elections": [
-            {"time_ms": reign.time_ms, "epoch": reign.epoch, "leader": reign.leader.hex()}
-            for reign in membership.reigns
+            {"time_ms": each.time_ms, "epoch": each.epoch, "leader": each.leader.hex()}
+            for each in membership.leaderships
         ],
-        **_told(membership.shard.own, members), **membership.shard.status(),
+        **_slots_and_members(membership.shard.own, members), **membership.shard.status(),
     }  # fmt: skip
     others = [
         {"id": shard.group.hex(), "leader": shard.members[0].node if shard.members else None,
-         **_told(shard.slots, shard.members)}
+         **_slots_and_members(shard.slots, shard.members)}
         for shard in shards(membership)[1:]
     ]  # fmt: skip
     return {"healthy": not advice, "problems": advice, "groups": [own, *others]}
 
 
-def _told(slots: Slots, members: list[GroupMember]) -> dict[str, Any]:
+def _slots_and_members(slots: Slots, members: list[GroupMember]) -> dict[str, Any]:
     return {
         "slots": [list(run) for run in slots.runs],
         "members": [

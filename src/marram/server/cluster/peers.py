@@ -145,7 +145,7 @@ class Peer:
             self._wire.close()
         self.lost(why)
 
-    def tell(self, message: Any) -> None:
+    def send(self, message: Any) -> None:
         """Send a message."""
         self.write(encode_message(message))
 
@@ -154,9 +154,9 @@ class Peer:
         if self._wire is not None and self.is_open:
             self._wire.write(data)
 
-    def untaken_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """How many bytes are waiting to be sent."""
-        return 0 if self._wire is None else self._wire.untaken_bytes()
+        return 0 if self._wire is None else self._wire.unsent_bytes()
 
     def received(self, data: bytes) -> None:
         """Handle bytes from the other node."""
@@ -196,7 +196,7 @@ class Peer:
         elif isinstance(message, Health) and self.node_id:
             self._membership.health.heard(self.node_id, message)
         elif isinstance(message, Removed) and self.node_id:
-            self._membership.part_from(self)
+            self._membership.removed_by(self)
         elif isinstance(message, Request) and self.node_id:
             self._membership.shard.requests.run(self, message)
         elif isinstance(message, Response) and self.node_id:
@@ -235,7 +235,7 @@ class Peer:
     def _introduce(self, proof: bytes) -> None:
         membership = self._membership
         self._decoder.max_frame_bytes = MAX_FRAME_BYTES  # large messages may follow the Reception
-        self.tell(
+        self.send(
             Introduction(
                 proof, membership.shard_id, membership.node_id, membership.is_joining,
                 self._part.address,
@@ -254,8 +254,8 @@ class Peer:
         self.announced = message.address
         is_removed, leader = self._membership.introduced(self, message)
         membership = self._membership
-        self.tell(Reception(proof, membership.shard_id, membership.node_id, is_removed, leader))
-        membership.whereabouts.spread(self)
+        self.send(Reception(proof, membership.shard_id, membership.node_id, is_removed, leader))
+        membership.addresses.spread(self)
 
     def _received(self, message: Reception) -> None:
         if self._digest and not is_right(
@@ -265,7 +265,7 @@ class Peer:
             return
         self.node_id, self.shard_id = message.node_id, message.shard_id
         self._membership.received(self, message)
-        self._membership.whereabouts.spread(self)
+        self._membership.addresses.spread(self)
 
     def _give_up(self) -> None:
         """Close the connection if the handshake has not finished."""

@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from marram.cluster.replication.member_messages import Introduction
-from marram.cluster.replication.members import Kind, Members, wanted
+from marram.cluster.replication.members import Kind, Members, due_changes
 from marram.cluster.replication.primary import Phase
 from marram.commands.spec import CommandError
 
@@ -52,16 +52,16 @@ class Reconfiguration:
         elif leaving:
             self._remove(min(leaving))
         elif membership.node_id not in members.voters:
-            membership.leave_to_others()
+            membership.transfer_if_possible()
         else:
-            changes = wanted(members, self._ready(), self._lost(now_ns))
+            changes = due_changes(members, self._ready(), self._lost(now_ns))
             if changes:
                 self._change(members.enter(changes))
 
     def admit(self, message: Introduction) -> None:
         """Add a node that asks to join, as a learner."""
         roster = self._membership.roster
-        if message.node_id in roster.members.everybody or roster.members.old:
+        if message.node_id in roster.members.all_nodes or roster.members.old:
             return  # it asks again
         members = roster.members.change([(Kind.LEARNER, message.node_id)])
         addresses = {**roster.addresses, message.node_id: message.address}
@@ -71,7 +71,7 @@ class Reconfiguration:
     def remove(self, node: str) -> None:
         """Begin to remove a member. node: the start of its id, in hex. Raises CommandError."""
         members = self._membership.roster.members
-        found = [each for each in members.everybody if each.hex().startswith(node)]
+        found = [each for each in members.all_nodes if each.hex().startswith(node)]
         if len(found) != 1:
             raise CommandError(f"ERR {len(found)} members have an id that begins with {node!r}")
         if members.old:
@@ -118,7 +118,7 @@ class Reconfiguration:
         ]
 
     def _note_addresses(self) -> None:
-        roster, announced = self._membership.roster, self._membership.whereabouts.announced()
-        addresses = {each: announced[each] for each in roster.members.everybody & announced.keys()}
+        roster, announced = self._membership.roster, self._membership.addresses.announced()
+        addresses = {each: announced[each] for each in roster.members.all_nodes & announced.keys()}
         if addresses != roster.addresses:
             self._membership.write(replace(roster, addresses=addresses))

@@ -44,21 +44,21 @@ def recover(env: Env, directory: str, *, is_sure: bool) -> Survivor:
         raise InvalidArgument(f"{directory} is no survivor: {why_removed(ballot.removed_by)}")
     store = Store.open(directory, env, Options(create=False))
     try:
-        held = store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
-        if held is None:
+        stored = store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
+        if stored is None:
             raise InvalidArgument(f"{directory} has not joined its group yet")
-        roster = decode(entry_of(held).value)
-        if ballot.has_joined and ballot.node_id not in roster.members.everybody:
+        roster = decode(entry_of(stored).value)
+        if ballot.has_joined and ballot.node_id not in roster.members.all_nodes:
             raise InvalidArgument(f"{directory} is no survivor: {why_removed(roster.shard_id)}")
         newest = Position(*store.history.newest()[:2])
         if is_sure:
-            _go_on_alone(store, ballot, roster)
+            _make_only_member(store, ballot, roster)
     finally:
         store.close()
-    return Survivor(newest, len(roster.members.everybody - {ballot.node_id}))
+    return Survivor(newest, len(roster.members.all_nodes - {ballot.node_id}))
 
 
-def _go_on_alone(store: Store, ballot: Ballot, roster: Roster) -> None:
+def _make_only_member(store: Store, ballot: Ballot, roster: Roster) -> None:
     epoch = max(store.epoch, ballot.epoch) + 1
     store.raise_epoch(epoch)
     store.lead()

@@ -143,7 +143,7 @@ class ReplicaConnection:
     def _report(self, job: Callable[[], Any], then: Callable[[Any], list[fx.Effect]]) -> None:
         """Run a job on the worker, and pass its outcome to the machine if the link is open."""
 
-        def told(outcome: Any) -> None:
+        def on_done(outcome: Any) -> None:
             if not self.is_open:
                 return
             if isinstance(outcome, LogGone):
@@ -154,7 +154,7 @@ class ReplicaConnection:
             else:
                 self.do(then(outcome))
 
-        self._work.do(job, told)
+        self._work.do(job, on_done)
 
     def _close(self, effect: fx.Close) -> None:
         """Release all that the link holds, and close it."""
@@ -164,7 +164,7 @@ class ReplicaConnection:
             self._work.do(tail.close, lambda _: None)  # after any read that is still running
         self._store.history.unhold(self.name)
         self._wire.close()
-        self._part.gone(self, effect.why)
+        self._part.replica_left(self, effect.why)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
         history = self._store.history
@@ -232,7 +232,7 @@ class ReplicaConnection:
             if not isinstance(outcome, Exception):
                 store.release(outcome[0])
 
-        def told(outcome: Any) -> None:
+        def on_done(outcome: Any) -> None:
             # If the link has ended meanwhile, the pin must be released.
             if self.is_open and not isinstance(outcome, Exception):
                 self.do(pinned(outcome))
@@ -241,7 +241,7 @@ class ReplicaConnection:
                 if self.is_open:
                     self.do(self.feed.failed(str(outcome)))
 
-        self._work.do(store.marked_snapshot, told)
+        self._work.do(store.marked_snapshot, on_done)
 
     def _read_rows(self, effect: fx.ReadRows) -> None:
         def read() -> list[fx.Row]:
@@ -265,7 +265,7 @@ class ReplicaConnection:
         self._rows = iter(())
 
     def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
-        self._part.hears_epoch(effect.epoch)
+        self._part.observe_epoch(effect.epoch)
 
 
 def _mark(found: Any) -> Mark | None:

@@ -41,7 +41,7 @@ from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument, ProtocolError
 from marram.foundation.protocol.replies import OK, ErrorReply, Simple
 from marram.server.cluster import figures
-from marram.server.cluster.ack_levels import Levels
+from marram.server.cluster.ack_levels import AckLevels
 from marram.server.cluster.address import join_address, read_addresses, split_address
 from marram.server.cluster.membership import Membership
 from marram.server.cluster.record import Record, read_ballot, read_record, write_record
@@ -64,10 +64,10 @@ _logger = logging.getLogger("marram.server.node")
 PUSH_S: Final = 0.005
 """How often replicas are sent the newly durable batches, if no write or client waits for them."""
 _PUSH_NS: Final = int(PUSH_S * 1e9)
-_REST: Final = 20
+_PUSH_PAUSE_FACTOR: Final = 20
 """The pause between two such pushes is at least so many times as long as the last one took, up to
 _PUSH_PAUSE_MAX_NS. So a busy server spends about 5 % of its time on them at most."""
-_REST_NS: Final = 50_000_000
+_PUSH_PAUSE_MAX_NS: Final = 50_000_000
 STRANGERS_MAX: Final = 128
 """The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
@@ -154,7 +154,7 @@ class Replication:
         self.upstream_connection: UpstreamConnection | None = None
         self.is_there: bool = False
         """Whether any link or change feed must be notified of each commit (server/commit.py)."""
-        self.levels: Levels = Levels(store, node.env, node.loop, self._committed_moved)
+        self.levels: AckLevels = AckLevels(store, node.env, node.loop, self._committed_moved)
         self.waits: Waits = Waits(self)
         self.timeline: Timeline = Timeline(store.last, node.env.monotonic_ns())
         self.read_refusal: str = ""
@@ -176,15 +176,15 @@ class Replication:
         self._route: tuple[bytes, ...] = ()  # that replicas were told of
         self._links = 0  # made so far, for their names
         self._known_from = store.last  # what is older the timeline knows nothing of
-        self._told_ms = store.now_ms()  # to those who follow us
+        self._sent_time_ms = store.now_ms()  # to those who follow us
         self._noted = store.positions.point[:2]
         self._pushed_ns = 0
-        self._rest_ns = _PUSH_NS
+        self._push_pause_ns = _PUSH_NS
         self._is_push_due = False
         self._late: deque[tuple[int, int]] = deque()  # (deadline, position) of uncommitted writes
         self.levels.begin(self._rules())
         self._opened_at = store.last
-        self._must_reach = self._has_levels  # refuse reads until `_opened_at` is committed
+        self._awaits_commit = self._needs_acks  # refuse reads until `_opened_at` is committed
 
     # -- starting ----------------------------------------------------------------------------------
 
@@ -212,7 +212,9 @@ class Replication:
                 epoch = max(store.epoch, record.deposed_by) + 1
                 store.raise_epoch(epoch)
                 write_record(env, store.directory, Record())
-                _logger.warning("promoted at the start: epoch %d; before, %s", epoch, _told(record))
+                _logger.warning(
+                    "promoted at the start: epoch %d; before, %s", epoch, _describe(record)
+                )
             self.lead()
             return
         if upstream:
@@ -222,15 +224,15 @@ class Replication:
             record = wanted
         elif record != Record():
             _logger.warning("%s, and goes on so; --replica-of none makes it a primary",
-                            _told(record))  # fmt: skip
+                            _describe(record))  # fmt: skip
         self.deposed_by = record.deposed_by
         if record.upstream:
-            self.rest(lambda: None)
+            self.step_down(lambda: None)
             self.begin_following(*split_address(record.upstream), 0)
         elif not self.deposed_by:
             self.lead()
         else:
-            self._settle()
+            self._update_refusals()
 
     def stop(self, then: Callable[[], None]) -> None:
         """The server is stopping: close all links, and call then() once their jobs are done."""
@@ -312,9 +314,9 @@ class Replication:
         # Advance the clock only if no write is in flight: a write that removes a key's deadline
         # must reach a replica before the clock that passes that deadline.
         if store.positions.durable == store.positions.last:
-            self._told_ms = store.now_ms()
+            self._sent_time_ms = store.now_ms()
         return UpstreamStatus(
-            store.positions.durable, committed, self._told_ms, store.clock.ahead_ms
+            store.positions.durable, committed, self._sent_time_ms, store.clock.ahead_ms
         )
 
     def behind_bytes(self, sequence: int) -> int:
@@ -343,14 +345,14 @@ class Replication:
             if isinstance(outcome, Exception):
                 self._changed(deferred, ErrorReply(self.node.refusal(outcome)))
             else:
-                self.rest(lambda: stopped(known))
+                self.step_down(lambda: stopped(known))
 
         def stopped(known: int) -> None:
             self.begin_following(host, port, known)
             self._changed(deferred, OK)
 
         self._is_changing = True
-        self._settle()
+        self._update_refusals()
         self._work.do(lambda: write_record(env, store.directory, Record(upstream)), recorded)
         return deferred
 
@@ -366,7 +368,9 @@ class Replication:
 
         def stopped() -> None:
             epoch = max(store.epoch, self.deposed_by) + 1
-            self.prepare(epoch, lambda: write_record(env, store.directory, Record()), raised)
+            self.prepare_to_lead(
+                epoch, lambda: write_record(env, store.directory, Record()), raised
+            )
 
         def raised(outcome: Any) -> None:
             if isinstance(outcome, Exception):
@@ -379,7 +383,7 @@ class Replication:
             self._changed(deferred, OK)
 
         self._is_changing = True
-        self.rest(stopped)
+        self.step_down(stopped)
         return deferred
 
     def _check_change(self) -> None:
@@ -392,12 +396,12 @@ class Replication:
 
     def _changed(self, deferred: Deferred, reply: Any) -> None:
         self._is_changing = False
-        self._settle()
+        self._update_refusals()
         self.node.settle(deferred, reply)
 
     # -- the steps of a change of role, by an operator or by the election --------------------------
 
-    def rest(self, then: Callable[[], None]) -> None:
+    def step_down(self, then: Callable[[], None]) -> None:
         """Stop leading or following, at once; call then() when the old link's jobs are done.
 
         When this returns, the links are closed, writes are refused, and `committed` stands still.
@@ -409,12 +413,12 @@ class Replication:
             store.follow()
             self._opened_at = store.last
             # The newest batches here may not have reached their level.
-            self._must_reach = self._has_levels
+            self._awaits_commit = self._needs_acks
             self.levels.end()
             # No replica will acknowledge to this node any more: the waiting writes are in doubt.
             self.shell.give_up(0, store.last)
         self._restart_links("another role")
-        self._settle()
+        self._update_refusals()
         if upstream_connection is None:
             then()
         else:
@@ -424,16 +428,18 @@ class Replication:
         """Follow a server, after step_down(). known: up to where our history is committed."""
         settings = self.node.settings.replication
         self._store.group_commit.set_bound(known)
-        self._must_reach = self._must_reach and known < self._opened_at
+        self._awaits_commit = self._awaits_commit and known < self._opened_at
         self.deposed_by = 0
         options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
         self.upstream_connection = UpstreamConnection(self, host, port, options, known)
         self.look_for_audience()
         _logger.info("follows %s", self.upstream_connection.upstream)
-        self._settle()
+        self._update_refusals()
         self.upstream_connection.start()
 
-    def prepare(self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]) -> None:
+    def prepare_to_lead(
+        self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]
+    ) -> None:
         """On a worker, raise the epoch durably and call note(). Then then(None, or the error)."""
         store = self._store
 
@@ -452,11 +458,11 @@ class Replication:
         self._store.lead()  # the newest batch is of the store's own epoch from here on
         self.deposed_by = 0
         self._opened_at = self._store.last
-        self._must_reach = self._has_levels
+        self._awaits_commit = self._needs_acks
         self.levels.begin(self._rules())
         self.shell.appended()
         self._restart_links("another role")
-        self._settle()
+        self._update_refusals()
 
     def _rules(self) -> AckRules:
         """The rules by which writes are committed, for a leadership that begins now."""
@@ -467,14 +473,14 @@ class Replication:
         return AckRules(settings.min_acks, level, self._store.last)
 
     @property
-    def _has_levels(self) -> bool:
+    def _needs_acks(self) -> bool:
         """Whether every write needs other nodes, so that a batch here may be uncommitted."""
         return self.membership is not None or self.node.settings.replication.min_acks > 0
 
-    def hears_epoch(self, epoch: int) -> None:
+    def observe_epoch(self, epoch: int) -> None:
         """Another server knows of an epoch above ours. A primary is deposed by that."""
         if self.membership is not None:
-            self.membership.hears_epoch(epoch)
+            self.membership.observe_epoch(epoch)
             return
         if self.is_replica or self._is_changing or epoch <= max(self._store.epoch, self.deposed_by):
             return
@@ -483,7 +489,7 @@ class Replication:
             "deposed: a replica knows of epoch %d, this primary is at %d; it takes no more writes. "
             "REPLICAOF host port makes it follow the new primary", epoch, self._store.epoch,
         )  # fmt: skip
-        self._settle()
+        self._update_refusals()
         store, env, record = self._store, self._store.env, Record("", epoch)
         self._work.do(lambda: write_record(env, store.directory, record), self._recorded)
 
@@ -507,8 +513,8 @@ class Replication:
         except ProtocolError as error:
             raise CommandError(f"ERR {error}") from None
         settings = self.node.settings.replication
-        strangers = [link for link in self.replica_connections if not link.feed.node_id]
-        known = len(self.replica_connections) - len(strangers)
+        unauthenticated = [link for link in self.replica_connections if not link.feed.node_id]
+        known = len(self.replica_connections) - len(unauthenticated)
         refusal = None
         if self._is_changing or self._is_stopping:
             refusal = Refusal(Code.RESTART, self._store.epoch, "the role is being changed")
@@ -521,8 +527,8 @@ class Replication:
             refusal = Refusal(Code.BUSY, self._store.epoch, text)
         if refusal is not None:
             raise CommandError(refusal_line(refusal))
-        if len(strangers) >= STRANGERS_MAX:
-            strangers[0].stop(Code.BUSY, "others came before this link had logged in")
+        if len(unauthenticated) >= STRANGERS_MAX:
+            unauthenticated[0].stop(Code.BUSY, "others came before this link had logged in")
         password = self.node.settings.password
         secret = None if password is None else password.secret
         options = replace(FeedOptions(), sync_rate=settings.sync_rate)
@@ -564,11 +570,11 @@ class Replication:
         """A replica has acknowledged new positions."""
         self.levels.acked(link.feed.node_id, received, durable)
         if self.write_refusal or self.read_refusal:
-            self._settle()
+            self._update_refusals()
         if self.membership is not None:
             self.membership.acked()
 
-    def gone(self, link: ReplicaConnection, why: str) -> None:
+    def replica_left(self, link: ReplicaConnection, why: str) -> None:
         """A link ended."""
         self.replica_connections.remove(link)
         self.look_for_audience()
@@ -577,7 +583,7 @@ class Replication:
             _logger.info("replica %s left: %s", link.peer, why)
         if node_id and all(other.feed.node_id != node_id for other in self.replica_connections):
             self.levels.left(node_id)
-            self._settle()
+            self._update_refusals()
 
     def note_trouble(self, link: ReplicaConnection, error: Exception) -> None:
         """Our own files could not be read for a replica."""
@@ -598,14 +604,14 @@ class Replication:
             self._restart_links("another way to the primary")
         if self._store.group_commit.set_bound(sequence):
             self._committed_moved()
-        if self._must_reach and sequence >= self._opened_at:
-            self._must_reach = False
-            self._settle()
+        if self._awaits_commit and sequence >= self._opened_at:
+            self._awaits_commit = False
+            self._update_refusals()
 
     def history_changed(self, last: int, before: int) -> None:
         """A rollback or a full sync has replaced our history: it ends at `last`, not `before`."""
         store = self._store
-        self._must_reach = False  # the store itself holds this data back until it is committed
+        self._awaits_commit = False  # the store itself holds this data back until it is committed
         self.shell.give_up(0, before)  # these replies wait for positions of the old history
         self._late.clear()
         self.node.replaced()
@@ -613,7 +619,7 @@ class Replication:
         self._known_from = last
         self._noted = store.positions.point[:2]
         self._restart_links("another history")
-        self._settle()
+        self._update_refusals()
 
     def note_diverged_file(self, path: str | None) -> None:
         """Record the file to which diverged batches were saved, if there is one."""
@@ -631,8 +637,8 @@ class Replication:
         if not self.replica_connections:
             return
         now_ns = self.node.env.monotonic_ns()
-        has_rested = now_ns - self._pushed_ns >= self._rest_ns and not self._is_push_due
-        if self.levels.is_urgent or has_rested:
+        has_paused = now_ns - self._pushed_ns >= self._push_pause_ns and not self._is_push_due
+        if self.levels.is_urgent or has_paused:
             self.push(now_ns)
         else:
             self._push_later()
@@ -640,7 +646,7 @@ class Replication:
     def _push_later(self) -> None:
         if not self._is_push_due:
             self._is_push_due = True
-            self.node.loop.call_later(self._rest_ns / 1e9, self._push_due)
+            self.node.loop.call_later(self._push_pause_ns / 1e9, self._push_due)
 
     def _push_due(self) -> None:
         self._is_push_due = False
@@ -654,7 +660,7 @@ class Replication:
             if link.feed.node_id:
                 link.advanced()
         took_ns = self.node.env.monotonic_ns() - now_ns
-        self._rest_ns = min(max(_PUSH_NS, _REST * took_ns), _REST_NS)
+        self._push_pause_ns = min(max(_PUSH_NS, _PUSH_PAUSE_FACTOR * took_ns), _PUSH_PAUSE_MAX_NS)
 
     def _note(self, now_ns: int) -> None:
         """Add the log's present end to the timeline, from which lags are computed."""
@@ -684,7 +690,7 @@ class Replication:
         if self.membership is not None:
             self.membership.tick(now_ns)
         if self.read_refusal or self.write_refusal:
-            self._settle()
+            self._update_refusals()
 
     def _give_up(self, now_ns: int) -> None:
         """Answer OUTCOMEUNKNOWN to the writes that have waited too long for replicas."""
@@ -700,7 +706,7 @@ class Replication:
 
     # -- refusals ----------------------------------------------------------------------------------
 
-    def _settle(self) -> None:
+    def _update_refusals(self) -> None:
         """Recompute why reads and writes are refused, and notify the node if that has changed."""
         reads, writes = self._refusals()
         if (reads, writes) != (self.read_refusal, self.write_refusal):
@@ -717,7 +723,7 @@ class Replication:
             writes = f"READONLY this is a replica{where}"
             if self._is_changing:
                 writes = _CHANGING
-            if self._must_reach:
+            if self._awaits_commit:
                 return "MASTERDOWN this replica waits to hear what of it is committed", writes
             return "", writes
         if self._is_changing:
@@ -728,20 +734,20 @@ class Replication:
                 "REPLICAOF makes it follow the new primary"
             )
         rules = self.levels.rules
-        if self._must_reach:
+        if self._awaits_commit:
             if not rules.is_known:
                 text = (
                     f"NOREPLICAS the newest writes of this store are not known to have reached "
                     f"{rules.need} replicas; they are not shown before"
                 )
                 return text, text
-            self._must_reach = False
+            self._awaits_commit = False
         if rules.need > self.levels.replicas:
             return "", too_few(rules.need, self.levels.replicas)
         return "", ""
 
 
-def _told(record: Record) -> str:
+def _describe(record: Record) -> str:
     if record.upstream:
         return f"this store followed {record.upstream}"
     return f"this primary was deposed by epoch {record.deposed_by}"

@@ -39,11 +39,11 @@ class Secrets:
 
         password = self._settings.replication.password
 
-        def told(outcome: bytes | Exception) -> None:
+        def on_done(outcome: bytes | Exception) -> None:
             if not isinstance(outcome, Exception):
                 if len(self._known) >= _KEPT_MAX:
                     self._known.clear()
                 self._known[parameters] = outcome
             then(outcome)
 
-        self._work.do(lambda: derive_secret(password, parameters), told)
+        self._work.do(lambda: derive_secret(password, parameters), on_done)

@@ -192,8 +192,8 @@ class Shard:
         return put(OWN_KEYSPACE, key, value)
 
     def _read(self, key: bytes) -> bytes | None:
-        held = self.store.engine.spaces[OWN_KEYSPACE].get(key)
-        return None if held is None else entry_of(held).value
+        stored = self.store.engine.spaces[OWN_KEYSPACE].get(key)
+        return None if stored is None else entry_of(stored).value
 
     # -- time and leadership -----------------------------------------------------------------------
 
@@ -266,7 +266,7 @@ class Shard:
     def _gossip_text(self) -> bytes:
         """The encoded slot map, with an up-to-date entry for this shard."""
         membership = self._membership
-        ids = sorted(membership.roster.members.everybody, key=lambda m: (m != membership.leader, m))
+        ids = sorted(membership.roster.members.all_nodes, key=lambda m: (m != membership.leader, m))
         members = tuple(
             (member.hex(), " ".join(f"{n}={at}" for n, at in membership.address_of(member).items()))
             for member in ids

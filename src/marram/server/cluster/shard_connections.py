@@ -56,7 +56,7 @@ class ShardConnections:
             return
         number = next(self._numbers)
         self._waiting[number] = (self._now() + _TIMEOUT_NS, shard_id, then)
-        peer.tell(Request(number, encode_command(words)))
+        peer.send(Request(number, encode_command(words)))
 
     def answered(self, response: Response) -> None:
         """Handle a reply. Its request may have timed out already."""
@@ -145,7 +145,7 @@ class ShardConnections:
         info = self._membership.shard.slot_map.groups.get(shard_id)
         members = () if info is None else info.members
         gossiped = [read_addresses(at).get("frame", "") for _, at in members]
-        heard = self._membership.whereabouts.heard_of(bytes.fromhex(node) for node, _ in members)
+        heard = self._membership.addresses.heard_of(bytes.fromhex(node) for node, _ in members)
         addresses = list(dict.fromkeys([*gossiped, *heard]))
         before = self._chosen.get(shard_id)
         at = addresses.index(before) + 1 if before in addresses else 0

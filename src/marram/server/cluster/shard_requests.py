@@ -74,7 +74,7 @@ class ShardRequests:
 
     def _answer(self, peer: Peer, number: int, reply: Any, position: int) -> None:
         response = Response(number, encode(reply, 2))
-        self._outbox.put(position, lambda: peer.tell(response))
+        self._outbox.put(position, lambda: peer.send(response))
 
 
 def _ignore_push(message: Any, position: int) -> None:

@@ -39,7 +39,7 @@ _logger = logging.getLogger("marram.server")
 CONNECT_TIMEOUT_S: Final = 10.0
 CLOSE_GRACE_S: Final = 5.0
 _KEEPALIVE_S: Final = 60
-_LAST_WORDS_S: Final = 1.0  # for a link to end when the server does
+_SHUTDOWN_GRACE_S: Final = 1.0  # for a link to end when the server does
 _TRIES: Final = 100
 
 
@@ -84,7 +84,7 @@ class Link(asyncio.Protocol):
         """Close at once, and drop what was not sent."""
         self._transport.abort()
 
-    def untaken_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """The size of the write buffer."""
         return self._transport.get_write_buffer_size()
 
@@ -283,7 +283,7 @@ class LinkShell:
         for _ in range(_TRIES):
             if not self.links:
                 return
-            await asyncio.sleep(_LAST_WORDS_S / _TRIES)
+            await asyncio.sleep(_SHUTDOWN_GRACE_S / _TRIES)
         for link in list(self.links):
             link.abort()
         await asyncio.sleep(0)

@@ -274,7 +274,7 @@ class UpstreamConnection:
         def run() -> tuple[bool, Any]:
             return (True, job()) if link == self.link else (False, None)
 
-        def told(outcome: Any) -> None:
+        def on_done(outcome: Any) -> None:
             if isinstance(outcome, Exception):
                 if link == self.link:
                     self._failed(outcome)
@@ -285,7 +285,7 @@ class UpstreamConnection:
             if was_done and link == self.link:
                 self.do(then(value))
 
-        self._work.do(run, told)
+        self._work.do(run, on_done)
 
     def _failed(self, error: Exception) -> None:
         """Report to the machine that an effect has failed."""
@@ -299,7 +299,7 @@ class UpstreamConnection:
         link = self.link
         store = self._store
 
-        def told(outcome: Any) -> None:
+        def on_done(outcome: Any) -> None:
             if link != self.link:
                 return
             if isinstance(outcome, Exception):
@@ -310,7 +310,7 @@ class UpstreamConnection:
                 self._part.shell.connect(self.host, self.port, self)
 
         # Connect only after the earlier link's jobs, and once all that it appended is durable.
-        self._work.do(lambda: store.wait_durable(store.last), told)
+        self._work.do(lambda: store.wait_durable(store.last), on_done)
 
     def _own(self) -> StoreState:
         store = self._store
@@ -337,7 +337,7 @@ class UpstreamConnection:
     def _derive(self, effect: fx.Derive) -> None:
         link = self.link
 
-        def told(outcome: bytes | Exception) -> None:
+        def on_done(outcome: bytes | Exception) -> None:
             if link != self.link:
                 return
             if isinstance(outcome, Exception):
@@ -345,7 +345,7 @@ class UpstreamConnection:
             else:
                 self.do(self.follower.derived(outcome, self._now()))
 
-        self._part.secrets.derive(effect.parameters, told)
+        self._part.secrets.derive(effect.parameters, on_done)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
         history = self._store.history
@@ -362,7 +362,7 @@ class UpstreamConnection:
         if self._part.membership is not None:
             # In a cluster, the election decides which node to follow in a later epoch, and must
             # persist that epoch before anything is acknowledged in it. So this link ends.
-            self._part.hears_epoch(effect.epoch)
+            self._part.observe_epoch(effect.epoch)
             return
         self._report(
             lambda: self._store.raise_epoch(effect.epoch),

@@ -50,10 +50,10 @@ class Waits:
         wanted = min(replicas, self._node.settings.replication.max_replicas + 1)
         deferred = Deferred()
 
-        def told(verdict: Verdict) -> None:
+        def on_done(verdict: Verdict) -> None:
             self._node.settle(deferred, answer(verdict.replicas))
 
-        end = self._part.levels.wait(position, wanted, level, timeout_ms, told)
+        end = self._part.levels.wait(position, wanted, level, timeout_ms, on_done)
         if not deferred.done:
             # Send the replicas what is durable now, without waiting for the next regular push.
             self._part.push(self._node.env.monotonic_ns())
@@ -106,13 +106,13 @@ class Waits:
             return reply
         position = store.last
 
-        def told(verdict: Verdict) -> None:
+        def on_done(verdict: Verdict) -> None:
             if not verdict.met:
                 self._part.shell.give_up(position, position)
 
         timeout_ms = wish.timeout_ms or node.settings.replication.ack_timeout_ms
         level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
-        self._part.levels.hold(position, wish.replicas, level, timeout_ms, told)
+        self._part.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
         node.depend_on(position)
         return reply
 
@@ -151,7 +151,7 @@ class Waits:
             return answer(True)
         deferred = Deferred()
 
-        def told(reply: Any) -> None:
+        def reply_with(reply: Any) -> None:
             if isinstance(reply, Deferred):
                 reply.on_done(lambda value: node.settle(deferred, value))
             else:
@@ -159,15 +159,15 @@ class Waits:
 
         def found(mark: Any) -> None:
             if isinstance(mark, Exception):
-                told(ErrorReply(node.refusal(mark)))
+                reply_with(ErrorReply(node.refusal(mark)))
             elif mark is not None and mark.epoch > epoch:
                 text = f"NOPOSITION {epoch}-{sequence} is of a history that was not gone on with"
-                told(ErrorReply(text))
+                reply_with(ErrorReply(text))
             elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
-                told(answer(True))
+                reply_with(answer(True))
             else:
                 # Our batch is of an older epoch: is it also in the history of the present one?
-                told(
+                reply_with(
                     node.upkeep.wait_until(
                         lambda: self._part.is_verified and sequence <= store.committed,
                         timeout_ms,

@@ -36,7 +36,7 @@ class Wire(Protocol):
         """Close once what was written is out, or the other end takes nothing any more."""
         ...
 
-    def untaken_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """What was written, and the other end has not taken yet."""
         ...
 
