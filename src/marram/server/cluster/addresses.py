@@ -48,7 +48,7 @@ class AddressBook:
         return {
             **membership.roster.addresses,
             **announced,
-            membership.node_id: membership.part.address,
+            membership.node_id: membership.replication.address,
         }
 
     def hear(self, message: Located) -> None:

@@ -29,7 +29,7 @@ class Broadcast:
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
-        self._outbox = Outbox(membership.part)
+        self._outbox = Outbox(membership.replication)
 
     def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
         """SPUBLISH: send to the members of this shard, once `position` is committed."""

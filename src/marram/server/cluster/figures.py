@@ -37,10 +37,10 @@ _LINK_STATES = {
 }
 
 
-def role(part: Replication) -> list[Any]:
+def role(replication: Replication) -> list[Any]:
     """The reply to ROLE."""
-    store, upstream_connection = part.node.store, part.upstream_connection
-    if part.is_replica:
+    store, upstream_connection = replication.node.store, replication.upstream_connection
+    if replication.is_replica:
         host, port = (
             (upstream_connection.host, upstream_connection.port)
             if upstream_connection is not None
@@ -49,7 +49,7 @@ def role(part: Replication) -> list[Any]:
         state = "none" if upstream_connection is None else link_state(upstream_connection)
         return [b"slave", host.encode(), port, state.encode(), store.positions.durable]
     replicas = []
-    for link in part.replica_connections:
+    for link in replication.replica_connections:
         if link.state == "online":
             host, port_text = _address(link)
             replicas.append([host.encode(), port_text.encode(), b"%d" % link.feed.durable])
@@ -61,11 +61,11 @@ def link_state(upstream_connection: UpstreamConnection) -> str:
     return _LINK_STATES[upstream_connection.follower.state]
 
 
-def fields(part: Replication) -> dict[str, Any]:
+def fields(replication: Replication) -> dict[str, Any]:
     """The fields of INFO replication."""
-    store = part.node.store
-    values = stats(part)
-    found: dict[str, Any] = {"role": "slave" if part.is_replica else "master"}
+    store = replication.node.store
+    values = stats(replication)
+    found: dict[str, Any] = {"role": "slave" if replication.is_replica else "master"}
     upstream = values.get("upstream")
     if upstream is not None:
         found |= {
@@ -76,7 +76,7 @@ def fields(part: Replication) -> dict[str, Any]:
             "master_sync_in_progress": int(upstream["state"] == "sync"),
             "slave_repl_offset": store.positions.durable,
             "slave_read_only": 1,
-            "primary_address": " ".join(f"{n}={at}" for n, at in part.primary.items()),
+            "primary_address": " ".join(f"{n}={at}" for n, at in replication.primary.items()),
             "link_state": upstream["state"],
             "link_trouble": _line(upstream["trouble"]),
             "lag_positions": upstream["lag_positions"],
@@ -107,31 +107,33 @@ def fields(part: Replication) -> dict[str, Any]:
         "repl_backlog_histlen": store.positions.durable - history["oldest_sequence"],
         "history_mark": values["history_mark"],
         "epoch": store.epoch,
-        "deposed_by_epoch": part.deposed_by,
+        "deposed_by_epoch": replication.deposed_by,
         "min_acks": values["min_acks"],
-        "min_acks_good_replicas": part.levels.replicas,
-        "full_syncs_given": part.full_syncs,
-        "writes_refused": _line(part.write_refusal),
-        "reads_refused": _line(part.read_refusal),
+        "min_acks_good_replicas": replication.levels.replicas,
+        "full_syncs_given": replication.full_syncs,
+        "writes_refused": _line(replication.write_refusal),
+        "reads_refused": _line(replication.read_refusal),
     }
     return found
 
 
-def stats(part: Replication) -> dict[str, Any]:
+def stats(replication: Replication) -> dict[str, Any]:
     """The state of replication as nested values, for stats and metrics."""
     found: dict[str, Any] = {
-        "role": "replica" if part.is_replica else "primary",
-        "history_mark": "{}-{}-{:08x}".format(*part.node.store.history.newest()),
-        "deposed_by": part.deposed_by,
-        "min_acks": part.node.settings.replication.min_acks,
-        "full_syncs_given": part.full_syncs,
-        "received_batches": part.received_batches,
-        "received_bytes": part.received_bytes,
-        "set_aside": list(part.diverged_files),
-        "replicas": [_replica(link) for link in part.replica_connections if link.feed.node_id],
+        "role": "replica" if replication.is_replica else "primary",
+        "history_mark": "{}-{}-{:08x}".format(*replication.node.store.history.newest()),
+        "deposed_by": replication.deposed_by,
+        "min_acks": replication.node.settings.replication.min_acks,
+        "full_syncs_given": replication.full_syncs,
+        "received_batches": replication.received_batches,
+        "received_bytes": replication.received_bytes,
+        "set_aside": list(replication.diverged_files),
+        "replicas": [
+            _replica(link) for link in replication.replica_connections if link.feed.node_id
+        ],
     }
-    if part.upstream_connection is not None:
-        found["upstream"] = _upstream(part, part.upstream_connection)
+    if replication.upstream_connection is not None:
+        found["upstream"] = _upstream(replication, replication.upstream_connection)
     return found
 
 
@@ -150,17 +152,17 @@ def _replica(link: ReplicaConnection) -> dict[str, Any]:
     }
 
 
-def _upstream(part: Replication, upstream_connection: UpstreamConnection) -> dict[str, Any]:
-    follower, store = upstream_connection.follower, part.node.store
+def _upstream(replication: Replication, upstream_connection: UpstreamConnection) -> dict[str, Any]:
+    follower, store = upstream_connection.follower, replication.node.store
     positions = max(0, follower.upstream_newest - store.positions.durable)
-    heard_s = max(0, part.node.env.monotonic_ns() - follower.heard_ns) / 1e9
+    heard_s = max(0, replication.node.env.monotonic_ns() - follower.heard_ns) / 1e9
     return {
         "host": upstream_connection.host,
         "port": upstream_connection.port,
         "state": link_state(upstream_connection),
         "trouble": follower.trouble,
         "heard_s": round(heard_s, 3) if follower.links else 0.0,
-        "primary": dict(part.primary),
+        "primary": dict(replication.primary),
         "lag_positions": positions,
         "lag_bytes": follower.behind.bytes if positions else 0,
         "lag_seconds": upstream_connection.lag_seconds(),

@@ -45,7 +45,7 @@ class HealthReports:
         self._membership = membership
         self._is_short = False
         self._reports: dict[bytes, tuple[int, Health]] = {}  # by member: (when received, report)
-        self._now = membership.part.node.env.monotonic_ns
+        self._now = membership.replication.node.env.monotonic_ns
         self._checked_ns = -_CHECK_NS
         self._handed_over_ns = -_AGAIN_NS
 
@@ -86,7 +86,7 @@ class HealthReports:
 
     def _check(self) -> tuple[Health, bool]:
         """Return this node's report, and whether it is too short of space to lead."""
-        node = self._membership.part.node
+        node = self._membership.replication.node
         store = node.store
         if store.failure is not None:
             return Health(False, f"cannot write: {store.failure}. {_RESTART}"), True

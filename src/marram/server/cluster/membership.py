@@ -116,16 +116,16 @@ class Membership:
     """This node's membership of its shard."""
 
     def __init__(
-        self, part: Replication, ballot: Ballot | None, contact: str, other_shard: str = ""
+        self, replication: Replication, ballot: Ballot | None, contact: str, other_shard: str = ""
     ) -> None:
         """ballot: the content of the file `member`; None if this node is not a member yet.
 
         contact: "host:port" of a member of the shard to join; NEW to found one; or "".
         other_shard: for a new shard of an existing cluster, "host:port" of a node of that cluster.
         """
-        self.part = part
+        self.replication = replication
         self.contact = contact
-        node, env = part.node, part.node.env
+        node, env = replication.node, replication.node.env
         self.is_new: bool = ballot is None
         if ballot is None:
             ballot = Ballot(env.random_bytes(16))
@@ -137,7 +137,7 @@ class Membership:
         self.leaderships: deque[Leadership] = deque(maxlen=_LEADERSHIPS_MAX)
         self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
         self._ballot = ballot
-        self._store = part.node.store
+        self._store = replication.node.store
         self._now = env.monotonic_ns
         settings = node.settings.replication
         epoch, vote = ballot.epoch, ballot.vote
@@ -201,11 +201,11 @@ class Membership:
         if self.is_new or is_founder:
             write_ballot(env, store.directory, self._ballot)
         for name, run in GROUP_HANDLERS.items():
-            row = self.part.node.rows.find(name)
+            row = self.replication.node.rows.find(name)
             assert row is not None
             row.run = run
-        self.part.node.channels.tell_others = self._broadcast.publish
-        self.part.node.shard_channels.tell_others = self._broadcast.publish_here
+        self.replication.node.channels.tell_others = self._broadcast.publish
+        self.replication.node.shard_channels.tell_others = self._broadcast.publish_here
         self._step_down()
         self._load_rows()
         if not self.is_removed:
@@ -227,9 +227,9 @@ class Membership:
                                   "empty, and takes its share from them")  # fmt: skip
         store.lead()
         ids = (*before.before, before.shard_id) if before.shard_id != NO_SHARD else ()
-        shard_id = self.part.node.env.random_bytes(16)
+        shard_id = self.replication.node.env.random_bytes(16)
         members = Members(frozenset([self.node_id]))
-        roster = Roster(shard_id, members, {self.node_id: self.part.address}, ids)
+        roster = Roster(shard_id, members, {self.node_id: self.replication.address}, ids)
         self.write(roster)
         self.shard.found()
         store.wait_durable(store.last)
@@ -250,14 +250,14 @@ class Membership:
         If this node still leads by then, no other one took over in time, and commands continue.
         """
         deadline_ns = self._now() + int(_HAND_OVER_S * 1e9)
-        loop, asked = self.part.node.loop, False
+        loop, asked = self.replication.node.loop, False
 
         def poll() -> None:
             nonlocal asked
             successors = self._successors()
             if not self.leads or not successors or self._now() >= deadline_ns:
                 if self.leads:
-                    self.part.node.clients.await_leader(False)
+                    self.replication.node.clients.await_leader(False)
                 then()
                 return
             if not asked and successors[0][0] >= self._store.last:
@@ -275,7 +275,11 @@ class Membership:
         The best comes first: those with room for writes, and among them the one with most log.
         """
         voting = self.roster.members.voting - {self.node_id}
-        links = [link.feed for link in self.part.replica_connections if link.feed.node_id in voting]
+        links = [
+            link.feed
+            for link in self.replication.replica_connections
+            if link.feed.node_id in voting
+        ]
         best = sorted((self.health.has_room(f.node_id), f.durable, f.node_id) for f in links)
         return [(durable, node_id) for _, durable, node_id in reversed(best)]
 
@@ -305,7 +309,7 @@ class Membership:
     @property
     def leads(self) -> bool:
         """Whether this node is the leader, and has committed a batch of its own epoch."""
-        return self._is_leader and self.part.levels.rules.is_known
+        return self._is_leader and self.replication.levels.rules.is_known
 
     @property
     def leader(self) -> bytes:
@@ -315,7 +319,7 @@ class Membership:
     @property
     def is_seeking(self) -> bool:
         """Whether commands are being held back until there is a leader."""
-        return bool(self.part.node.clients.is_leaderless)
+        return bool(self.replication.node.clients.is_leaderless)
 
     def is_connected(self, member: bytes, now_ns: int) -> bool:
         """Whether a member is connected. A leader also requires that it answers heartbeats."""
@@ -370,7 +374,7 @@ class Membership:
             with suppress(StoreFull):  # health.py reports it
                 self._reconfiguration.advance(now_ns)
         elif self.is_seeking and now_ns - self._leaderless_since_ns > _AWAIT_LEADER_NS:
-            self.part.node.clients.await_leader(False)  # the commands get CLUSTERDOWN
+            self.replication.node.clients.await_leader(False)  # the commands get CLUSTERDOWN
 
     def acked(self) -> None:
         """A member has more on disk, so this leader's first batch may be committed now."""
@@ -436,7 +440,7 @@ class Membership:
 
     def _step_down(self) -> None:
         """Stop leading or following at once, and hold commands back until there is a leader."""
-        part = self.part
+        replication = self.replication
         self.shard.reset()
         self._known = self._known_committed()
         self._next_role = None
@@ -451,21 +455,21 @@ class Membership:
             self._running_steps -= 1
             self._take_next_role()
 
-        part.step_down(over)
+        replication.step_down(over)
         if was_leader:
             _logger.warning("leads no longer, in epoch %d", self.epoch)
 
     def _await_leader(self) -> None:
         """Hold commands back until there is a leader, for a while; not if this node withdrew."""
         self._leaderless_since_ns = self._now()
-        self.part.node.clients.await_leader(not self._has_withdrawn)
+        self.replication.node.clients.await_leader(not self._has_withdrawn)
 
     def _known_committed(self) -> int:
         """Up to where the log is known to be committed, from a leader or by leading."""
-        part = self.part
-        if part.upstream_connection is not None:
-            return part.upstream_connection.follower.committed
-        return part.upstream_status().committed if self.leads else self._known
+        replication = self.replication
+        if replication.upstream_connection is not None:
+            return replication.upstream_connection.follower.committed
+        return replication.upstream_status().committed if self.leads else self._known
 
     def _take_next_role(self) -> None:
         """Lead or follow as the election last asked, unless an earlier step is still running."""
@@ -489,11 +493,11 @@ class Membership:
                 self._next_role = None
                 self._lead(role)
 
-        self.part.prepare_to_lead(role.epoch, lambda: None, raised)
+        self.replication.prepare_to_lead(role.epoch, lambda: None, raised)
 
     def _note_leadership(self, epoch: int, leader: bytes) -> None:
         if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
-            self.leaderships.append(Leadership(self.part.node.env.wall_ms(), epoch, leader))
+            self.leaderships.append(Leadership(self.replication.node.env.wall_ms(), epoch, leader))
 
     def _follow(self, role: Follow) -> None:
         self._note_leadership(role.epoch, role.leader)
@@ -505,19 +509,19 @@ class Membership:
             _logger.error("member %s leads, but its address is not known", role.leader.hex())
             return
         host, port = split_address(address)
-        self.part.begin_following(host, port, self._known)
-        self.part.node.clients.await_leader(False)
+        self.replication.begin_following(host, port, self._known)
+        self.replication.node.clients.await_leader(False)
         if self._was_leading:
             # Clients of Redis Sentinel ask for the leader again only when their connection closes.
             self._was_leading = False
-            self.part.shell.dismiss()
+            self.replication.shell.dismiss()
 
     def _lead(self, role: Lead) -> None:
         self._is_leader = True
         self.elections += 1
         self._note_leadership(role.epoch, self.node_id)
         try:
-            self.part.lead()
+            self.replication.lead()
         except Error as error:
             _logger.error("cannot lead in epoch %d: %s", role.epoch, error)
             self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
@@ -533,18 +537,18 @@ class Membership:
         self.shard.reset()
         self._is_serving = True
         self._was_leading = False
-        self.part.node.clients.await_leader(False)
-        self.part.node.roles_changed()
+        self.replication.node.clients.await_leader(False)
+        self.replication.node.roles_changed()
 
     def _update_gate(self) -> None:
         """Set the heartbeat that reads must wait for, and release those that are confirmed."""
-        election, gate = self.election, self.part.shell.gate
-        is_alone = not self.part.levels.rules.is_bounded
+        election, gate = self.election, self.replication.shell.gate
+        is_alone = not self.replication.levels.rules.is_bounded
         gate.moment = 0 if is_alone or not self._is_leader else election.last_heartbeat + 1
         gate.leased_until_ns = election.leased_until_ns
         if gate.confirmed != election.confirmed:
             gate.confirmed = election.confirmed
-            self.part.shell.committed()
+            self.replication.shell.committed()
 
     def _arm(self) -> None:
         """Set the timer to the election's next deadline."""
@@ -554,7 +558,7 @@ class Membership:
         left_ns = due_ns - self._now()
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.part.node.loop.call_later(
+        self._timer = self.replication.node.loop.call_later(
             max(left_ns / 1e9, 0.001), lambda: self.tick(self._now())
         )
 
@@ -597,7 +601,7 @@ class Membership:
         """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
         self._record(removed_by=by)
         self._stop_serving()
-        self.part.shell.dismiss()  # clients look for the others
+        self.replication.shell.dismiss()  # clients look for the others
         for peer in list(self.peers):
             peer.close("this node was removed")
 
@@ -645,7 +649,7 @@ class Membership:
         """Deliver a message that was published on another node."""
         if message.is_for_all:
             self._broadcast.pass_on(message)
-        node = self.part.node
+        node = self.replication.node
         channels = node.shard_channels if message.is_sharded else node.channels
         channels.deliver(message.channel, message.message, 0)
 
@@ -683,7 +687,7 @@ class Membership:
         self._dialled_ns[address] = now_ns
         peer = Peer(self, address)
         self.peers.append(peer)
-        self.part.shell.meet(*split_address(address), peer)
+        self.replication.shell.meet(*split_address(address), peer)
 
     # -- the membership row ------------------------------------------------------------------------
 
@@ -712,7 +716,7 @@ class Membership:
             self._be_removed(self.roster.shard_id)
         self.shard.load()
         if self._is_leader:
-            self.part.levels.change_voters(self.roster.members.sets)
+            self.replication.levels.change_voters(self.roster.members.sets)
         self._update_gate()
 
     def _has_removed(self, member: bytes, tip: tuple[int, int]) -> bool:
@@ -731,7 +735,7 @@ class Membership:
         row = put(OWN_KEYSPACE, MEMBERS_KEY, roster.encode())
         self.row_at = self._store.write(Batch(None, [row]))
         self._load_rows()
-        self.part.shell.appended()
+        self.replication.shell.appended()
 
     def transfer_if_possible(self) -> None:
         """Transfer leadership to the best successor, if that has the whole log."""
@@ -767,14 +771,14 @@ class Membership:
         if self.shard.forget(node):
             return
         self._reconfiguration.remove(node)
-        self.part.node.depend_on(self.row_at)
+        self.replication.node.depend_on(self.row_at)
 
     def transfer_leadership(self) -> Any:
         """Transfer leadership to another member. Raises CommandError."""
         self._check_leads()
         if not self._successors():
             raise CommandError("ERR no other voter is connected")
-        deferred, node = Deferred(), self.part.node
+        deferred, node = Deferred(), self.replication.node
         self.resign(lambda: node.settle(deferred, _STILL_LEADS if self.leads else OK))
         return deferred
 

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 class Outbox(Waiter):
     """A queue of calls that wait for a position. It waits at the ReplyGate for the first one."""
 
-    __slots__ = ("_part", "_waiting")
+    __slots__ = ("_replication", "_waiting")
 
-    def __init__(self, part: Replication) -> None:
+    def __init__(self, replication: Replication) -> None:
         super().__init__()
-        self._part = part
+        self._replication = replication
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
 
     def put(self, position: int, send: Callable[[], None]) -> None:
@@ -33,7 +33,7 @@ class Outbox(Waiter):
         is_first = not self._waiting
         self._waiting.append((position, send))
         if is_first:
-            self.release(self._part.node.store.committed)
+            self.release(self._replication.node.store.committed)
 
     def release(self, committed: int) -> None:
         """Make the calls whose position is committed."""
@@ -53,4 +53,4 @@ class Outbox(Waiter):
     def _hold(self) -> None:
         if self._waiting:
             self.waits_at: int = self._waiting[0][0]
-            self._part.shell.gate.hold(self)
+            self._replication.shell.gate.hold(self)

@@ -24,11 +24,13 @@ def members_of(membership: Membership) -> list[GroupMember]:
     roster, leader = membership.roster, membership.leader
     if membership.is_removed:
         leader = b""  # its knowledge goes stale: clients and `marram cluster` must ask another node
-    now_ns = membership.part.node.env.monotonic_ns()
+    now_ns = membership.replication.node.env.monotonic_ns()
     links = {
-        link.feed.node_id: link for link in membership.part.replica_connections if link.feed.node_id
+        link.feed.node_id: link
+        for link in membership.replication.replica_connections
+        if link.feed.node_id
     }
-    last = membership.part.node.store.last
+    last = membership.replication.node.store.last
     found = []
     for member in sorted(roster.members.all_nodes, key=lambda each: (each != leader, each)):
         at = membership.address_of(member)
@@ -72,7 +74,7 @@ def standing(membership: Membership) -> Standing:
     roster, shard = membership.roster, membership.shard
     removed = [shard_id for shard_id, about in shard.slot_map.groups.items() if not about.members]
     sources = shard.sources
-    store, ids = membership.part.node.store, (roster.shard_id, *roster.before)
+    store, ids = membership.replication.node.store, (roster.shard_id, *roster.before)
     position = store.position_at(store.last)
     return Standing(ids, position, sources.origin, sources.newest, removed)
 
@@ -121,7 +123,7 @@ def _advice(
         return [membership.trouble]  # it takes no part, so what it knows of the others is stale
     found: list[str] = []
     if not members:
-        upstream_connection = membership.part.upstream_connection
+        upstream_connection = membership.replication.upstream_connection
         why = f"no server has answered at {membership.contact}"
         if upstream_connection is not None:
             why = upstream_connection.follower.trouble or "it is still copying the shard's data"

@@ -97,15 +97,15 @@ class Peer:
         """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
         self._membership = membership
-        self._part = membership.part
-        self._env = membership.part.node.env
+        self._replication = membership.replication
+        self._env = membership.replication.node.env
         self._wire: Wire | None = None
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
         self._decoder = Decoder(GREETING_FRAME_BYTES, DECODERS, LARGE)
         self._greeting = Greeting(b"", b"", b"", b"")
         self._digest = b""  # of the password, as the other end keeps it
-        part = membership.part
-        part.node.loop.call_later(MEET_S, self._give_up)
+        replication = membership.replication
+        replication.node.loop.call_later(MEET_S, self._give_up)
 
     # -- the connection ----------------------------------------------------------------------------
 
@@ -116,8 +116,8 @@ class Peer:
             wire.close()
             return
         nonce = self._env.random_bytes(16)
-        self._greeting = Greeting(nonce, self._part.run_id, b"", b"")
-        hello = encode_hello(Hello(VERSION, MEMBERS_VERSION, nonce, self._part.run_id))
+        self._greeting = Greeting(nonce, self._replication.run_id, b"", b"")
+        hello = encode_hello(Hello(VERSION, MEMBERS_VERSION, nonce, self._replication.run_id))
         wire.write(encode_request(Op.MEET, b"", hello))
 
     def accepted(self, wire: Wire, value: bytes) -> None:
@@ -125,12 +125,12 @@ class Peer:
         hello = decode_hello(value)
         self._wire = wire
         nonce = self._env.random_bytes(16)
-        self._greeting = Greeting(hello.nonce, hello.run_id, nonce, self._part.run_id)
-        password = self._part.node.settings.password
+        self._greeting = Greeting(hello.nonce, hello.run_id, nonce, self._replication.run_id)
+        password = self._replication.node.settings.password
         parameters = b"" if password is None else password.secret.parameters
         self._digest = b"" if password is None else password.secret.digest
         self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
-        challenge = Challenge(self.version, nonce, self._part.run_id, parameters)
+        challenge = Challenge(self.version, nonce, self._replication.run_id, parameters)
         wire.write(encode_ok(b"".join(encode(challenge))))
 
     def lost(self, why: str) -> None:
@@ -216,12 +216,14 @@ class Peer:
         self._greeting = Greeting(
             greeting.replica_nonce, greeting.replica_run, challenge.nonce, challenge.run_id
         )
-        if challenge.run_id == self._part.run_id:
+        if challenge.run_id == self._replication.run_id:
             self.close("a server cannot be a member beside itself")
-        elif bool(challenge.parameters) != bool(self._part.node.settings.replication.password):
+        elif bool(challenge.parameters) != bool(
+            self._replication.node.settings.replication.password
+        ):
             self.close(f"{self.address} and this server do not have the same password")
         elif challenge.parameters:
-            self._part.secrets.derive(challenge.parameters, self._derived)
+            self._replication.secrets.derive(challenge.parameters, self._derived)
         else:
             self._introduce(NO_PROOF)
 
@@ -238,7 +240,7 @@ class Peer:
         self.send(
             Introduction(
                 proof, membership.shard_id, membership.node_id, membership.is_joining,
-                self._part.address,
+                self._replication.address,
             )
         )  # fmt: skip
 

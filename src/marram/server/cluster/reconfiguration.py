@@ -37,7 +37,7 @@ class Reconfiguration:
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
-        self._store = membership.part.node.store
+        self._store = membership.replication.node.store
 
     def advance(self, now_ns: int) -> None:
         """Take the next step that is due, if the last one is committed. Raises StoreFull."""
@@ -104,7 +104,7 @@ class Reconfiguration:
         last = self._store.last
         return [
             link.feed.node_id
-            for link in self._membership.part.replica_connections
+            for link in self._membership.replication.replica_connections
             if link.feed.phase is Phase.TAIL and last - link.feed.durable <= _CAUGHT_UP
         ]
 

@@ -46,20 +46,20 @@ class ReplicaConnection:
     """The link to one replica."""
 
     def __init__(
-        self, part: Replication, wire: Wire, feed: ReplicaFeed, name: str, peer: str
+        self, replication: Replication, wire: Wire, feed: ReplicaFeed, name: str, peer: str
     ) -> None:
         """name: of its hold on the log; peer: "host:port" of its end of the connection."""
         self.feed = feed
         self.name = name
         self.peer = peer
-        self.since_ms: int = part.node.now_ms
+        self.since_ms: int = replication.node.now_ms
         self.full_syncs = 0
-        self._part = part
+        self._replication = replication
         self._wire = wire
-        self._store = part.node.store
-        self._now = part.node.env.monotonic_ns
+        self._store = replication.node.store
+        self._now = replication.node.env.monotonic_ns
         self._decoder = Decoder(GREETING_FRAME_BYTES)
-        self._work = Work(part.node.env, part.node.loop, "marram-feed")
+        self._work = Work(replication.node.env, replication.node.loop, "marram-feed")
         self._out: list[bytes] = []
         self._is_answered = False
         self._tail: LogTail | None = None
@@ -84,7 +84,7 @@ class ReplicaConnection:
 
     def hello(self, hello: Hello) -> None:
         """Handle the request that turned the connection into a link."""
-        self.do(self.feed.hello(hello, self._part.node.env.random_bytes(16), self._now()))
+        self.do(self.feed.hello(hello, self._replication.node.env.random_bytes(16), self._now()))
 
     def received(self, data: bytes) -> None:
         """Handle bytes from the replica."""
@@ -102,12 +102,12 @@ class ReplicaConnection:
 
     def advanced(self) -> None:
         """More is durable, or committed."""
-        self.do(self.feed.advanced(self._part.upstream_status(), self._now()))
+        self.do(self.feed.advanced(self._replication.upstream_status(), self._now()))
 
     def tick(self, now_ns: int) -> None:
         """Time passed."""
         if self.feed.deadline_ns <= now_ns:
-            self.do(self.feed.tick(self._part.upstream_status(), now_ns))
+            self.do(self.feed.tick(self._replication.upstream_status(), now_ns))
 
     def stop(self, code: Code, text: str) -> None:
         """End the link from this side."""
@@ -149,7 +149,7 @@ class ReplicaConnection:
             if isinstance(outcome, LogGone):
                 self.do(self.feed.log_gone())
             elif isinstance(outcome, Exception):
-                self._part.note_trouble(self, outcome)
+                self._replication.note_trouble(self, outcome)
                 self.do(self.feed.failed(str(outcome) or type(outcome).__name__))
             else:
                 self.do(then(outcome))
@@ -164,7 +164,7 @@ class ReplicaConnection:
             self._work.do(tail.close, lambda _: None)  # after any read that is still running
         self._store.history.unhold(self.name)
         self._wire.close()
-        self._part.replica_left(self, effect.why)
+        self._replication.replica_left(self, effect.why)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
         history = self._store.history
@@ -181,18 +181,18 @@ class ReplicaConnection:
         self._report(find, lambda found: self.feed.found(found[0], found[1], found[2], self._now()))
 
     def _admit(self, effect: fx.Admit) -> None:
-        self._part.admit(self)
+        self._replication.admit(self)
 
     def _hold(self, effect: fx.Hold) -> None:
         self._store.history.hold(self.name, effect.after)
 
     def _acked(self, effect: fx.Acked) -> None:
-        self._part.acked(self, effect.received, effect.durable)
+        self._replication.acked(self, effect.received, effect.durable)
 
     def _open_tail(self, effect: fx.OpenTail) -> None:
         def opened(tail: LogTail) -> list[fx.Effect]:
             self._tail = tail
-            return self.feed.tail_opened(self._part.upstream_status(), self._now())
+            return self.feed.tail_opened(self._replication.upstream_status(), self._now())
 
         history = self._store.history
         self._report(lambda: history.tail(effect.after), opened)
@@ -200,10 +200,12 @@ class ReplicaConnection:
     def _read_tail(self, effect: fx.ReadTail) -> None:
         tail = self._tail
         assert tail is not None
-        if self._part.behind_bytes(self.feed.sent.sequence) > LIVE_BYTES:
+        if self._replication.behind_bytes(self.feed.sent.sequence) > LIVE_BYTES:
             self._report(
                 lambda: tail.read(effect.max_bytes),
-                lambda frames: self.feed.frames(frames, self._part.upstream_status(), self._now()),
+                lambda frames: self.feed.frames(
+                    frames, self._replication.upstream_status(), self._now()
+                ),
             )
             return
         try:
@@ -211,10 +213,10 @@ class ReplicaConnection:
         except LogGone:
             self.do(self.feed.log_gone())
         except (Error, OSError) as error:
-            self._part.note_trouble(self, error)
+            self._replication.note_trouble(self, error)
             self.do(self.feed.failed(str(error)))
         else:
-            self.do(self.feed.frames(frames, self._part.upstream_status(), self._now()))
+            self.do(self.feed.frames(frames, self._replication.upstream_status(), self._now()))
 
     def _pin_state(self, effect: fx.PinState) -> None:
         store = self._store
@@ -223,10 +225,10 @@ class ReplicaConnection:
             self._pin, mark = found
             self._rows = store.rows(self._pin, 0)
             self.full_syncs += 1
-            self._part.full_syncs += 1
+            self._replication.full_syncs += 1
             about = sum(space.about() for space in store.engine.spaces)
             own = Mark(*mark)
-            return self.feed.pinned(own, about, self._part.upstream_status(), self._now())
+            return self.feed.pinned(own, about, self._replication.upstream_status(), self._now())
 
         def unused(outcome: Any) -> None:
             if not isinstance(outcome, Exception):
@@ -265,7 +267,7 @@ class ReplicaConnection:
         self._rows = iter(())
 
     def _higher_epoch(self, effect: fx.HigherEpoch) -> None:
-        self._part.observe_epoch(effect.epoch)
+        self._replication.observe_epoch(effect.epoch)
 
 
 def _mark(found: Any) -> Mark | None:

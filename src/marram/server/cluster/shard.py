@@ -71,15 +71,15 @@ class Shard:
         self.role_changes: int = 0
         """How often this node has begun or ceased to lead. It tells stale callbacks apart."""
         self.trouble: str = ""
-        self.store: Store = membership.part.node.store
-        self.now_ns: Callable[[], int] = membership.part.node.env.monotonic_ns
-        self.sync_rate: int = membership.part.node.settings.replication.sync_rate
+        self.store: Store = membership.replication.node.store
+        self.now_ns: Callable[[], int] = membership.replication.node.env.monotonic_ns
+        self.sync_rate: int = membership.replication.node.settings.replication.sync_rate
         self.connections: ShardConnections = ShardConnections(membership, contact)
-        self.requests: ShardRequests = ShardRequests(membership.part)
+        self.requests: ShardRequests = ShardRequests(membership.replication)
         self.importer: SlotImporter = SlotImporter(self)
         self._membership = membership
         self._sweeper = OrphanSweeper(self)
-        self._outbox = Outbox(membership.part)
+        self._outbox = Outbox(membership.replication)
         self._rows: tuple[bytes | None, bytes | None] = (None, None)
         self._row_at = 0
         self._given_ns = 0
@@ -116,7 +116,7 @@ class Shard:
         has_lost = bool(self.own - own)
         if own != self.own:
             self.own, self.served = own, None if own == ALL_SLOTS else own.flags
-        arrival, node = self.moves.arrival, self._membership.part.node
+        arrival, node = self.moves.arrival, self._membership.replication.node
         has_foreign_keys = arrival is not None or self.moves.leaving or self.moves.orphaned
         self.store.serve(
             self.served if has_foreign_keys else None, 0 if arrival is None else arrival.since_ms
@@ -185,7 +185,7 @@ class Shard:
 
     def _append(self, changes: list[Change]) -> int:
         position = self.store.write(Batch(None, changes))
-        self._membership.part.shell.appended()
+        self._membership.replication.shell.appended()
         return position
 
     def _row(self, key: bytes, value: bytes) -> Change:
@@ -208,7 +208,7 @@ class Shard:
                 if groups:
                     self._gossip(groups[now_ns // _GOSSIP_NS % len(groups)])
         if self.moves.leaving and now_ns - self._given_ns > _HOLD_NS:
-            self._membership.part.node.clients.release()
+            self._membership.replication.node.clients.release()
 
     def advance(self) -> None:
         """As the leader, continue importing slots and deleting orphaned keys."""
@@ -227,7 +227,7 @@ class Shard:
     def later(self, delay_s: float, call: Callable[[], None]) -> None:
         """Call it after a delay, unless this node's role has changed by then."""
         role_changes = self.role_changes
-        self._membership.part.node.loop.call_later(
+        self._membership.replication.node.loop.call_later(
             delay_s, lambda: call() if role_changes == self.role_changes else None
         )
 
@@ -287,7 +287,7 @@ class Shard:
             self._merge_gossip(shard_id, text)
         except ValueError as error:
             raise CommandError(f"ERR {error}") from None
-        self._membership.part.node.depend_on(self._row_at)  # gossip only what is committed
+        self._membership.replication.node.depend_on(self._row_at)  # gossip only what is committed
         return self._gossip_text()
 
     def _merge_gossip(self, shard_id: bytes, text: bytes) -> None:
@@ -304,7 +304,7 @@ class Shard:
             left = {target: slots for target, slots in left.items() if slots}
             orphaned = self.moves.orphaned | arrived
             self.write(known, replace(self.moves, leaving=left, orphaned=orphaned))
-            self._membership.part.node.clients.release()
+            self._membership.replication.node.clients.release()
         elif known is not self.slot_map:
             self.write(known)
 
@@ -344,13 +344,13 @@ class Shard:
                 [self._row(GIVEN_KEY, shard_id.hex().encode())],
             )
             _logger.info("gave %d slots to shard %s", len(slots), shard_id.hex()[:8])
-        node = self._membership.part.node
+        node = self._membership.replication.node
         node.depend_on(self.store.last)
         return [str(self.store.position_at(self.store.last)).encode(), self.slot_map.encode()]
 
     def _check_member(self) -> None:
         """Refuse clients: they could give slots to a shard that does not have their keys."""
-        node = self._membership.part.node
+        node = self._membership.replication.node
         if node.session.user is not node.users.member:
             raise CommandError("ERR only shards ask that of each other: see `marram cluster`")
 

@@ -152,7 +152,7 @@ class ShardConnections:
         return addresses[at % len(addresses)] if addresses else ""
 
     def _now(self) -> int:
-        return self._membership.part.node.env.monotonic_ns()
+        return self._membership.replication.node.env.monotonic_ns()
 
 
 def _ignore_reply(reply: Any) -> None:

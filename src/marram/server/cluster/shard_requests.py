@@ -30,14 +30,14 @@ class ShardRequests:
     clients may do everything anyway (node/users.py).
     """
 
-    def __init__(self, part: Replication) -> None:
-        self._part = part
-        self._outbox = Outbox(part)
+    def __init__(self, replication: Replication) -> None:
+        self._replication = replication
+        self._outbox = Outbox(replication)
         self._sessions: dict[Peer, Session] = {}
 
     def run(self, peer: Peer, request: Request) -> None:
         """Run a command, and send its reply once what it reveals is committed."""
-        node = self._part.node
+        node = self._replication.node
         parser = RequestParser(authenticated=True)
         for args in parser.feed(request.command):
             session = self._sessions.get(peer) or self._open(peer)
@@ -52,10 +52,10 @@ class ShardRequests:
         """A connection has ended: close its session."""
         session = self._sessions.pop(peer, None)
         if session is not None:
-            self._part.node.close_session(session)
+            self._replication.node.close_session(session)
 
     def _open(self, peer: Peer) -> Session:
-        node = self._part.node
+        node = self._replication.node
         session = node.open_session(
             f"{peer.host or 'member'}:0",
             "",

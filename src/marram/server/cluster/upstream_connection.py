@@ -68,7 +68,7 @@ class UpstreamConnection:
 
     def __init__(
         self,
-        part: Replication,
+        replication: Replication,
         host: str,
         port: int,
         options: FollowerOptions,
@@ -77,18 +77,18 @@ class UpstreamConnection:
         """committed: up to where the history here is known to be committed; 0 if unknown."""
         self.host = host
         self.port = port
-        self._part = part
-        self._node = part.node
-        self._store = part.node.store
-        self._now = part.node.env.monotonic_ns
+        self._replication = replication
+        self._node = replication.node
+        self._store = replication.node.store
+        self._now = replication.node.env.monotonic_ns
         self.follower: Follower = Follower(
-            part.node_id, part.run_id, options,
-            address=part.address, committed=committed, is_member=part.membership is not None,
+            replication.node_id, replication.run_id, options,
+            address=replication.address, committed=committed, is_member=replication.membership is not None,
         )  # fmt: skip
         self.link: int = 0
         """The number of the present link. Events that carry another number are ignored."""
         self._wire: Wire | None = None
-        self._work = Work(part.node.env, part.node.loop, "marram-follow")
+        self._work = Work(replication.node.env, replication.node.loop, "marram-follow")
         self._greeting: FrameReplyParser | None = None  # until the reply to Hello is complete
         self._decoder = Decoder(GREETING_FRAME_BYTES)
         self._out: list[bytes] = []
@@ -307,7 +307,7 @@ class UpstreamConnection:
                 if self.follower.state is State.CONNECTING:  # it has no link to fail yet
                     self.do(self.follower.lost(str(outcome), self._now()))
             else:
-                self._part.shell.connect(self.host, self.port, self)
+                self._replication.shell.connect(self.host, self.port, self)
 
         # Connect only after the earlier link's jobs, and once all that it appended is durable.
         self._work.do(lambda: store.wait_durable(store.last), on_done)
@@ -315,7 +315,7 @@ class UpstreamConnection:
     def _own(self) -> StoreState:
         store = self._store
         store_id = store.store_id if store.last else NO_STORE
-        membership, epoch = self._part.membership, store.epoch
+        membership, epoch = self._replication.membership, store.epoch
         if membership is not None:
             epoch = max(epoch, membership.epoch)
         return StoreState(
@@ -345,7 +345,7 @@ class UpstreamConnection:
             else:
                 self.do(self.follower.derived(outcome, self._now()))
 
-        self._part.secrets.derive(effect.parameters, on_done)
+        self._replication.secrets.derive(effect.parameters, on_done)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
         history = self._store.history
@@ -359,22 +359,22 @@ class UpstreamConnection:
     # -- effects: the stream -----------------------------------------------------------------------
 
     def _raise_epoch(self, effect: fx.RaiseEpoch) -> None:
-        if self._part.membership is not None:
+        if self._replication.membership is not None:
             # In a cluster, the election decides which node to follow in a later epoch, and must
             # persist that epoch before anything is acknowledged in it. So this link ends.
-            self._part.observe_epoch(effect.epoch)
+            self._replication.observe_epoch(effect.epoch)
             return
         self._report(
             lambda: self._store.raise_epoch(effect.epoch),
             lambda _: self.follower.epoch_raised(effect.epoch, self._now()),
-            lambda _: self._part.epoch_changed(),
+            lambda _: self._replication.epoch_changed(),
         )
 
     def _save_diverged(self, effect: fx.SaveDiverged) -> None:
         self._report(
             lambda: set_aside(self._store, effect.after),
             lambda _: self.follower.diverged_saved(effect.after, self._now()),
-            self._part.note_diverged_file,
+            self._replication.note_diverged_file,
         )
 
     def _roll_back(self, effect: fx.RollBack) -> None:
@@ -385,8 +385,8 @@ class UpstreamConnection:
             return path, Mark(*store.history.newest())
 
         def note(outcome: tuple[str | None, Mark]) -> None:
-            self._part.note_diverged_file(outcome[0])
-            self._part.history_changed(outcome[1].sequence, before)
+            self._replication.note_diverged_file(outcome[0])
+            self._replication.history_changed(outcome[1].sequence, before)
 
         self._report(
             roll_back, lambda outcome: self.follower.rolled_back(outcome[1], self._now()), note
@@ -409,12 +409,12 @@ class UpstreamConnection:
             self._failed(error)
             return
         node.waiting.serve()
-        self._part.shell.appended()
+        self._replication.shell.appended()
         self.do(self.follower.appended(store.last, self._now()))
 
     def _received_frame(self, batches: Batches) -> None:
-        self._part.received_bytes += len(batches.payload)
-        self._part.received_batches += batches.count
+        self._replication.received_bytes += len(batches.payload)
+        self._replication.received_batches += batches.count
         if self._logged_trouble:
             self._logged_trouble = ""
             _logger.info("replication from %s goes on", self.upstream)
@@ -425,7 +425,7 @@ class UpstreamConnection:
             self._node.replicated(changes_of(batch), position)
 
     def _committed(self, effect: fx.Committed) -> None:
-        self._part.committed_upstream(effect.sequence)
+        self._replication.committed_upstream(effect.sequence)
 
     def _follow_time(self, effect: fx.FollowTime) -> None:
         self._store.hear_clock(effect.time_ms, effect.ahead_ms)
@@ -461,7 +461,7 @@ class UpstreamConnection:
         self._report(
             finish,
             lambda _: self.follower.installed(self._now()),
-            lambda _: self._part.history_changed(mark.sequence, before),
+            lambda _: self._replication.history_changed(mark.sequence, before),
         )
 
     def _abort_install(self, effect: fx.AbortInstall) -> None:

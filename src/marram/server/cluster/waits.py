@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 class Waits:
     """The commands that wait for replicas or for a position: WAIT, WAITAOF, ACKS, WAITPOS."""
 
-    def __init__(self, part: Replication) -> None:
-        self._part = part
-        self._node = part.node
-        self._work = Work(part.node.env, part.node.loop, "marram-positions")
+    def __init__(self, replication: Replication) -> None:
+        self._replication = replication
+        self._node = replication.node
+        self._work = Work(replication.node.env, replication.node.loop, "marram-positions")
 
     def wait_replicas(
         self,
@@ -44,7 +44,7 @@ class Waits:
 
         timeout_ms: 0 for no limit. Raises CommandError on a replica.
         """
-        if self._part.is_replica:
+        if self._replication.is_replica:
             raise CommandError("ERR WAIT cannot be used with replica instances")
         level = Level.ON_DISK if on_disk else Level.RECEIVED
         wanted = min(replicas, self._node.settings.replication.max_replicas + 1)
@@ -53,10 +53,10 @@ class Waits:
         def on_done(verdict: Verdict) -> None:
             self._node.settle(deferred, answer(verdict.replicas))
 
-        end = self._part.levels.wait(position, wanted, level, timeout_ms, on_done)
+        end = self._replication.levels.wait(position, wanted, level, timeout_ms, on_done)
         if not deferred.done:
             # Send the replicas what is durable now, without waiting for the next regular push.
-            self._part.push(self._node.env.monotonic_ns())
+            self._replication.push(self._node.env.monotonic_ns())
 
         def cancel(with_error: bool) -> None:
             if with_error:
@@ -68,7 +68,9 @@ class Waits:
 
     def count(self, position: int, *, on_disk: bool) -> int:
         """How many replicas have a position: applied, or on disk."""
-        return self._part.levels.rules.count(position, Level.ON_DISK if on_disk else Level.RECEIVED)
+        return self._replication.levels.rules.count(
+            position, Level.ON_DISK if on_disk else Level.RECEIVED
+        )
 
     def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
         """ACKS: have the next write of the current session wait for replicas."""
@@ -94,25 +96,28 @@ class Waits:
             return node.run_checked(session, args)
         session.acks = None
         session.update()
-        if not self._part.write_refusal and self._part.levels.replicas < wish.replicas:
-            refusal = too_few(wish.replicas, self._part.levels.replicas)
+        if (
+            not self._replication.write_refusal
+            and self._replication.levels.replicas < wish.replicas
+        ):
+            refusal = too_few(wish.replicas, self._replication.levels.replicas)
             return node.refuse_command(session, row, refusal)
         store = self._node.store
         before = store.last
-        self._part.levels.hold_after(before)
+        self._replication.levels.hold_after(before)
         reply = node.run_checked(session, args)
         if store.last == before:
-            self._part.levels.release()
+            self._replication.levels.release()
             return reply
         position = store.last
 
         def on_done(verdict: Verdict) -> None:
             if not verdict.met:
-                self._part.shell.give_up(position, position)
+                self._replication.shell.give_up(position, position)
 
         timeout_ms = wish.timeout_ms or node.settings.replication.ack_timeout_ms
         level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
-        self._part.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
+        self._replication.levels.hold(position, wish.replicas, level, timeout_ms, on_done)
         node.depend_on(position)
         return reply
 
@@ -147,7 +152,7 @@ class Waits:
         """Check that the committed batch `sequence` is really the one of `epoch`."""
         node, store = self._node, self._node.store
         history = store.history
-        if epoch == store.epoch and self._part.is_verified:
+        if epoch == store.epoch and self._replication.is_verified:
             return answer(True)
         deferred = Deferred()
 
@@ -169,7 +174,7 @@ class Waits:
                 # Our batch is of an older epoch: is it also in the history of the present one?
                 reply_with(
                     node.upkeep.wait_until(
-                        lambda: self._part.is_verified and sequence <= store.committed,
+                        lambda: self._replication.is_verified and sequence <= store.committed,
                         timeout_ms,
                         answer,
                     )
