@@ -103,7 +103,7 @@ class NetGate:
             waiter.release(committed)
 
 
-class NetShell:
+class NetHooks:
     """server.replication.role.Shell; what was given up."""
 
     def __init__(self, net: Net, world: World) -> None:
@@ -190,7 +190,7 @@ class Net:
         part = world.node.replication
         part.node_id = name.encode().ljust(16, b".")
         part.address = f"resp={name}:7379 http={name}:7380 frame={name}:{port_of(name)}"
-        part.shell = NetShell(self, world)
+        part.hooks = NetHooks(self, world)
         self.worlds[name] = world
         part.open(*(f"{at}:{port_of(at)}" if len(at) == 1 else at for at in (of, cluster, beside)))
         return world
@@ -275,8 +275,8 @@ class Net:
                 done = True
             if done:
                 world.node.replication.advanced()
-            shell: Any = world.node.replication.shell
-            shell.gate.release(world.store.committed)
+            hooks: Any = world.node.replication.hooks
+            hooks.gate.release(world.store.committed)
             done = bool(world.machine.run_background()) or done
             done = world.loop.run() or done
         for wire in list(self.wires):

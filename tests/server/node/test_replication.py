@@ -17,7 +17,7 @@ from marram.server.cluster.role import STRANGERS_MAX
 from marram.server.node.passwords import RANDOM_BYTES, Password, derive_secret
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import PENDING, World
-from tests.server.node.replicas import Net, NetShell, Wire, port_of, state, told
+from tests.server.node.replicas import Net, NetHooks, Wire, port_of, state, told
 
 
 @pytest.fixture
@@ -32,9 +32,9 @@ def rows(world: World) -> dict[bytes, bytes]:
 
 
 def given_up(world: World) -> list[tuple[int, int]]:
-    shell = world.node.replication.shell
-    assert isinstance(shell, NetShell)
-    return shell.given_up
+    hooks = world.node.replication.hooks
+    assert isinstance(hooks, NetHooks)
+    return hooks.given_up
 
 
 # -- catching up -----------------------------------------------------------------------------------
@@ -551,10 +551,10 @@ def test_acks_that_are_not_met_in_time_are_in_doubt_before_anybody_reads_the_wri
     client("ACKS", "1", "RECEIVED", "TIMEOUT", "250")
     client("SET", "k", "v")
     order: list[str] = []
-    shell = primary.node.replication.shell
-    assert isinstance(shell, NetShell)
-    shell.give_up = lambda first, last: order.append(f"given up {first} {last}")  # type: ignore[method-assign]
-    shell.committed = lambda: order.append("committed")  # type: ignore[method-assign]
+    hooks = primary.node.replication.hooks
+    assert isinstance(hooks, NetHooks)
+    hooks.give_up = lambda first, last: order.append(f"given up {first} {last}")  # type: ignore[method-assign]
+    hooks.committed = lambda: order.append("committed")  # type: ignore[method-assign]
     net.settle()
     primary.machine.advance(300)
     net.settle()

@@ -514,7 +514,7 @@ class Membership:
         if self._was_leading:
             # Clients of Redis Sentinel ask for the leader again only when their connection closes.
             self._was_leading = False
-            self.replication.shell.dismiss()
+            self.replication.hooks.dismiss()
 
     def _lead(self, role: Lead) -> None:
         self._is_leader = True
@@ -542,13 +542,13 @@ class Membership:
 
     def _update_gate(self) -> None:
         """Set the heartbeat that reads must wait for, and release those that are confirmed."""
-        election, gate = self.election, self.replication.shell.gate
+        election, gate = self.election, self.replication.hooks.gate
         is_alone = not self.replication.levels.rules.is_bounded
         gate.moment = 0 if is_alone or not self._is_leader else election.last_heartbeat + 1
         gate.leased_until_ns = election.leased_until_ns
         if gate.confirmed != election.confirmed:
             gate.confirmed = election.confirmed
-            self.replication.shell.committed()
+            self.replication.hooks.committed()
 
     def _arm(self) -> None:
         """Set the timer to the election's next deadline."""
@@ -601,7 +601,7 @@ class Membership:
         """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
         self._record(removed_by=by)
         self._stop_serving()
-        self.replication.shell.dismiss()  # clients look for the others
+        self.replication.hooks.dismiss()  # clients look for the others
         for peer in list(self.peers):
             peer.close("this node was removed")
 
@@ -687,7 +687,7 @@ class Membership:
         self._dialled_ns[address] = now_ns
         peer = Peer(self, address)
         self.peers.append(peer)
-        self.replication.shell.meet(*split_address(address), peer)
+        self.replication.hooks.meet(*split_address(address), peer)
 
     # -- the membership row ------------------------------------------------------------------------
 
@@ -735,7 +735,7 @@ class Membership:
         row = put(OWN_KEYSPACE, MEMBERS_KEY, roster.encode())
         self.row_at = self._store.write(Batch(None, [row]))
         self._load_rows()
-        self.replication.shell.appended()
+        self.replication.hooks.appended()
 
     def transfer_if_possible(self) -> None:
         """Transfer leadership to the best successor, if that has the whole log."""

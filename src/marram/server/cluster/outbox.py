@@ -53,4 +53,4 @@ class Outbox(Waiter):
     def _hold(self) -> None:
         if self._waiting:
             self.waits_at: int = self._waiting[0][0]
-            self._replication.shell.gate.hold(self)
+            self._replication.hooks.gate.hold(self)

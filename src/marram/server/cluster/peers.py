@@ -66,7 +66,7 @@ from marram.foundation.protocol.frames import (
     encode_ok,
     encode_request,
 )
-from marram.server.cluster.wire import Wire
+from marram.server.cluster.hooks import LinkTransport
 
 if TYPE_CHECKING:
     from marram.server.cluster.membership import Membership
@@ -99,7 +99,7 @@ class Peer:
         self._membership = membership
         self._replication = membership.replication
         self._env = membership.replication.node.env
-        self._wire: Wire | None = None
+        self._transport: LinkTransport | None = None
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
         self._decoder = Decoder(GREETING_FRAME_BYTES, DECODERS, LARGE)
         self._greeting = Greeting(b"", b"", b"", b"")
@@ -109,21 +109,21 @@ class Peer:
 
     # -- the connection ----------------------------------------------------------------------------
 
-    def connected(self, wire: Wire) -> None:
+    def connected(self, transport: LinkTransport) -> None:
         """This node has connected: send the hello."""
-        self._wire = wire
+        self._transport = transport
         if not self.is_open:
-            wire.close()
+            transport.close()
             return
         nonce = self._env.random_bytes(16)
         self._greeting = Greeting(nonce, self._replication.run_id, b"", b"")
         hello = encode_hello(Hello(VERSION, MEMBERS_VERSION, nonce, self._replication.run_id))
-        wire.write(encode_request(Op.MEET, b"", hello))
+        transport.write(encode_request(Op.MEET, b"", hello))
 
-    def accepted(self, wire: Wire, value: bytes) -> None:
+    def accepted(self, transport: LinkTransport, value: bytes) -> None:
         """The other node has connected; value: of its request. Raises ProtocolError."""
         hello = decode_hello(value)
-        self._wire = wire
+        self._transport = transport
         nonce = self._env.random_bytes(16)
         self._greeting = Greeting(hello.nonce, hello.run_id, nonce, self._replication.run_id)
         password = self._replication.node.settings.password
@@ -131,7 +131,7 @@ class Peer:
         self._digest = b"" if password is None else password.secret.digest
         self.version = min(max(hello.newest, VERSION), MEMBERS_VERSION)
         challenge = Challenge(self.version, nonce, self._replication.run_id, parameters)
-        wire.write(encode_ok(b"".join(encode(challenge))))
+        transport.write(encode_ok(b"".join(encode(challenge))))
 
     def lost(self, why: str) -> None:
         """Connecting failed, or the connection has ended."""
@@ -141,8 +141,8 @@ class Peer:
 
     def close(self, why: str) -> None:
         """Close the connection from this side."""
-        if self._wire is not None:
-            self._wire.close()
+        if self._transport is not None:
+            self._transport.close()
         self.lost(why)
 
     def send(self, message: Any) -> None:
@@ -151,12 +151,12 @@ class Peer:
 
     def write(self, data: bytes) -> None:
         """Send a message that is encoded already."""
-        if self._wire is not None and self.is_open:
-            self._wire.write(data)
+        if self._transport is not None and self.is_open:
+            self._transport.write(data)
 
     def unsent_bytes(self) -> int:
         """How many bytes are waiting to be sent."""
-        return 0 if self._wire is None else self._wire.unsent_bytes()
+        return 0 if self._transport is None else self._transport.unsent_bytes()
 
     def received(self, data: bytes) -> None:
         """Handle bytes from the other node."""

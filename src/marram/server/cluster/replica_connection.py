@@ -23,7 +23,7 @@ from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hell
 from marram.cluster.replication.primary import Phase, ReplicaFeed
 from marram.errors import Error, LogGone
 from marram.foundation.protocol.frames import encode_error, encode_ok
-from marram.server.cluster.wire import Wire
+from marram.server.cluster.hooks import LinkTransport
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
 from marram.storage.store.history import LogTail
@@ -46,7 +46,12 @@ class ReplicaConnection:
     """The link to one replica."""
 
     def __init__(
-        self, replication: Replication, wire: Wire, feed: ReplicaFeed, name: str, peer: str
+        self,
+        replication: Replication,
+        transport: LinkTransport,
+        feed: ReplicaFeed,
+        name: str,
+        peer: str,
     ) -> None:
         """name: of its hold on the log; peer: "host:port" of its end of the connection."""
         self.feed = feed
@@ -55,7 +60,7 @@ class ReplicaConnection:
         self.since_ms: int = replication.node.now_ms
         self.full_syncs = 0
         self._replication = replication
-        self._wire = wire
+        self._transport = transport
         self._store = replication.node.store
         self._now = replication.node.env.monotonic_ns
         self._decoder = Decoder(GREETING_FRAME_BYTES)
@@ -137,7 +142,7 @@ class ReplicaConnection:
 
     def _flush(self) -> None:
         if self._out:
-            self._wire.write(self._out[0] if len(self._out) == 1 else b"".join(self._out))
+            self._transport.write(self._out[0] if len(self._out) == 1 else b"".join(self._out))
             self._out.clear()
 
     def _report(self, job: Callable[[], Any], then: Callable[[Any], list[fx.Effect]]) -> None:
@@ -163,7 +168,7 @@ class ReplicaConnection:
         if tail is not None:
             self._work.do(tail.close, lambda _: None)  # after any read that is still running
         self._store.history.unhold(self.name)
-        self._wire.close()
+        self._transport.close()
         self._replication.replica_left(self, effect.why)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:

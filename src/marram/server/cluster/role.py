@@ -29,7 +29,7 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from marram.cluster.replication.acks import AckRules, Level
 from marram.cluster.replication.codec import decode_hello, refusal_line
@@ -43,20 +43,18 @@ from marram.foundation.protocol.replies import OK, ErrorReply, Simple
 from marram.server.cluster import figures
 from marram.server.cluster.ack_levels import AckLevels
 from marram.server.cluster.address import join_address, read_addresses, split_address
+from marram.server.cluster.hooks import LinkTransport, NoServer, ServerHooks
 from marram.server.cluster.membership import Membership
 from marram.server.cluster.record import Record, read_ballot, read_record, write_record
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.secrets import Secrets
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.cluster.waits import Waits, too_few
-from marram.server.cluster.wire import Gate, Wire
 from marram.server.node.deferred import Deferred
 from marram.server.node.work import Work
 from marram.storage.store.store import Store
 
 if TYPE_CHECKING:
-    from marram.server.cluster.peers import Peer
-    from marram.server.commit import Waiter
     from marram.server.node.node import Node
 
 _logger = logging.getLogger("marram.server.node")
@@ -76,74 +74,13 @@ NO_ONE: Final = "none"
 _CHANGING: Final = "READONLY the role of this server is being changed"
 
 
-class Shell(Protocol):
-    """What is asked of the server around the node."""
-
-    gate: Gate
-
-    def dismiss(self) -> None:
-        """Close all clients' connections, once they have their replies."""
-        ...
-
-    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
-        """Connect, and tell the uplink: connected(), or lost(), for its present link."""
-        ...
-
-    def meet(self, host: str, port: int, peer: Peer) -> None:
-        """Connect to a member of the group, and tell the peer: connected(), or lost()."""
-        ...
-
-    def appended(self) -> None:
-        """Batches of a primary were taken: have them written, beside what else there is."""
-        ...
-
-    def committed(self) -> None:
-        """`committed` moved: what waited for it may go."""
-        ...
-
-    def give_up(self, first: int, last: int) -> None:
-        """Whoever waits for one of these positions is told that its outcome is unknown."""
-        ...
-
-
-class _NoGate:
-    moment = confirmed = leased_until_ns = 0
-
-    def hold(self, waiter: Waiter) -> None:
-        """Whoever plays the server looks by himself."""
-
-
-class _Alone:
-    """The shell of a node that has none."""
-
-    gate: Gate = _NoGate()
-
-    def dismiss(self) -> None:
-        """There are no connections."""
-
-    def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
-        upstream_connection.lost(upstream_connection.link, "there is no network here")
-
-    def meet(self, host: str, port: int, peer: Peer) -> None:
-        peer.lost("there is no network here")
-
-    def appended(self) -> None:
-        """Whoever plays the server writes groups himself."""
-
-    def committed(self) -> None:
-        """Likewise."""
-
-    def give_up(self, first: int, last: int) -> None:
-        """Likewise."""
-
-
 class Replication:
     """A node's role, and its links to replicas and to its upstream."""
 
     def __init__(self, node: Node) -> None:
         store = node.store
         self.node = node
-        self.shell: Shell = _Alone()
+        self.hooks: ServerHooks = NoServer()
         self.address = ""
         """Where this server is reached: "resp=host:port http=host:port ..."."""
         self.run_id: bytes = node.env.random_bytes(16)
@@ -252,6 +189,15 @@ class Replication:
         return figures.role(self)
 
     # -- queries -----------------------------------------------------------------------------------
+
+    @property
+    def shell(self) -> ServerHooks:
+        """`hooks`, by the name that app.py uses."""
+        return self.hooks
+
+    @shell.setter
+    def shell(self, hooks: ServerHooks) -> None:
+        self.hooks = hooks
 
     @property
     def is_replica(self) -> bool:
@@ -416,7 +362,7 @@ class Replication:
             self._awaits_commit = self._needs_acks
             self.levels.end()
             # No replica will acknowledge to this node any more: the waiting writes are in doubt.
-            self.shell.give_up(0, store.last)
+            self.hooks.give_up(0, store.last)
         self._restart_links("another role")
         self._update_refusals()
         if upstream_connection is None:
@@ -460,7 +406,7 @@ class Replication:
         self._opened_at = self._store.last
         self._awaits_commit = self._needs_acks
         self.levels.begin(self._rules())
-        self.shell.appended()
+        self.hooks.appended()
         self._restart_links("another role")
         self._update_refusals()
 
@@ -503,7 +449,7 @@ class Replication:
 
     # -- links to replicas -------------------------------------------------------------------------
 
-    def accept(self, value: bytes, wire: Wire, peer: str) -> ReplicaConnection:
+    def accept(self, value: bytes, transport: LinkTransport, peer: str) -> ReplicaConnection:
         """Accept a connection that sent REPLICATE with this `value`. Call hello() on it next.
 
         Raises CommandError if it is refused.
@@ -536,7 +482,7 @@ class Replication:
             self._host(), options, secret, self.timeline, self.node.env.monotonic_ns()
         )
         self._links += 1
-        link = ReplicaConnection(self, wire, feed, f"{peer} #{self._links}", peer)
+        link = ReplicaConnection(self, transport, feed, f"{peer} #{self._links}", peer)
         self.replica_connections.append(link)
         self.look_for_audience()
         return link
@@ -612,7 +558,7 @@ class Replication:
         """A rollback or a full sync has replaced our history: it ends at `last`, not `before`."""
         store = self._store
         self._awaits_commit = False  # the store itself holds this data back until it is committed
-        self.shell.give_up(0, before)  # these replies wait for positions of the old history
+        self.hooks.give_up(0, before)  # these replies wait for positions of the old history
         self._late.clear()
         self.node.replaced()
         self.timeline = Timeline(last, self.node.env.monotonic_ns())
@@ -671,7 +617,7 @@ class Replication:
             self._noted = (number, end)
 
     def _committed_moved(self) -> None:
-        self.shell.committed()
+        self.hooks.committed()
         self.node.feeds.advanced()
         # The replicas' readers wait for it too. Usually the next batches carry it sooner.
         if self.replica_connections:
@@ -702,7 +648,7 @@ class Replication:
         while late and (late[0][0] <= now_ns or late[0][1] <= store.committed):
             position = late.popleft()[1]
         if position > store.committed:
-            self.shell.give_up(0, position)
+            self.hooks.give_up(0, position)
 
     # -- refusals ----------------------------------------------------------------------------------
 

@@ -185,7 +185,7 @@ class Shard:
 
     def _append(self, changes: list[Change]) -> int:
         position = self.store.write(Batch(None, changes))
-        self._membership.replication.shell.appended()
+        self._membership.replication.hooks.appended()
         return position
 
     def _row(self, key: bytes, value: bytes) -> Change:

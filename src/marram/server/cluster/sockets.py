@@ -23,10 +23,10 @@ from marram.commands.spec import CommandError
 from marram.errors import ProtocolError
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.cluster.address import join_address
+from marram.server.cluster.hooks import ReplyGate
 from marram.server.cluster.peers import Peer
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.upstream_connection import UpstreamConnection
-from marram.server.cluster.wire import Gate
 from marram.server.commit import Committer
 from marram.server.node.node import Node
 
@@ -46,8 +46,8 @@ _TRIES: Final = 100
 class Link(asyncio.Protocol):
     """A LinkTransport over an asyncio transport: the base of the three kinds of link."""
 
-    def __init__(self, shell: LinkShell) -> None:
-        self._shell = shell
+    def __init__(self, hooks: EventLoopHooks) -> None:
+        self._hooks = hooks
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._grace: asyncio.TimerHandle | None = None
         self._is_over = False
@@ -55,7 +55,7 @@ class Link(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the link, and switch TCP keepalive on."""
         self._transport = cast(asyncio.Transport, transport)
-        self._shell.links.add(self)
+        self._hooks.links.add(self)
         sock = transport.get_extra_info("socket")
         if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -64,7 +64,7 @@ class Link(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the link."""
         self._is_over = True
-        self._shell.links.discard(self)
+        self._hooks.links.discard(self)
         if self._grace is not None:
             self._grace.cancel()
 
@@ -78,7 +78,7 @@ class Link(asyncio.Protocol):
         if not self._is_over:
             self._is_over = True
             self._transport.close()
-            self._grace = self._shell.loop.call_later(CLOSE_GRACE_S, self._transport.abort)
+            self._grace = self._hooks.loop.call_later(CLOSE_GRACE_S, self._transport.abort)
 
     def abort(self) -> None:
         """Close at once, and drop what was not sent."""
@@ -102,8 +102,8 @@ class Link(asyncio.Protocol):
 class ReplicaLink(Link):
     """The socket of a replica, at its upstream, from its REPLICATE request on."""
 
-    def __init__(self, shell: LinkShell, node: Node) -> None:
-        super().__init__(shell)
+    def __init__(self, hooks: EventLoopHooks, node: Node) -> None:
+        super().__init__(hooks)
         self._node = node
         self._link: ReplicaConnection | None = None
 
@@ -137,9 +137,9 @@ class UpstreamLink(Link):
     """The socket to the upstream. link: UpstreamConnection.link, when connecting began."""
 
     def __init__(
-        self, shell: LinkShell, upstream_connection: UpstreamConnection, link: int
+        self, hooks: EventLoopHooks, upstream_connection: UpstreamConnection, link: int
     ) -> None:
-        super().__init__(shell)
+        super().__init__(hooks)
         self._upstream_connection = upstream_connection
         self._link = link
 
@@ -163,8 +163,8 @@ class UpstreamLink(Link):
 class MemberLink(Link):
     """The socket of a Peer: a connection between two nodes of a cluster."""
 
-    def __init__(self, shell: LinkShell, peer: Peer) -> None:
-        super().__init__(shell)
+    def __init__(self, hooks: EventLoopHooks, peer: Peer) -> None:
+        super().__init__(hooks)
         self._peer = peer
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -197,21 +197,21 @@ class MemberLink(Link):
 
 def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, peer: str) -> None:
     """Turn a client's connection into a link, as its first request asks."""
-    shell = cast(LinkShell, node.replication.shell)
+    hooks = cast(EventLoopHooks, node.replication.hooks)
     if request.op is Op.REPLICATE:
-        ReplicaLink(shell, node).begin(transport, request.value, peer)
+        ReplicaLink(hooks, node).begin(transport, request.value, peer)
         return
     membership = node.replication.membership
     if membership is None:
         transport.write(encode_error("ERR this server is no member of a group"))
         transport.close()
     else:
-        MemberLink(shell, membership.accept(peer.rpartition(":")[0])).begin(
+        MemberLink(hooks, membership.accept(peer.rpartition(":")[0])).begin(
             transport, request.value
         )
 
 
-class LinkShell:
+class EventLoopHooks:
     """The ServerHooks of a real server, on its event loop. links: those that are open."""
 
     def __init__(
@@ -223,7 +223,7 @@ class LinkShell:
     ) -> None:
         """tls: None for links without it."""
         self._tls = tls
-        self.gate: Gate = committer
+        self.gate: ReplyGate = committer
         self._committer = committer
         self._clients = clients
         self.loop = loop
@@ -287,3 +287,6 @@ class LinkShell:
         for link in list(self.links):
             link.abort()
         await asyncio.sleep(0)
+
+
+LinkShell = EventLoopHooks  # the name that app.py imports

@@ -40,7 +40,7 @@ from marram.cluster.replication.replica import Follower, FollowerOptions, State,
 from marram.errors import Error, ProtocolError, StoreFailed, StoreFull
 from marram.foundation.coding.batch import changes_of
 from marram.foundation.protocol.frames import FrameReplyParser, Op, Status, encode_request
-from marram.server.cluster.wire import Wire
+from marram.server.cluster.hooks import LinkTransport
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
@@ -87,7 +87,7 @@ class UpstreamConnection:
         )  # fmt: skip
         self.link: int = 0
         """The number of the present link. Events that carry another number are ignored."""
-        self._wire: Wire | None = None
+        self._transport: LinkTransport | None = None
         self._work = Work(replication.node.env, replication.node.loop, "marram-follow")
         self._greeting: FrameReplyParser | None = None  # until the reply to Hello is complete
         self._decoder = Decoder(GREETING_FRAME_BYTES)
@@ -134,11 +134,11 @@ class UpstreamConnection:
         if due_ns is not None and due_ns <= now_ns:
             self.do(self.follower.tick(now_ns))
 
-    def connected(self, link: int, wire: Wire) -> bool:
+    def connected(self, link: int, transport: LinkTransport) -> bool:
         """The socket for that link is connected. Returns False if the link was given up."""
         if link != self.link or self.follower.state is not State.CONNECTING:
             return False
-        self._wire = wire
+        self._transport = transport
         self._greeting = FrameReplyParser(GREETING_FRAME_BYTES)
         self._decoder = Decoder(GREETING_FRAME_BYTES)
         nonce = self._node.env.random_bytes(16)
@@ -218,8 +218,8 @@ class UpstreamConnection:
         was_waiting = bool(self._waiting)
         self._waiting += messages
         if not was_waiting:
-            if self._wire is not None:
-                self._wire.pause()
+            if self._transport is not None:
+                self._transport.pause()
             link = self.link
             self._node.loop.call_later(_STALL_POLL_S, lambda: self._end_stall(link))
 
@@ -232,8 +232,8 @@ class UpstreamConnection:
         if self._waiting:
             self._node.loop.call_later(_STALL_POLL_S, lambda: self._end_stall(link))
             return
-        if self._wire is not None:
-            self._wire.resume()
+        if self._transport is not None:
+            self._transport.resume()
         self._check_decoder()
 
     # -- effects -----------------------------------------------------------------------------------
@@ -255,8 +255,8 @@ class UpstreamConnection:
 
     def _flush(self) -> None:
         if self._out:
-            if self._wire is not None:
-                self._wire.write(b"".join(self._out))
+            if self._transport is not None:
+                self._transport.write(b"".join(self._out))
             self._out.clear()
 
     def _report(
@@ -307,7 +307,7 @@ class UpstreamConnection:
                 if self.follower.state is State.CONNECTING:  # it has no link to fail yet
                     self.do(self.follower.lost(str(outcome), self._now()))
             else:
-                self._replication.shell.connect(self.host, self.port, self)
+                self._replication.hooks.connect(self.host, self.port, self)
 
         # Connect only after the earlier link's jobs, and once all that it appended is durable.
         self._work.do(lambda: store.wait_durable(store.last), on_done)
@@ -327,9 +327,9 @@ class UpstreamConnection:
         self.link += 1
         self._store.checkpointer.is_far_behind = False
         self._waiting.clear()
-        wire, self._wire = self._wire, None
-        if wire is not None:
-            wire.close()
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.close()
         if effect.why != self._logged_trouble and self.follower.state is not State.STOPPED:
             self._logged_trouble = effect.why
             _logger.warning("replication from %s: %s", self.upstream, effect.why)
@@ -409,7 +409,7 @@ class UpstreamConnection:
             self._failed(error)
             return
         node.waiting.serve()
-        self._replication.shell.appended()
+        self._replication.hooks.appended()
         self.do(self.follower.appended(store.last, self._now()))
 
     def _received_frame(self, batches: Batches) -> None:

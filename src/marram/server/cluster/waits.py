@@ -113,7 +113,7 @@ class Waits:
 
         def on_done(verdict: Verdict) -> None:
             if not verdict.met:
-                self._replication.shell.give_up(position, position)
+                self._replication.hooks.give_up(position, position)
 
         timeout_ms = wish.timeout_ms or node.settings.replication.ack_timeout_ms
         level = Level.ON_DISK if wish.on_disk else Level.RECEIVED
