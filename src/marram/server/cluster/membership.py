@@ -65,9 +65,9 @@ from marram.errors import Error, InvalidArgument, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, put
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.protocol.replies import OK, ErrorReply
-from marram.server.cluster import overview
+from marram.server.cluster import figures
 from marram.server.cluster.address import split_address
-from marram.server.cluster.addresses import AddressBook
+from marram.server.cluster.address_book import AddressBook
 from marram.server.cluster.broadcast import Broadcast
 from marram.server.cluster.health import HealthReports
 from marram.server.cluster.peers import Peer
@@ -747,15 +747,15 @@ class Membership:
 
     def members(self) -> list[GroupMember]:
         """The members of this shard, the leader first."""
-        return overview.members_of(self)
+        return figures.members_of(self)
 
     def status(self) -> dict[str, Any]:
         """The cluster as plain values, with what is wrong and what to do about it."""
-        return overview.status(self)
+        return figures.status(self)
 
     def shards(self) -> list[ShardMembers]:
         """All shards of the cluster, this one first."""
-        return overview.shards(self)
+        return figures.shards(self)
 
     def share(self) -> bytes:
         """The slots of this shard, as text; b"" unless this node leads."""
@@ -763,7 +763,7 @@ class Membership:
 
     def standing(self) -> Standing | None:
         """The position of this shard's change feed, and its sources; None on a follower."""
-        return overview.standing(self) if self.leads else None
+        return figures.standing(self) if self.leads else None
 
     def remove(self, node: str) -> None:
         """Remove a member, or a whole shard. node: the start of its id. Raises CommandError."""

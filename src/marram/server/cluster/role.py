@@ -41,7 +41,7 @@ from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument, ProtocolError
 from marram.foundation.protocol.replies import OK, ErrorReply, Simple
 from marram.server.cluster import figures
-from marram.server.cluster.ack_levels import AckLevels
+from marram.server.cluster.ack_levels import AckLevels, Waits, too_few
 from marram.server.cluster.address import join_address, read_addresses, split_address
 from marram.server.cluster.hooks import LinkTransport, NoServer, ServerHooks
 from marram.server.cluster.membership import Membership
@@ -49,7 +49,6 @@ from marram.server.cluster.record import Record, read_ballot, read_record, write
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.secrets import Secrets
 from marram.server.cluster.upstream_connection import UpstreamConnection
-from marram.server.cluster.waits import Waits, too_few
 from marram.server.node.deferred import Deferred
 from marram.server.node.work import Work
 from marram.storage.store.store import Store

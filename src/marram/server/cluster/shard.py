@@ -35,12 +35,10 @@ from marram.foundation.coding.event import GIVEN_KEY, MOVED_KEY, TAKEN_KEY, WITH
 from marram.foundation.coding.slots import ALL_SLOTS, NO_SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK
 from marram.server.cluster.address import read_addresses
-from marram.server.cluster.orphaned_keys import OrphanSweeper
 from marram.server.cluster.outbox import Outbox
 from marram.server.cluster.routing import is_moving
-from marram.server.cluster.shard_connections import NOT_LEADER, ShardConnections
-from marram.server.cluster.shard_requests import ShardRequests
-from marram.server.cluster.slot_import import SlotImporter
+from marram.server.cluster.shard_connections import NOT_LEADER, ShardConnections, ShardRequests
+from marram.server.cluster.slot_migration import OrphanSweeper, SlotImporter
 from marram.storage.store.store import ARRIVES_KEY, Store
 
 if TYPE_CHECKING:
