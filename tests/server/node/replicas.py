@@ -245,7 +245,7 @@ class Net:
             if request.op is Op.MEET:
                 membership = world.node.replication.membership
                 assert membership is not None
-                peer = membership.accept("")
+                peer = membership.mesh.accept("")
                 wire.received = peer.received
                 wire.lost = lambda: peer.lost("the connection was closed")
                 peer.accepted(wire, request.value)

@@ -136,7 +136,7 @@ def test_members_of_the_first_release_hear_no_word_that_they_do_not_know(
     for name in "bc":
         net.world(name, cluster="a")
     net.advance(8000)
-    versions = {peer.version for name in "bc" for peer in membership(net, name).peers}
+    versions = {peer.version for name in "bc" for peer in membership(net, name).mesh.peers}
     assert versions == {1}
 
 

@@ -1,14 +1,34 @@
-"""A node's part in replication: who takes the writes, and what its links do to the store.
+"""Replication and clusters in a server: marram.cluster's state machines, on a store and sockets.
 
-Read in this order: record.py (what survives a restart), levels.py (ack levels), downlink.py (a
-replica, at its upstream), uplink.py (the upstream, at its replica), role.py (Replication: the
-node's part that holds them together), waits.py (clients that wait for replicas), figures.py (what
-it tells about itself).
+A primary and its replicas (docs/replication.md):
 
-Then the elected group: peers.py (a connection between members), whereabouts.py (where members are
-reached), outbox.py (what leaves once it is committed), broadcast.py (PUBLISH for all servers),
-membership.py (this server as a member), routing.py (where clients are sent), overview.py (what it
-tells about the group), recover.py (a group that lost its majority).
+    role.py                 Replication: a node's role, its links, and what it refuses
+    hooks.py                what it needs of the server around it
+    sockets.py              those hooks, on asyncio's sockets
+    replica_connection.py   the link to a replica, at its upstream
+    upstream_connection.py  the link to the upstream, at a replica
+    ack_levels.py           the commit bound, and the commands that wait for replicas
+    record.py               the files in which role and vote survive a restart
+    secrets.py              a cache of the secrets derived from the password
+    address.py              the syntax of addresses
+    figures.py              what INFO, ROLE and `marram cluster status` report
 
-The state machines are marram.cluster.replication's; sockets.py has the sockets.
+A shard that elects its leader (docs/raft.md):
+
+    membership.py           Membership: carries out what the election decides
+    mesh.py                 the connections to the other nodes
+    peers.py                one of them, and its handshake
+    address_book.py         where the other nodes are reached
+    reconfiguration.py      how a leader adds and removes members
+    health.py               which members could accept writes
+    routing.py              redirecting clients: MOVED, CLUSTERDOWN
+    outbox.py               messages that wait until a position is committed
+    broadcast.py            PUBLISH across nodes
+    recover.py              recovering a shard that lost its majority
+
+Several shards (docs/placement.md):
+
+    shard.py                Shard: the slots served here, gossip, and giving slots away
+    shard_connections.py    requests between shards
+    slot_migration.py       importing slots, and deleting the keys left behind
 """

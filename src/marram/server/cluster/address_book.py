@@ -32,7 +32,7 @@ class AddressBook:
         """A member's addresses, by protocol."""
         membership = self._membership
         host = ""
-        for peer in membership.peers:  # the newest connection counts
+        for peer in membership.mesh.peers:  # the newest connection counts
             if peer.node_id == member:
                 host = peer.host or host
         return read_addresses(self.announced().get(member, ""), host)
@@ -51,9 +51,10 @@ class AddressBook:
             membership.node_id: membership.replication.address,
         }
 
-    def hear(self, message: Located) -> None:
-        """Record another member's hint about a node, which may be of any shard."""
-        self._hints[message.node_id] = message.address
+    def hear(self, peer: Peer, message: Located) -> None:
+        """Record a hint about a node of any shard, if it comes from a member of this one."""
+        if not self._membership.mesh.is_foreign(peer):
+            self._hints[message.node_id] = message.address
 
     def heard_of(self, members: Iterable[bytes]) -> list[str]:
         """Frame ports to try for members of another shard, besides those in the slot map."""
@@ -65,7 +66,7 @@ class AddressBook:
         places = self._places()
         if met.node_id not in places:
             return
-        for member in self._membership.reached():
+        for member in self._membership.mesh.reached():
             if member.node_id != met.node_id:
                 member.send(Located(met.node_id, places[met.node_id]))
         if met.node_id in self._membership.roster.members.all_nodes:
@@ -75,7 +76,7 @@ class AddressBook:
     def _places(self) -> dict[bytes, str]:
         """The frame port of each connected node: the announced one, or else the one we dialled."""
         places: dict[bytes, str] = {}
-        for peer in self._membership.peers:
+        for peer in self._membership.mesh.peers:
             at = read_addresses(peer.announced, peer.host).get("frame", "")
             if peer.is_open and peer.node_id and (at or peer.node_id not in places):
                 places[peer.node_id] = at or peer.address
@@ -85,6 +86,6 @@ class AddressBook:
         """The connections that members of this shard opened to us, the newest one last."""
         membership = self._membership
         return [
-            peer for peer in membership.peers
-            if peer.announced and peer.is_open and not membership.is_foreign(peer)
+            peer for peer in membership.mesh.peers
+            if peer.announced and peer.is_open and not membership.mesh.is_foreign(peer)
         ]  # fmt: skip

@@ -25,7 +25,7 @@ UNSENT_MAX: Final = 16 << 20
 
 
 class Broadcast:
-    """Sends what is published on this node to the other nodes."""
+    """Sends what is published here to the other nodes, and delivers what they send."""
 
     def __init__(self, membership: Membership) -> None:
         self._membership = membership
@@ -34,22 +34,27 @@ class Broadcast:
     def publish_here(self, channel: bytes, message: bytes, position: int) -> None:
         """SPUBLISH: send to the members of this shard, once `position` is committed."""
         published = Published(channel, message, is_sharded=True)
-        self._outbox.put(position, lambda: _send_to(self._membership.reached(), published))
+        self._outbox.put(position, lambda: _send_to(self._membership.mesh.reached(), published))
 
     def publish(self, channel: bytes, message: bytes, position: int) -> None:
         """PUBLISH: send to all nodes, once `position` is committed."""
 
         def send() -> None:
             membership = self._membership
-            _send_to(membership.reached(), Published(channel, message))
+            _send_to(membership.mesh.reached(), Published(channel, message))
             others = membership.shard.connections.reached()
             _send_to(others, Published(channel, message, is_for_all=True))
 
         self._outbox.put(position, send)
 
-    def pass_on(self, published: Published) -> None:
-        """Pass a message from another shard on to the other members of this one."""
-        _send_to(self._membership.reached(), Published(published.channel, published.message))
+    def deliver(self, published: Published) -> None:
+        """Deliver what was published on another node; pass it on if that is of another shard."""
+        channel, message = published.channel, published.message
+        if published.is_for_all:
+            _send_to(self._membership.mesh.reached(), Published(channel, message))
+        node = self._membership.replication.node
+        channels = node.shard_channels if published.is_sharded else node.channels
+        channels.deliver(channel, message, 0)
 
 
 def _send_to(peers: Iterable[Peer], published: Published) -> None:

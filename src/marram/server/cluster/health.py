@@ -77,7 +77,7 @@ class HealthReports:
         self._checked_ns = now_ns
         was_short = self._is_short
         self.own, self._is_short = self._check()
-        for peer in self._membership.reached():
+        for peer in self._membership.mesh.reached():
             if peer.version >= MEMBERS_VERSION:
                 peer.send(self.own)
         may_hand_over = self._membership.leads and now_ns > self._handed_over_ns + _AGAIN_NS
@@ -105,7 +105,7 @@ class HealthReports:
         """Resign, if a majority has room without this node."""
         membership = self._membership
         sets = membership.roster.members.sets
-        fit = {peer.node_id: 1 for peer in membership.reached() if self.has_room(peer.node_id)}
+        fit = {peer.node_id: 1 for peer in membership.mesh.reached() if self.has_room(peer.node_id)}
         if reached(fit, *sets) == 1:
             self._handed_over_ns = now_ns
             why = self.own.trouble or "its disk is nearly full"

@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -52,8 +52,6 @@ from marram.cluster.replication.election import (
 from marram.cluster.replication.member_messages import (
     NO_SHARD,
     Introduction,
-    Located,
-    Published,
     Reception,
     Removed,
 )
@@ -70,6 +68,7 @@ from marram.server.cluster.address import split_address
 from marram.server.cluster.address_book import AddressBook
 from marram.server.cluster.broadcast import Broadcast
 from marram.server.cluster.health import HealthReports
+from marram.server.cluster.mesh import Mesh
 from marram.server.cluster.peers import Peer
 from marram.server.cluster.reconfiguration import Reconfiguration
 from marram.server.cluster.record import Ballot, copied_from, why_removed, write_ballot
@@ -89,10 +88,8 @@ _logger = logging.getLogger("marram.server.node")
 NEW: Final = "new"
 """In place of the address of a shard to join: found a new shard."""
 _MS_NS: Final = 1_000_000
-_DIAL_NS: Final = 300 * _MS_NS  # between two tries to reach a member
 _AWAIT_LEADER_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
 _SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
-_ASK_AGAIN_NS: Final = 500 * _MS_NS  # after so long, a node repeats its request to join
 _HAND_OVER_S: Final = 1.0
 _STILL_LEADS: Final = ErrorReply("ERR no other node took over in time: this server still leads")
 _LEADERSHIPS_MAX: Final = 20
@@ -151,9 +148,7 @@ class Membership:
             return int.from_bytes(env.random_bytes(4), "little") / (1 << 32)
 
         self.election: Election = Election(self.node_id, epoch, vote, options, random, self._now())
-        self.peers: list[Peer] = []
-        """All connections to other members, of whichever group."""
-        self._dialled_ns: dict[str, int] = {}
+        self.mesh: Mesh = Mesh(self, "" if contact == NEW else contact)
         self._row: bytes | None = None
         self.row_at: int = 0
         """The position of the last membership row that this leader wrote, or of its first batch."""
@@ -171,7 +166,7 @@ class Membership:
         self._votes = Work(env, node.loop, "marram-vote")
         self.shard: Shard = Shard(self, other_shard)
         self.addresses: AddressBook = AddressBook(self)
-        self._broadcast = Broadcast(self)
+        self.broadcast: Broadcast = Broadcast(self)
         self._reconfiguration = Reconfiguration(self)
         self.health: HealthReports = HealthReports(self)
 
@@ -204,8 +199,8 @@ class Membership:
             row = self.replication.node.rows.find(name)
             assert row is not None
             row.run = run
-        self.replication.node.channels.tell_others = self._broadcast.publish
-        self.replication.node.shard_channels.tell_others = self._broadcast.publish_here
+        self.replication.node.channels.tell_others = self.broadcast.publish
+        self.replication.node.shard_channels.tell_others = self.broadcast.publish_here
         self._step_down()
         self._load_rows()
         if not self.is_removed:
@@ -241,8 +236,7 @@ class Membership:
         self._has_withdrawn = True
         if self._timer is not None:
             self._timer.cancel()
-        for peer in list(self.peers):
-            peer.close("the server stops")
+        self.mesh.close_all("the server stops")
 
     def resign(self, then: Callable[[], None]) -> None:
         """Transfer leadership, if this node leads and another voter is connected; then call then().
@@ -325,15 +319,14 @@ class Membership:
         """Whether a member is connected. A leader also requires that it answers heartbeats."""
         if member == self.node_id:
             return True
-        is_met = any(peer.node_id == member for peer in self.peers)
-        return is_met and (
+        return self.mesh.has(member) and (
             self.node_id != self.leader or now_ns - self.heard_ns.get(member, now_ns) < _SILENT_NS
         )
 
     def describe(self) -> str:
         """How many members this one has a connection to, for messages."""
         others = self.roster.members.all_nodes - {self.node_id}
-        met = {peer.node_id for peer in self.peers} & others
+        met = {peer.node_id for peer in self.mesh.peers} & others
         return f"{len(met) + 1} of {len(others) + 1} members are connected"
 
     def refusal(self, session: Session, row: Row, args: list[bytes]) -> str:
@@ -361,11 +354,10 @@ class Membership:
             return
         if self._store.failure is not None:
             self._withdraw(f"the store failed: {self._store.failure}")
-            for peer in list(self.peers):  # so that the others elect a leader at once
-                peer.close("the store failed")
+            self.mesh.close_all("the store failed")  # so that the others elect a leader at once
             return
         self._load_rows()
-        self._dial(now_ns)
+        self.mesh.dial(now_ns)
         self._step(self.election.tick(self._tip, now_ns))
         self.shard.tick(now_ns)
         if not self._ballot.has_joined and self._is_committed_member():
@@ -412,7 +404,7 @@ class Membership:
         for effect in todo:
             if isinstance(effect, SendMessage):
                 if self._is_leader or not isinstance(effect.message, LeaderHeartbeat):
-                    self._send(effect)
+                    self.mesh.send(effect.member, effect.message)
             elif isinstance(effect, PersistVote):
                 self._persist_vote(effect)
             elif isinstance(effect, StepDown):
@@ -502,7 +494,7 @@ class Membership:
     def _follow(self, role: Follow) -> None:
         self._note_leadership(role.epoch, role.leader)
         address = self.address_of(role.leader).get("frame")
-        for peer in self.peers:
+        for peer in self.mesh.peers:
             if peer.node_id == role.leader and peer.address:
                 address = peer.address  # it is known to work
         if address is None:
@@ -564,12 +556,6 @@ class Membership:
 
     # -- messages from other members ---------------------------------------------------------------
 
-    def accept(self, host: str) -> Peer:
-        """Register a connection that another node opened from `host`."""
-        peer = Peer(self, host=host)
-        self.peers.append(peer)
-        return peer
-
     def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
         """A node has connected; admit it if it asks to join.
 
@@ -590,7 +576,7 @@ class Membership:
         if message.is_removed:
             self.removed_by(peer)
         elif self.is_joining and message.leader and message.leader != peer.address:
-            self.meet(message.leader, self._now())
+            self.mesh.meet(message.leader, self._now())
 
     def removed_by(self, peer: Peer) -> None:
         """That member reports that this node was removed from its shard."""
@@ -602,15 +588,14 @@ class Membership:
         self._record(removed_by=by)
         self._stop_serving()
         self.replication.hooks.dismiss()  # clients look for the others
-        for peer in list(self.peers):
-            peer.close("this node was removed")
+        self.mesh.close_all("this node was removed")
 
     def _stop_serving(self) -> None:
         self._withdraw(why_removed(self._ballot.removed_by))
 
     def heard(self, peer: Peer, message: ElectionMessage) -> None:
         """Pass a member's message to the election."""
-        if self._has_withdrawn or self.is_foreign(peer):
+        if self._has_withdrawn or self.mesh.is_foreign(peer):
             return
         now_ns = self._now()
         self.heard_ns[peer.node_id] = now_ns
@@ -623,71 +608,17 @@ class Membership:
             self._is_heartbeat_wanted = False
             self._step(self.election.send_heartbeat(now_ns))
 
-    def is_foreign(self, peer: Peer) -> bool:
-        """Whether the other node is of another shard. One without a shard yet may join this one."""
-        return len({peer.shard_id, self.shard_id} - {NO_SHARD}) > 1
-
     def left(self, peer: Peer, why: str) -> None:
         """A connection has ended."""
-        if peer in self.peers:
-            self.peers.remove(peer)
+        self.mesh.remove(peer)
         _logger.debug("member %s: %s", peer.address or peer.node_id.hex(), why)
         self.shard.connections.left(peer)
         self.shard.requests.left(peer)
         if self._has_withdrawn or not peer.node_id:
             return
-        if all(other.node_id != peer.node_id for other in self.peers):
+        if not self.mesh.has(peer.node_id):
             self.health.left(peer.node_id)
             self._step(self.election.lost(peer.node_id, self._now()))
-
-    def heard_of(self, peer: Peer, message: Located) -> None:
-        """Record a hint about a node's address, if it comes from this shard."""
-        if not self.is_foreign(peer):
-            self.addresses.hear(message)
-
-    def heard_message(self, message: Published) -> None:
-        """Deliver a message that was published on another node."""
-        if message.is_for_all:
-            self._broadcast.pass_on(message)
-        node = self.replication.node
-        channels = node.shard_channels if message.is_sharded else node.channels
-        channels.deliver(message.channel, message.message, 0)
-
-    def reached(self) -> Collection[Peer]:
-        """One connection to each connected member of this shard."""
-        return {
-            peer.node_id: peer for peer in self.peers
-            if peer.is_open and peer.node_id in self.roster.members.all_nodes
-        }.values()  # fmt: skip
-
-    def _send(self, effect: SendMessage) -> None:
-        for peer in self.peers:
-            if peer.node_id == effect.member and peer.is_open:
-                peer.send(effect.message)
-                return
-
-    def _dial(self, now_ns: int) -> None:
-        """Connect to each member without an outgoing connection; to the contact if none leads."""
-        connected = {peer.node_id for peer in self.peers if peer.address}
-        for member in self.roster.members.all_nodes - connected - {self.node_id}:
-            for address in self.addresses.to_try(member):
-                self.meet(address, now_ns)
-        if self.contact in ("", NEW) or self.leader:
-            return
-        for peer in [each for each in self.peers if each.node_id and each.address]:
-            if self.is_joining and now_ns - self._dialled_ns[peer.address] > _ASK_AGAIN_NS:
-                peer.close("this node was not admitted, and asks again")
-        self.meet(self.contact, now_ns)  # even as a member: all the others may have moved
-
-    def meet(self, address: str, now_ns: int) -> None:
-        """Connect to a node's frame port, unless it is connected or was tried a moment ago."""
-        is_known = any(peer.address == address for peer in self.peers)
-        if is_known or now_ns - self._dialled_ns.get(address, -_DIAL_NS) < _DIAL_NS:
-            return
-        self._dialled_ns[address] = now_ns
-        peer = Peer(self, address)
-        self.peers.append(peer)
-        self.replication.hooks.meet(*split_address(address), peer)
 
     # -- the membership row ------------------------------------------------------------------------
 

@@ -190,9 +190,9 @@ class Peer:
         if isinstance(message, _ELECTION_MESSAGES) and self.node_id:
             self._membership.heard(self, message)
         elif isinstance(message, Published) and self.node_id:
-            self._membership.heard_message(message)
+            self._membership.broadcast.deliver(message)
         elif isinstance(message, Located) and self.node_id:
-            self._membership.heard_of(self, message)
+            self._membership.addresses.hear(self, message)
         elif isinstance(message, Health) and self.node_id:
             self._membership.health.heard(self.node_id, message)
         elif isinstance(message, Removed) and self.node_id:

@@ -87,16 +87,16 @@ class ShardConnections:
     def reached(self) -> list[Peer]:
         """One connection to each known shard that is connected."""
         known = self._membership.shard.slot_map.present  # others may be of another cluster
-        peers = filter(self._is_of_other_shard, self._membership.peers)
+        peers = filter(self._is_of_other_shard, self._membership.mesh.peers)
         return list({peer.shard_id: peer for peer in peers if peer.shard_id in known}.values())
 
     def tick(self, now_ns: int) -> None:
         """Connect to the shards that are not connected, and time out requests."""
         membership = self._membership
         # Built once for all shards: there may be hundreds of them, and of connections.
-        met = {peer.address: peer for peer in membership.peers if peer.address}
+        met = {peer.address: peer for peer in membership.mesh.peers if peer.address}
         if self._contact and not self.reached():  # none is known yet, or all have moved
-            membership.meet(self._contact, now_ns)
+            membership.mesh.meet(self._contact, now_ns)
             peer = met.get(self._contact)
             if peer is not None and self._is_of_other_shard(peer):
                 self._chosen.setdefault(peer.shard_id, peer.address)
@@ -106,7 +106,7 @@ class ShardConnections:
             if is_other or shard_id not in self._chosen:
                 self._choose(shard_id)
             if shard_id in self._chosen and (peer is None or peer.shard_id != shard_id):
-                membership.meet(self._chosen[shard_id], now_ns)
+                membership.mesh.meet(self._chosen[shard_id], now_ns)
         for number, (until_ns, shard_id, then) in list(self._waiting.items()):
             if now_ns > until_ns:
                 del self._waiting[number]
@@ -128,12 +128,12 @@ class ShardConnections:
 
     def _is_of_other_shard(self, peer: Peer) -> bool:
         """Whether the other end is connected, authenticated, and of another shard."""
-        return peer.is_open and bool(peer.node_id) and self._membership.is_foreign(peer)
+        return peer.is_open and bool(peer.node_id) and self._membership.mesh.is_foreign(peer)
 
     def _peer_of(self, shard_id: bytes) -> Peer | None:
         """The connection to the member that was chosen."""
         address = self._chosen.get(shard_id)
-        found = (peer for peer in self._membership.peers if peer.address == address)
+        found = (peer for peer in self._membership.mesh.peers if peer.address == address)
         return next(
             (p for p in found if self._is_of_other_shard(p) and p.shard_id == shard_id), None
         )

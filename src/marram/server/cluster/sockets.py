@@ -206,7 +206,7 @@ def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, p
         transport.write(encode_error("ERR this server is no member of a group"))
         transport.close()
     else:
-        MemberLink(hooks, membership.accept(peer.rpartition(":")[0])).begin(
+        MemberLink(hooks, membership.mesh.accept(peer.rpartition(":")[0])).begin(
             transport, request.value
         )
 
