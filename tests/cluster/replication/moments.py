@@ -78,7 +78,8 @@ HEARD: dict[str, Heard] = {
     "asked by whom it takes for a learner":
         lambda m, s, w: real(w) and m.members and s in m.members.learners,
     "asked while a leader is heard":
-        lambda m, _, w: real(w) and not w.is_transfer and m.election.leader not in (NO_NODE, m.node_id),
+        lambda m, _, w: real(w) and not w.is_transfer
+        and m.election.leader not in (NO_NODE, m.node_id),
     "asked while voters change": lambda m, _, w: real(w) and m.members and bool(m.members.old),
     "tried by an older log": lambda m, _, w: trial(w) and w.tip < m.log_tip,
     "tried while a leader is heard":
@@ -122,10 +123,12 @@ HEARD: dict[str, Heard] = {
         lambda m, _, w: isinstance(w, HeartbeatReply) and not is_in(m, Role.LEADER),
     "a pulse is answered for which readers wait":
         lambda m, _, w: isinstance(w, HeartbeatReply) and bool(m.waiting),
-    "a pulse is answered by a learner": lambda m, s, w: isinstance(w, HeartbeatReply) and not is_voter(m, s),
+    "a pulse is answered by a learner":
+        lambda m, s, w: isinstance(w, HeartbeatReply) and not is_voter(m, s),
     "a pulse is answered by who has no lease":
         lambda m, _, w: isinstance(w, HeartbeatReply) and m.world.lease_ns > 0 and not w.has_lease,
-    "a member is to take over": lambda m, s, w: isinstance(w, TimeoutNow) and s == m.election.leader,
+    "a member is to take over":
+        lambda m, s, w: isinstance(w, TimeoutNow) and s == m.election.leader,
     "a member is to take over from a leader it does not follow":
         lambda m, s, w: isinstance(w, TimeoutNow) and s != m.election.leader,
     "a member is to take over, and has not all":

@@ -231,8 +231,10 @@ def test_what_comes_after_a_cut_is_not_committed_by_what_was_there_before() -> N
 
 
 def test_a_member_gives_up_nothing_that_is_committed() -> None:
-    for plan, diverged_after, is_refused in ((Plan.ROLL_BACK, 29, True), (Plan.FULL, 29, True),
-                                    (Plan.ROLL_BACK, 30, False), (Plan.FULL, 10, False)):  # fmt: skip
+    for plan, diverged_after, is_refused in (
+        (Plan.ROLL_BACK, 29, True), (Plan.FULL, 29, True),
+        (Plan.ROLL_BACK, 30, False), (Plan.FULL, 10, False),
+    ):  # fmt: skip
         follower = Follower(NODE, RUN, OPTIONS, committed=30, is_member=True)
         follower.start(0)
         follower.connected(OWN, NONCE, 0)

@@ -98,7 +98,7 @@ def test_after_a_handover_that_comes_to_nothing_commands_go_on(
     assert client("CLUSTER", "HANDOVER") is PENDING
     assert other("SET", "k", "v") is PENDING
     net.advance(2000)
-    assert client.result().text == "ERR nobody took over in time: this server still leads"
+    assert client.result().text == "ERR no other node took over in time: this server still leads"
     assert other.result() == OK
 
 

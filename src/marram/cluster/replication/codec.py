@@ -182,8 +182,8 @@ def _encode_compare(m: Compare) -> tuple[int, bytes]:
 def _encode_welcome(m: Welcome) -> tuple[int, bytes]:
     route = m.route[:ROUTE_MAX]
     fixed = _WELCOME.pack(
-        m.proof, m.store_id, m.epoch, *m.newest, m.plan, m.diverged_after is not None, m.diverged_after or 0,
-        m.heartbeat_ms, len(route),
+        m.proof, m.store_id, m.epoch, *m.newest, m.plan, m.diverged_after is not None,
+        m.diverged_after or 0, m.heartbeat_ms, len(route),
     )  # fmt: skip
     return _WELCOME_KIND, b"".join((fixed, *route, encode_text(m.primary)))
 
@@ -309,18 +309,19 @@ def _decode_compare(body: bytes) -> Message:
 
 def _decode_welcome(body: bytes) -> Message:
     (
-        proof, store_id, epoch, mark_epoch, sequence, chain, plan, has_diverged, diverged_after, beat, count,
+        proof, store_id, epoch, mark_epoch, sequence, chain, plan, has_diverged, diverged_after,
+        heartbeat_ms, count,
     ) = fields_of(_WELCOME, body, _WELCOME.size)  # fmt: skip
     if has_diverged > 1 or (diverged_after and not has_diverged):
         raise ValueError("an invalid flag")
     newest = Mark(mark_epoch, sequence, chain)
-    left = diverged_after if has_diverged else None
+    after = diverged_after if has_diverged else None
     at, stop = _WELCOME.size, _WELCOME.size + count * ID_BYTES
     if count > ROUTE_MAX or stop > len(body):
         raise ValueError(f"a route of {count} servers")
     route = tuple(body[start : start + ID_BYTES] for start in range(at, stop, ID_BYTES))
     primary = text_at(body, stop)
-    return Welcome(proof, store_id, epoch, newest, Plan(plan), left, primary, beat, route)
+    return Welcome(proof, store_id, epoch, newest, Plan(plan), after, primary, heartbeat_ms, route)
 
 
 def _decode_begin(body: bytes) -> Message:

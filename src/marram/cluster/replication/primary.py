@@ -479,8 +479,8 @@ class ReplicaFeed:
             effects.append(Hold(self.sent.sequence))
         heartbeat_ms = self._options.heartbeat_ns // _MS_NS
         message = Welcome(
-            proof, host.store_id, host.epoch, self._newest, plan, diverged_after, host.primary, heartbeat_ms,
-            (host.run_id, *host.route),
+            proof, host.store_id, host.epoch, self._newest, plan, diverged_after, host.primary,
+            heartbeat_ms, (host.run_id, *host.route),
         )  # fmt: skip
         return [*effects, Send(message)]
 

@@ -492,7 +492,10 @@ class Follower:
             and diverged_after is not None
             and diverged_after < self.committed
         ):
-            text = f"{self.committed} was committed, and the leader has other batches after {diverged_after}"
+            text = (
+                f"{self.committed} was committed, and the leader has other batches after "
+                f"{diverged_after}"
+            )
             return self._refuse(Code.FAILED, text, now_ns)
         self._welcome = message
         self.primary = message.primary

@@ -341,7 +341,7 @@ def _advice(
     moving = membership.shard.status()
     if "arriving" in moving and "trouble" in moving:
         found.append(
-            f"group {membership.shard_id.hex()[:8]} cannot take its slots: {moving['trouble']}. "
+            f"shard {membership.shard_id.hex()[:8]} cannot take its slots: {moving['trouble']}. "
             "It tries again until that is mended, or `marram cluster rebalance --cancel` ends it"
         )
     return found

@@ -46,7 +46,7 @@ def recover(env: Env, directory: str, *, is_sure: bool) -> Survivor:
     try:
         stored = store.engine.spaces[OWN_KEYSPACE].get(MEMBERS_KEY)
         if stored is None:
-            raise InvalidArgument(f"{directory} has not joined its group yet")
+            raise InvalidArgument(f"{directory} has not joined its cluster yet")
         roster = decode(entry_of(stored).value)
         if ballot.has_joined and ballot.node_id not in roster.members.all_nodes:
             raise InvalidArgument(f"{directory} is no survivor: {why_removed(roster.shard_id)}")

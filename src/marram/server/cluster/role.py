@@ -109,11 +109,11 @@ class Replication:
         """This node's part in a cluster; None if it is in none."""
         self._is_changing = False
         self._is_stopping = False
-        self._route: tuple[bytes, ...] = ()  # that replicas were told of
+        self._route: tuple[bytes, ...] = ()  # to the primary, as our own replicas know it
         self._links = 0  # made so far, for their names
-        self._known_from = store.last  # what is older the timeline knows nothing of
-        self._sent_time_ms = store.now_ms()  # to those who follow us
-        self._noted = store.positions.point[:2]
+        self._known_from = store.last  # the timeline knows nothing of older positions
+        self._sent_time_ms = store.now_ms()  # the store's clock, as replicas are sent it
+        self._noted = store.positions.point[:2]  # (log file, offset) of the timeline's last sample
         self._pushed_ns = 0
         self._push_pause_ns = _PUSH_NS
         self._is_push_due = False
@@ -136,7 +136,7 @@ class Replication:
         ballot = read_ballot(env, store.directory)
         if cluster or ballot is not None:
             if upstream:
-                raise InvalidArgument("a member of a group follows whom the group elects")
+                raise InvalidArgument("a member of a cluster follows the elected leader only")
             self.membership = Membership(self, ballot, cluster, other_shard)
             self.node_id = self.membership.node_id
             self.node.is_member = True

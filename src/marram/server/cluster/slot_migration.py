@@ -102,9 +102,7 @@ class SlotImporter:
             self._arrival, self._after, self._given, self.rows = arrival, position, None, 0
             now_ns = shard.now_ns()
             self._throttle = Throttle(shard.sync_rate, now_ns)
-            _logger.info(
-                "importing %d slots from shard %s", len(arrival.slots), arrival.source.hex()
-            )
+            _logger.info("imports %d slots from shard %s", len(arrival.slots), arrival.source.hex())
             self._fetch(arrival)
 
     def _has_all(self, arrival: Arrival) -> bool:
@@ -125,8 +123,8 @@ class SlotImporter:
             promised = NO_SLOTS if moves.arrival.number == self._unasked else slots
             self._shard.write(
                 moves=replace(
-                    moves, arrival=None, wanted=moves.wanted | slots, orphaned=moves.orphaned | slots,
-                    promised=moves.promised | promised,
+                    moves, arrival=None, wanted=moves.wanted | slots,
+                    orphaned=moves.orphaned | slots, promised=moves.promised | promised,
                 )
             )  # fmt: skip
 

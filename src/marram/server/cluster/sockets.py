@@ -203,7 +203,7 @@ def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, p
         return
     membership = node.replication.membership
     if membership is None:
-        transport.write(encode_error("ERR this server is no member of a group"))
+        transport.write(encode_error("ERR this server is no member of a cluster"))
         transport.close()
     else:
         MemberLink(hooks, membership.mesh.accept(peer.rpartition(":")[0])).begin(

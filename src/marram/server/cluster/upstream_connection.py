@@ -82,8 +82,8 @@ class UpstreamConnection:
         self._store = replication.node.store
         self._now = replication.node.env.monotonic_ns
         self.follower: Follower = Follower(
-            replication.node_id, replication.run_id, options,
-            address=replication.address, committed=committed, is_member=replication.membership is not None,
+            replication.node_id, replication.run_id, options, address=replication.address,
+            committed=committed, is_member=replication.membership is not None,
         )  # fmt: skip
         self.link: int = 0
         """The number of the present link. Events that carry another number are ignored."""
