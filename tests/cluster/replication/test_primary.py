@@ -228,7 +228,7 @@ def test_an_empty_store_gets_a_full_sync_and_has_nothing_to_set_aside() -> None:
     assert (welcome.plan, welcome.diverged_after) == (Plan.FULL, None)
 
 
-@pytest.mark.parametrize(("epoch", "aside"), [(1, None), (0, 5)])
+@pytest.mark.parametrize(("epoch", "diverged_after"), [(1, None), (0, 5)])
 def test_a_replica_from_before_the_log_gets_a_full_sync(
     epoch: int, diverged_after: int | None
 ) -> None:

@@ -236,7 +236,7 @@ def test_members_that_come_back_elsewhere_find_each_other(
     (first,) = [part for part in parts if part.leads]
     assert {part.leader for part in parts} == {first.node_id}
     assert [len(part.roster.members.voters) for part in parts] == [3, 3, 3]
-    told = {part.node_id: part.part.address for part in parts}
+    told = {part.node_id: part.replication.address for part in parts}
     assert [part.roster.addresses for part in parts] == [told] * 3
     for place in places.values():
         net.worlds[place].client()("PUBLISH", "news", "for this group")

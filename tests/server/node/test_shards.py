@@ -107,8 +107,8 @@ def test_what_is_known_already_is_not_read_again(net: Net, monkeypatch: pytest.M
 def test_only_groups_give_and_tell(net: Net) -> None:
     clients = begin(net, "ab")
     other = shard(net, "b").shard_id.hex()
-    assert "only groups" in clients["a"].error("CLUSTER", "GIVE", "0-99", other)
-    assert "only groups" in clients["a"].error("CLUSTER", "HEAR", other, "{}")
+    assert "only shards" in clients["a"].error("CLUSTER", "GIVE", "0-99", other)
+    assert "only shards" in clients["a"].error("CLUSTER", "HEAR", other, "{}")
     clients["a"]("ACL", "SETUSER", "default", "-cluster")  # which members do not need
     move(net, clients["b"], "0-99")
     assert len(shard(net, "b").own) == 100
@@ -181,7 +181,7 @@ def test_what_is_stray_is_swept_whoever_led_meanwhile(net: Net) -> None:
     clients["a"]("MSET", *[word for n in range(3000) for word in (f"{{k}}{n}", "v")])
     clients["b"]("CLUSTER", "TAKE", "0-16383")
     giver = shard(net, "a")
-    while not giver._sweep._slots:
+    while not giver._sweeper._slots:
         net.advance(1)
     giver.reset()  # as an election has it
     net.advance(5000)

@@ -22,7 +22,7 @@ leader counts as having all of that, because it sends only batches that are on i
 
 Acknowledgements belong to one leadership: after a promotion or an install there is a new AckRules.
 
-Not here: durability on this node (store/commit.py); how acknowledgements arrive (primary.py).
+Not here: durability on this node (store/group_commit.py); how acknowledgements arrive (primary.py).
 Threading: one thread.
 """
 

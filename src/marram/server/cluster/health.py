@@ -9,7 +9,7 @@ A leader that has no room, or soon will have none, hands over only if a majority
 without it, and to one of those members. They need far more free space than the leader's threshold,
 so that leadership does not bounce between members that are nearly full.
 
-Not here: the transfer of leadership (membership.py); how a store refuses writes (store/commit.py).
+Not here: the transfer of leadership (membership.py); how a store refuses writes (store/).
 Threading: the thread that owns the node.
 """
 

@@ -704,7 +704,7 @@ class Membership:
         self._reconfiguration.remove(node)
         self.replication.node.depend_on(self.row_at)
 
-    def transfer_leadership(self) -> Any:
+    def hand_over(self) -> Any:
         """Transfer leadership to another member. Raises CommandError."""
         self._check_leads()
         if not self._successors():
