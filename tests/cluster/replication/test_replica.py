@@ -58,8 +58,8 @@ OPTIONS = FollowerOptions(window_bytes=1000, ack_bytes=300, retry_ns=100 * MS)
 
 def welcome(plan: Plan = Plan.TAIL, diverged_after: int | None = None, **changes: Any) -> Welcome:
     fields = {"proof": NO_PROOF, "store_id": STORE, "epoch": 2, "newest": Mark(2, 90, 9),
-              "plan": plan, "diverged_after": diverged_after, "primary": "p:6379", "heartbeat_ms": 1000,
-              **changes}  # fmt: skip
+              "plan": plan, "diverged_after": diverged_after, "primary": "p:6379",
+              "heartbeat_ms": 1000, **changes}  # fmt: skip
     return Welcome(**fields)
 
 

@@ -248,9 +248,7 @@ class Waits:
 
     def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
         """ACKS: have the next write of the current session wait for replicas."""
-        session = self._node.session
-        session.acks = AckWish(replicas, on_disk, timeout_ms) if replicas else None
-        session.update()
+        self._node.session.set_acks(AckWish(replicas, on_disk, timeout_ms) if replicas else None)
 
     def run_with_level(self, session: Session, args: list[bytes]) -> Any:
         """Run a command of a session that has sent ACKS. The level applies if the command writes.
@@ -268,8 +266,7 @@ class Waits:
             or node.clients.holds(session, row, args)  # it will run later, and then with its level
         ):
             return node.run_checked(session, args)
-        session.acks = None
-        session.update()
+        session.set_acks(None)
         if (
             not self._replication.write_refusal
             and self._replication.levels.replicas < wish.replicas

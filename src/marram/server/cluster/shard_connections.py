@@ -205,9 +205,7 @@ class ShardRequests:
             lambda: peer.close("its session was ended"),
         )
         session.name = b"group-" + peer.shard_id.hex()[:8].encode()
-        session.user = node.users.member
-        session.authenticated = True
-        session.update()
+        session.log_in(node.users.member)
         self._sessions[peer] = session
         return session
 
