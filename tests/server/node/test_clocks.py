@@ -1,4 +1,4 @@
-"""A wall clock that is wrong, or is set while a store is open (store/clock.py, T4 and T5)."""
+"""A wall clock that is wrong, or is set while a store is open (storage/store/clock.py)."""
 
 from __future__ import annotations
 

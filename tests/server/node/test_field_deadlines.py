@@ -1,4 +1,4 @@
-"""Fields of hashes that are due: who removes them, when, and who is told (store/expiry.py Y4)."""
+"""Expired hash fields: when they are removed, and which clients are notified."""
 
 from __future__ import annotations
 

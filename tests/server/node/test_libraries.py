@@ -1,4 +1,4 @@
-"""Libraries of functions: kept like data, and gone with it (node/libraries.py F1-F4)."""
+"""Libraries of functions: kept like data, and gone with it (server/node/libraries.py)."""
 
 from __future__ import annotations
 

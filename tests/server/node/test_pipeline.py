@@ -1,4 +1,4 @@
-"""The order of checks, what replies wait for, and what never happens (node.py N1-N4)."""
+"""The order of checks, what replies wait for, and what never happens (pipeline.py)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def with_password() -> World:
     return World(settings=Settings(password=Password(b"sesame", bytes(RANDOM_BYTES))))
 
 
-# -- N1: the order of checks -----------------------------------------------------------------------
+# -- the order of checks ---------------------------------------------------------------------------
 
 
 def test_a_name_is_looked_up_before_anything_else() -> None:
@@ -135,7 +135,7 @@ def test_values_are_limited_whichever_command_makes_them() -> None:
     assert client("SUNIONSTORE", "copy", "set") == 2, "each element is a value"
 
 
-# -- N2, N4: refusals change nothing ---------------------------------------------------------------
+# -- refusals change nothing -----------------------------------------------------------------------
 
 
 def test_no_reply_takes_all_memory(client: Client) -> None:
@@ -192,7 +192,7 @@ def test_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
     assert client("MGET", "a", "b") == [b"1", b"2"]
 
 
-# -- N3: what a reply waits for --------------------------------------------------------------------
+# -- what a reply waits for ------------------------------------------------------------------------
 
 
 def test_a_write_waits_for_its_own_position(world: World, client: Client) -> None:

@@ -1,4 +1,4 @@
-"""What scripts may do, and how it is logged (node/scripts.py S1-S4)."""
+"""What scripts may do, and how it is logged (server/node/scripts.py)."""
 
 from __future__ import annotations
 

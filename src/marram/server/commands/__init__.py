@@ -1,1 +1,25 @@
-"""The commands that act on a session or on the node, and the table of all commands."""
+"""The control commands, which act on a session or on the node, and the table of all commands.
+
+Each file has the handlers of one family and their rows. A handler is run(context, args)
+(server/node/context.py): it parses the arguments, calls a part of the node, and builds the reply.
+The commands on data are in commands/, and need no server.
+
+    table.py           every command by name; start reading here
+    connection.py      HELLO, AUTH, PING, SELECT, RESET, QUIT
+    clients.py         CLIENT
+    tracking.py        CLIENT TRACKING
+    introspection.py   COMMAND
+    acl.py             ACL
+    transactions.py    MULTI, EXEC, WATCH
+    scripting.py       EVAL, SCRIPT
+    functions.py       FCALL, FUNCTION
+    pubsub.py          SUBSCRIBE, PUBLISH
+    snapshots.py       SNAPSHOT, COMMITAT
+    changes.py         CHANGES
+    server.py          INFO, CONFIG, SAVE, COMPACT, BACKUP, SHUTDOWN
+    diagnostics.py     SLOWLOG, LATENCY, MEMORY, MONITOR, DEBUG
+    absent.py          MODULE, which has nothing to list
+    copying.py         SYNC, MIGRATE
+    replication.py     REPLICAOF, ROLE, WAIT, POSITION, ACKS
+    cluster.py         CLUSTER, READONLY, SENTINEL
+"""

@@ -1,8 +1,8 @@
-"""Commands about what marram does not have: modules.
+"""Commands for a feature that marram does not have: modules.
 
-Owns a truthful answer to what clients and dashboards ask anyway: an empty list.
+Clients and dashboards ask for the modules anyway, and get an empty list.
 
-Threading: control handlers (spec.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""ACL: users and what they may do, as in Redis 7.
+"""ACL: users and their permissions, as in Redis 7.
 
-Owns the commands' grammar and replies; what rules mean is rights.py's, who there is the node's.
-
-Threading: control handlers (spec.py).
+Not here: what the rules mean (server/node/rights.py), and storing users (server/node/users.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ def _setuser(context: Context, args: Args) -> Reply:
 
 
 def _deluser(context: Context, args: Args) -> Reply:
-    """ACL DELUSER name [name ...]: how many there were."""
+    """ACL DELUSER name [name ...]: the number of users removed."""
     return context.node.users.remove([_text(name) for name in args[2:]])
 
 
@@ -130,7 +129,7 @@ def _dryrun(context: Context, args: Args) -> Reply:
 
 
 def why(denied: Denied) -> str:
-    """What was refused, and to what."""
+    """Return ACL DRYRUN's explanation of a denial."""
     name = _text(denied.name)
     if denied.kind == "command":
         return f"This user has no permissions to run the '{name}' command"
@@ -138,7 +137,7 @@ def why(denied: Denied) -> str:
 
 
 def _log(context: Context, args: Args) -> Reply:
-    """ACL LOG [count | RESET]: what was refused, newest first."""
+    """ACL LOG [count | RESET]: denied commands and logins, newest first."""
     log = context.node.users.log
     if len(args) > 3:
         raise unfitting(args)
@@ -161,7 +160,7 @@ def _log(context: Context, args: Args) -> Reply:
 
 
 def _load(context: Context, args: Args) -> Reply:
-    """ACL LOAD: the users file, whole or not at all."""
+    """ACL LOAD: load the users file, completely or not at all."""
     context.node.users.reload()
     return OK
 
@@ -192,19 +191,19 @@ ROWS: Final[tuple[Command, ...]] = (
                  summary="Says whether a user may run a command, without running it.",
                  args=(_NAME, Arg("command"), Arg("arg", optional=True, multiple=True))),
             _row("acl|genpass", _genpass, -2, _OPEN, args=(Arg("bits", "integer", optional=True),),
-                 summary="Makes a password that nobody guesses."),
+                 summary="Generates a random password."),
             _row("acl|getuser", _getuser, 3, _ADMIN, args=(_NAME,),
                  summary="Describes a user.", support=Support.PARTIAL,
                  note="The commands are the rules as they were given, as Redis 7.2 has them."),
-            _row("acl|list", _list, 2, _ADMIN, summary="Describes the users, as a file does.",
+            _row("acl|list", _list, 2, _ADMIN, summary="Lists the users and their rules.",
                  support=Support.PARTIAL, note="As GETUSER."),
-            _row("acl|load", _load, 2, _ADMIN, summary="Reads the users file anew."),
+            _row("acl|load", _load, 2, _ADMIN, summary="Reloads the users file."),
             _row("acl|log", _log, -2, _ADMIN,
-                 summary="Tells what was refused for want of a right.",
+                 summary="Lists recently denied commands and logins.",
                  args=(optional(one_of("operation", Arg("count", "integer"), word("RESET"))),)),
             _row("acl|save", _save, 2, _ADMIN, summary="Writes the users file."),
             _row("acl|setuser", _setuser, -3, _ADMIN,
-                 summary="Makes or changes a user; durable, and known to all replicas.",
+                 summary="Creates or changes a user; durable and replicated.",
                  args=(_NAME, Arg("rule", optional=True, multiple=True))),
             _row("acl|users", _users, 2, _ADMIN, summary="Names the users."),
             _row("acl|whoami", _whoami, 2, _OPEN, summary="Gives the user's name."),

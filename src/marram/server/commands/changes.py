@@ -1,15 +1,16 @@
-"""CHANGES: what was written after a position, as it is committed.
+"""CHANGES: the change feed. It returns the committed changes after a position.
 
-Owns its grammar and reply; reading and waiting are the node's (node/feeds.py).
+    request                                  reply
+    CHANGES $                                [1-41, []]: the cursor for future changes
+    CHANGES 1-41 PREFIX user: BLOCK 5000     [1-43, [1-43, put, user:7, ada, ...]]
+    CHANGES 1-43 PREFIX user: BLOCK 5000     and so on
 
-    CHANGES $                                       [1-41, []]: where to begin, to hear of what
-    comes CHANGES 1-41 PREFIX user: BLOCK 5000            [1-43, [1-43, put, user:7, ada, 0]]
-    CHANGES 1-43 PREFIX user: BLOCK 5000            ... and so on
+If the log no longer continues from the position, the reply is LOGGONE. With SNAPSHOT, the feed
+begins with a copy of all keys instead, as it does for the position "". With MOVES, it also reports
+when slots move to or from this shard (foundation/coding/event.py).
 
-With SNAPSHOT, CHANGES "" begins with all there is; so does a position that the log does not go on
-from any more, which is LOGGONE else. With MOVES it also says when slots came or went (event.py E4).
-
-Threading: control handlers (spec.py).
+Not here: reading the log, and waiting for changes (server/node/feeds.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ def _changes(context: Context, args: Args) -> Reply:
 
 
 def _ranges(args: Args) -> list[KeyRange]:
-    """What a feed tells of: the keys with its prefix."""
+    """Return the key range that the feed reads, for the ACL check: the keys with its prefix."""
     words = [word.upper() for word in args[2:-1]]
     prefix = args[words.index(b"PREFIX") + 3] if b"PREFIX" in words else b""
     return [(prefix, after_prefix(prefix))]

@@ -1,9 +1,8 @@
-"""CLIENT: who is connected, and what about them can be seen and changed.
+"""CLIENT: inspecting and controlling the connected clients.
 
-Owns the subcommands; the lines they print and what killing or pausing means are the node's.
-What caches need is tracking.py's.
-
-Threading: control handlers (spec.py).
+Not here: CLIENT TRACKING (tracking.py), a client's line in CLIENT LIST (server/node/session.py),
+and pausing (server/node/clients.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -46,13 +45,13 @@ _TYPES: Final = {
 
 
 def valid_name(name: bytes, refusal: str = _BAD_NAME) -> bytes:
-    """A name that CLIENT LIST can print. Raises CommandError."""
+    """Return the name if CLIENT LIST can print it. Raises CommandError otherwise."""
     if _PRINTABLE.fullmatch(name) is None or len(name) > _NAME_MAX:
         raise CommandError(refusal)
     return name
 
 
-# -- about oneself ---------------------------------------------------------------------------------
+# -- this connection -------------------------------------------------------------------------------
 
 
 def _id(context: Context, args: Args) -> Reply:
@@ -115,7 +114,7 @@ def _maint_notifications(context: Context, args: Args) -> Reply:
     return OK
 
 
-# -- about everybody -------------------------------------------------------------------------------
+# -- all connections -------------------------------------------------------------------------------
 
 
 def _list(context: Context, args: Args) -> Reply:
@@ -134,7 +133,7 @@ def _list(context: Context, args: Args) -> Reply:
 
 @dataclass(slots=True)
 class _Filter:
-    """Whom CLIENT KILL's second form is about; None lets everybody pass."""
+    """The filters of CLIENT KILL's newer form. A filter that is None matches every client."""
 
     skip_me: bool = True
     session_id: int | None = None
@@ -300,7 +299,7 @@ _N: Final = "O(N) for N clients"
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
-        "client", "connection", "Connected clients: who they are, and what can be done to them.",
+        "client", "connection", "Inspects and controls the connected clients.",
         (
             _row("client|id", _id, 2, _OWN,
                  summary="Gives the connection's number.", since="5.0.0"),
@@ -337,7 +336,7 @@ ROWS: Final[tuple[Command, ...]] = (
             _row("client|no-evict", _no_evict, 3, _ADMIN,
                  summary="Accepted; marram evicts no clients.", since="7.0.0", args=(_ON_OFF,)),
             _row("client|no-touch", _no_touch, 3, _OWN,
-                 summary="Accepted; what the client reads counts as used all the same.",
+                 summary="Accepted; its reads still count as uses of a key.",
                  since="7.2.0", args=(_ON_OFF,)),
             *tracking.ROWS,
             _row("client|maint_notifications", _maint_notifications, -3, _OWN,

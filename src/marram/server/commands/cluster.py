@@ -1,10 +1,10 @@
-"""Commands by which clients find their way in a group: CLUSTER, READONLY, ASKING, SENTINEL.
+"""The commands with which clients discover a cluster: CLUSTER, READONLY, ASKING and SENTINEL.
 
-Owns their replies, which are as Redis Cluster's and Redis Sentinel's, so that the clients of both
-follow the leader; who leads is the group's (context.Cluster). A server that is in no group refuses
-them as a standalone Redis does.
+The replies have the formats of Redis Cluster and Redis Sentinel, so that the clients of both find
+and follow the leader. A server that is not in a cluster refuses them, as a standalone Redis does.
 
-Threading: control handlers (spec.py).
+Not here: the state that they report and change (server/cluster/membership.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 _SLICE: Final = 1000
 MASTER_NAME: Final = b"mymaster"
-"""The name that Sentinel's clients ask for by default; any other one is answered as well."""
+"""The name that Sentinel clients ask for by default. Any other name works too."""
 
 
 def _cluster(context: Context) -> Membership:
@@ -47,7 +47,7 @@ def _cluster(context: Context) -> Membership:
 
 
 def _digits(node: str) -> bytes:
-    """A server's id, with 40 hex digits as Redis has them."""
+    """Pad a node's id to the 40 hex digits that Redis uses."""
     return node.encode().ljust(40, b"0")
 
 
@@ -204,7 +204,7 @@ def _failures(context: Context, args: Args) -> Reply:
 def _refused(context: Context, args: Args) -> Reply:
     _cluster(context)
     raise CommandError(
-        "ERR the members of a group change by themselves, and by 'marram cluster': see its --help"
+        "ERR this subcommand is not supported: to change the cluster, see 'marram cluster --help'"
     )
 
 
@@ -221,7 +221,7 @@ def _remove(context: Context, args: Args) -> Reply:
 
 
 def slots_in(text: bytes) -> Slots:
-    """The slots of "0-5460,7000". Raises CommandError."""
+    """Parse a set of slots such as "0-5460,7000". Raises CommandError."""
     try:
         return Slots.read(text.decode("ascii", "replace"))
     except ValueError:
@@ -232,7 +232,7 @@ def _group_in(text: bytes) -> bytes:
     try:
         return bytes.fromhex(text.decode("ascii", "replace"))
     except ValueError:
-        raise CommandError("ERR a group's id has 32 hex digits") from None
+        raise CommandError("ERR a shard's id has 32 hex digits") from None
 
 
 def _give(context: Context, args: Args) -> Reply:
@@ -250,14 +250,16 @@ def _share(context: Context, args: Args) -> Reply:
 
 
 def _feed(context: Context, args: Args) -> Reply:
-    """[ids, position, slots, origin, [group, position, ...], [[id, [host, port, node], ...], ...]]:
-    of this group, and then all others; one that is gone has no members. nil: another member leads.
+    """CLUSTER FEED: what a change feed over all shards must know. nil if another node is leader.
+
+    The reply is [ids, position, slots, origin, [shard id, position, ...], other shards]. Each of
+    the other shards is [id, [host, port, node id], ...]; one that was removed has no nodes.
     """
     cluster = _cluster(context)
     standing = cluster.standing()
     if standing is None:
         return None
-    context.depend_on(standing.position.sequence)  # what was only written is shown as well
+    context.depend_on(standing.position.sequence)  # the reply may reveal uncommitted batches
     others: list[Reply] = [
         [_hex(shard.group), *([each.host.encode(), each.port, _id(each)] for each in shard.members)]
         for shard in cluster.shards()[1:]
@@ -299,17 +301,17 @@ def _asking(context: Context, args: Args) -> Reply:
 
 
 def _sentinels_view(context: Context) -> tuple[GroupMember | None, list[GroupMember]]:
-    """(the leader, the others). Raises CommandError: this server is in no group."""
+    """Return (the leader, the other nodes). Raises CommandError: not in a cluster."""
     cluster = context.node.replication.cluster
     if cluster is None:
-        raise CommandError("ERR this server is in no group that could be watched")
+        raise CommandError("ERR SENTINEL is not available: this server is not in a cluster")
     members = cluster.members()
     leader = next((each for each in members if each.role == "leader"), None)
     return leader, [each for each in members if each is not leader]
 
 
 def _state(name: bytes, member: GroupMember, kind: str, others: int) -> dict[bytes, bytes]:
-    """What Sentinel says of a server, all as text."""
+    """Return Sentinel's description of a server, with all values as text."""
     words = kind if member.is_heard else f"{kind},s_down,disconnected"
     fields: dict[str, Any] = {
         "ip": member.host, "port": member.port, "runid": _id(member).decode(), "flags": words,
@@ -342,10 +344,9 @@ def _master(context: Context, args: Args) -> Reply:
 
 
 def _slaves(context: Context, args: Args) -> Reply:
-    """The followers, by their names, each at the leader's address.
+    """List the followers under their own names, but each with the leader's address.
 
-    Who asks for replicas here does not say READONLY to them, and without it only the leader
-    answers.
+    Sentinel clients don't send READONLY to a replica, and without it only the leader answers.
     """
     leader, others = _sentinels_view(context)
     if leader is None:
@@ -361,8 +362,8 @@ def _slaves(context: Context, args: Args) -> Reply:
 
 def _sentinels(context: Context, args: Args) -> Reply:
     leader, others = _sentinels_view(context)
-    everybody = others if leader is None else [leader, *others]
-    return [_state(_id(m), m, "sentinel", 0) for m in everybody if not m.is_own]
+    members = others if leader is None else [leader, *others]
+    return [_state(_id(m), m, "sentinel", 0) for m in members if not m.is_own]
 
 
 def _address(context: Context, args: Args) -> Reply:
@@ -373,7 +374,7 @@ def _address(context: Context, args: Args) -> Reply:
 def _ckquorum(context: Context, args: Args) -> Reply:
     leader, others = _sentinels_view(context)
     if leader is None:
-        raise CommandError("NOQUORUM nobody leads")
+        raise CommandError("NOQUORUM the shard has no leader")
     return f"OK {len(others) + 1} usable members. A leader is elected".encode()
 
 
@@ -383,7 +384,7 @@ _row: Final = subcommand
 _NODE: Final = Arg("node-id")
 _SLOT: Final = Arg("slot", "integer")
 _OWN: Final = Support.OWN
-_NO_MOVES: Final = "Refused: a group's members and slots change by themselves."
+_NO_MOVES: Final = "Refused: marram manages a cluster's nodes and slots itself."
 _REFUSED: Final = {
     "admin noscript stale": {"reset": -2},
     "admin stale no_async_loading": {
@@ -392,7 +393,7 @@ _REFUSED: Final = {
         "set-config-epoch": 3, "setslot": -4,
     },
 }  # fmt: skip
-"""By flags: the names, and their arities."""
+"""The refused subcommands with their arities, grouped by their flags."""
 
 
 def _arguments(arity: int) -> tuple[Arg, ...]:
@@ -400,7 +401,7 @@ def _arguments(arity: int) -> tuple[Arg, ...]:
     return needed if arity > 0 else (*needed, Arg("argument", optional=True, multiple=True))
 
 
-def _told(
+def _item(
     name: str,
     run: Callable[[Context, Args], Reply],
     arity: int,
@@ -408,51 +409,52 @@ def _told(
     words: str = "stale",
     **about: Any,
 ) -> Command:
+    """Return the row of one subcommand of CLUSTER."""
     return _row(f"cluster|{name}", run, arity, words, "cluster", summary, since="3.0.0", **about)
 
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
-        "cluster", "cluster", "The elected group that this server is a member of.",
+        "cluster", "cluster", "The cluster that this server is a node of.",
         (
-            _told("info", _info, 2, "Says whether somebody leads, and in which epoch.",
+            _item("info", _info, 2, "Gives the cluster's state and the current epoch.",
                   tips="nondeterministic_output"),
-            _told("myid", _myid, 2, "Gives this member's id."),
-            _told("slots", _slots, 2, "Says which member serves which slots.",
+            _item("myid", _myid, 2, "Gives this node's id."),
+            _item("slots", _slots, 2, "Says which node serves which slots.",
                   tips="nondeterministic_output"),
-            _told("shards", _shards, 2, "The same, with more about each member.",
+            _item("shards", _shards, 2, "The same, with more about each node.",
                   tips="nondeterministic_output"),
-            _told("nodes", _nodes, 2, "Describes the members, a line each.",
+            _item("nodes", _nodes, 2, "Describes the nodes, a line each.",
                   tips="nondeterministic_output"),
-            _told("replicas", _replicas, 3, "Describes the followers of a leader.", args=(_NODE,),
+            _item("replicas", _replicas, 3, "Describes the followers of a leader.", args=(_NODE,),
                   words="admin stale", tips="nondeterministic_output"),
-            _told("slaves", _replicas, 3, "The older name of REPLICAS.", args=(_NODE,),
+            _item("slaves", _replicas, 3, "The older name of REPLICAS.", args=(_NODE,),
                   words="admin stale", tips="nondeterministic_output"),
-            _told("keyslot", _keyslot, 3, "Gives the slot of a key.", args=(Arg("key", "string"),)),
-            _told("countkeysinslot", _countkeysinslot, 3, "Counts the keys of a slot.",
+            _item("keyslot", _keyslot, 3, "Gives the slot of a key.", args=(Arg("key", "string"),)),
+            _item("countkeysinslot", _countkeysinslot, 3, "Counts the keys of a slot.",
                   complexity="O(N) for N keys", args=(_SLOT,)),
-            _told("getkeysinslot", _getkeysinslot, 4, "Gives keys of a slot.",
+            _item("getkeysinslot", _getkeysinslot, 4, "Gives keys of a slot.",
                   complexity="O(N) for N keys", args=(_SLOT, Arg("count", "integer")),
                   tips="nondeterministic_output"),
-            _told("links", _links, 2, "Lists the members that this one is connected to.",
+            _item("links", _links, 2, "Lists the nodes that this one is connected to.",
                   tips="nondeterministic_output"),
-            _told("count-failure-reports", _failures, 3, "Gives 0: members vote instead.",
+            _item("count-failure-reports", _failures, 3, "Gives 0: nodes vote instead.",
                   args=(_NODE,), words="admin stale", tips="nondeterministic_output"),
-            _told("status", _status, 2, "Describes the group, and what is wrong with it, as JSON.",
+            _item("status", _status, 2, "Describes the shard and its problems, as JSON.",
                   support=_OWN),
-            _told("remove", _remove, 3, "Has a member leave the group; by the start of its id.",
+            _item("remove", _remove, 3, "Removes a node from the shard, by a prefix of its id.",
                   support=_OWN, args=(_NODE,)),
-            _told("handover", _handover, 2, "Has the leader hand over to another member.",
+            _item("handover", _handover, 2, "Transfers leadership to another node.",
                   support=_OWN),
-            _told("share", _share, 2, "Gives the group's slots, if this member leads.",
+            _item("share", _share, 2, "Gives the shard's slots, if this node is its leader.",
                   support=_OWN),
-            _told("feed", _feed, 2, "Says how far the group's changes are, and more.",
+            _item("feed", _feed, 2, "Gives what a change feed must know of the shards.",
                   support=_OWN, categories="read"),
-            _told("take", _take, 3, "Has the group take slots from others; NOTHING: no more.",
+            _item("take", _take, 3, "Moves slots to this shard; NOTHING cancels that.",
                   support=_OWN, args=(Arg("slots", "string"),)),
-            _told("give", _give, 4, "Gives slots to a group that has their keys: groups ask so.",
+            _item("give", _give, 4, "Internal: gives slots to the shard that copied them.",
                   support=_OWN, args=(Arg("slots", "string"), Arg("group-id", "string"))),
-            _told("hear", _hear, 4, "Tells who has which slots: groups tell each other so.",
+            _item("hear", _hear, 4, "Internal: passes on another shard's slot map.",
                   support=_OWN, args=(Arg("group-id", "string"), Arg("atlas", "string"))),
             *(
                 _row(f"cluster|{name}", _refused, arity, words, "cluster", _NO_MOVES,
@@ -469,13 +471,13 @@ ROWS: Final[tuple[Command, ...]] = (
                 categories="connection")
         for name, run, words, summary in (
             ("readonly", partial(_readonly, True), "loading stale fast",
-             "Lets this connection read what a follower has, which may be old."),
+             "Lets this connection read what a follower has, which may be stale."),
             ("readwrite", partial(_readonly, False), "loading stale fast", "Ends READONLY."),
             ("asking", _asking, "fast", "Accepted: no slot moves in a way that needs it."),
         )
     ),
     container(
-        "sentinel", "cluster", "What clients of Redis Sentinel ask, answered by every member.",
+        "sentinel", "cluster", "What clients of Redis Sentinel ask, answered by every node.",
         (
             _row("sentinel|masters", _masters, 2, "stale", "cluster", "Describes the leader."),
             _row("sentinel|master", _master, 3, "stale", "cluster", "The same, by any name.",
@@ -485,15 +487,15 @@ ROWS: Final[tuple[Command, ...]] = (
                  args=(Arg("name"),)),
             _row("sentinel|slaves", _slaves, 3, "stale", "cluster", "The older name of REPLICAS.",
                  args=(Arg("name"),)),
-            _row("sentinel|sentinels", _sentinels, 3, "stale", "cluster", "The other members.",
+            _row("sentinel|sentinels", _sentinels, 3, "stale", "cluster", "Lists the other nodes.",
                  args=(Arg("name"),)),
             _row("sentinel|get-master-addr-by-name", _address, 3, "stale", "cluster",
                  "Gives the leader's address.", args=(Arg("name"),)),
-            _row("sentinel|ckquorum", _ckquorum, 3, "stale", "cluster", "Says if anybody leads.",
+            _row("sentinel|ckquorum", _ckquorum, 3, "stale", "cluster", "Checks for a leader.",
                  args=(Arg("name"),)),
-            _row("sentinel|myid", _myid, 2, "stale", "cluster", "Gives this member's id."),
+            _row("sentinel|myid", _myid, 2, "stale", "cluster", "Gives this node's id."),
         ),
         since="2.8.4", support=Support.PARTIAL,
-        note="There is one master, whatever its name; a group elects without sentinels.",
+        note="There is one master, whatever its name; a shard elects its leader without sentinels.",
     ),
 )  # fmt: skip

@@ -1,9 +1,10 @@
-"""Commands about the connection itself: HELLO, AUTH, PING, SELECT, RESET, QUIT, ...
+"""Commands about the connection itself: HELLO, AUTH, PING, ECHO, SELECT, RESET and QUIT.
 
-Owns their handlers; clients.py has CLIENT, introspection.py COMMAND. Replies and refusals are Redis
-7.0's. How a password is checked is the node's business.
+Replies and errors are those of Redis 7.0.
 
-Threading: control handlers (spec.py).
+Not here: CLIENT (clients.py), COMMAND (introspection.py), and checking a password
+(server/node/logins.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _NO_PASSWORD: Final = (
 
 
 def hello(context: Context, args: Args) -> Reply:
-    """HELLO [protover [AUTH user password] [SETNAME name]]: choose a protocol, say who is here."""
+    """HELLO [protover [AUTH user password] [SETNAME name]]: the handshake."""
     protocol = 0
     if len(args) > 1:
         protocol = integer(args[1], "ERR Protocol version is not an integer or out of range")
@@ -109,7 +110,7 @@ def echo(context: Context, args: Args) -> Reply:
 
 
 def quit_(context: Context, args: Args) -> Reply:
-    """QUIT: answered, then disconnected."""
+    """QUIT: reply, then disconnect."""
     context.session.close()
     return OK
 

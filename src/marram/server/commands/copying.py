@@ -1,11 +1,10 @@
-"""Copying to Redis and its tools: SYNC and REPLCONF, MIGRATE.
+"""Copying data to Redis and its tools: SYNC, REPLCONF and MIGRATE.
 
-Owns their grammar; how the bytes go, is the node's (server/node/copies.py, migrations.py).
+`redis-cli --rdb` announces its capabilities with REPLCONF, sends SYNC, and gets an RDB file. No
+stream of commands follows the file, because marram's replicas use another protocol.
 
-`redis-cli --rdb` says REPLCONF what it can take, then SYNC, and is answered with an RDB file. There
-is no stream of commands behind it: marram's replicas speak another protocol.
-
-Threading: control handlers (spec.py).
+Not here: sending the data (server/node/copies.py, server/node/migration.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ _NO_STREAM: Final = (
     "ERR a Redis cannot be a replica of marram: copy once, with redis-cli --rdb, or let marram "
     "import from the Redis"
 )
-_NONE_THERE: Final = Simple("NOKEY")
+_NO_KEY: Final = Simple("NOKEY")
 _DEFAULT_MS: Final = 1000
 
 
@@ -107,9 +106,9 @@ def _migrate(context: Context, args: Args) -> Reply:
     timeout_ms, database, port = integer(args[5]), integer(args[4]), integer(args[2])
     found = tuple(key for key in dict.fromkeys(keys) if key and context.view.exists(key))
     if not found:
-        return _NONE_THERE
+        return _NO_KEY
     if context.in_transaction:
-        raise CommandError("ERR MIGRATE takes its time, and nothing waits inside MULTI")
+        raise CommandError("ERR MIGRATE blocks, so it is not allowed inside MULTI")
     move = MigrateRequest(
         args[1].decode("utf-8", "replace"), port, found, database,
         timeout_ms if timeout_ms > 0 else _DEFAULT_MS, copies, replaces, login,
@@ -126,7 +125,7 @@ def _operands(args: Args, words: Iterator[int], count: int) -> Iterator[bytes]:
 
 
 def _moved_keys(args: Args) -> list[int]:
-    """Where MIGRATE's keys are."""
+    """Return the indexes of MIGRATE's keys."""
     if args[3]:
         return [3]
     places = (at for at in range(6, len(args)) if args[at].upper() == b"KEYS")
@@ -136,7 +135,7 @@ def _moved_keys(args: Args) -> list[int]:
 # -- the table -------------------------------------------------------------------------------------
 
 _SYNCS: Final = flags("admin noscript no_async_loading no_multi")
-_NOTE: Final = "An RDB file, and no stream behind it."
+_NOTE: Final = "Sends an RDB file, but no replication stream."
 _MIGRATE_SPECS: Final = (  # one key, or those after KEYS
     KeySpec("RW access delete", 3),
     KeySpec("RW access delete incomplete", -2, "KEYS", last=-1),
@@ -146,20 +145,21 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "replconf", _replconf, -1, flags("admin noscript loading stale allow_busy"), "server",
         "Says what SYNC should send; redis-cli --rdb does.",
-        since="3.0.0", control=True, support=Support.PARTIAL, note="What copying takes.",
+        since="3.0.0", control=True, support=Support.PARTIAL,
+        note="Only the options that a one-time copy needs.",
     ),
     Command(
         "sync", _sync, 1, _SYNCS, "server", "Sends all data as an RDB file.",
         control=True, support=Support.PARTIAL, note=_NOTE,
     ),
     Command(
-        "psync", _sync, -3, _SYNCS, "server", "The same, as newer tools ask for it.",
+        "psync", _sync, -3, _SYNCS, "server", "SYNC, as newer tools send it.",
         since="2.8.0", control=True, support=Support.PARTIAL, note=_NOTE,
         args=syntax("replicationid offset"),
     ),
     Command(
         "migrate", _migrate, -6, flags("write movablekeys"), "generic",
-        "Moves keys to another server, a Redis or a marram; others are served meanwhile.",
+        "Moves keys to another Redis or marram server, without blocking other clients.",
         since="2.6.0", complexity="O(N)", keys=(3, 3, 1), control=True, find_keys=_moved_keys,
         args=syntax(
             "host port key destination-db timeout [COPY] [REPLACE] [AUTH password] "

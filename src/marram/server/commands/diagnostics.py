@@ -1,9 +1,9 @@
-"""SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG: looking into a running server.
+"""SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG: inspecting a running server.
 
-Owns their handlers and texts; what is measured and kept is the node's. DEBUG is refused by the node
-unless the operator turned it on.
+The node refuses DEBUG before it gets here, unless the operator has enabled it.
 
-Threading: control handlers (spec.py).
+Not here: taking and keeping the measurements (server/node/).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -196,7 +196,7 @@ _ODD_RATIO: Final = 3
 
 
 def _memory_purge(context: Context, args: Args) -> Reply:
-    return OK  # Python's allocator gives back by itself what it can
+    return OK  # Python's allocator already returns what memory it can
 
 
 # -- MONITOR ---------------------------------------------------------------------------------------
@@ -225,7 +225,7 @@ def _debug(context: Context, args: Args) -> Reply:
 
 
 def _debug_sleep(context: Context, args: Args) -> Reply:
-    """Hold this connection up; Redis holds everybody up."""
+    """Block this connection only. Redis blocks the whole server."""
     if context.in_transaction:
         raise CommandError("ERR DEBUG SLEEP is not allowed inside a transaction")
     if _SECONDS.fullmatch(args[2]) is None:
@@ -238,8 +238,8 @@ def _debug_object(context: Context, args: Args) -> Reply:
     entry = context.view.entry(args[2])
     if entry is None:
         raise CommandError(NO_SUCH_KEY)
-    held = None if entry.type == TYPE_STRING else context.view.collection(args[2], entry.type)
-    shown = "raw" if held is None else encoding(held).decode()
+    collection = None if entry.type == TYPE_STRING else context.view.collection(args[2], entry.type)
+    shown = "raw" if collection is None else encoding(collection).decode()
     return Simple(
         f"Value at:0x0 refcount:1 encoding:{shown} serializedlength:{len(entry.value)} "
         "lru:0 lru_seconds_idle:0"
@@ -247,7 +247,7 @@ def _debug_object(context: Context, args: Args) -> Reply:
 
 
 def _debug_reload(context: Context, args: Args) -> Reply:
-    """A checkpoint; what recovery would start from is then on disk."""
+    """Make a checkpoint, so that the state from which recovery starts is on disk."""
     if context.in_transaction:
         raise CommandError("ERR DEBUG RELOAD is not allowed inside a transaction")
     return context.node.upkeep.checkpoint(OK)
@@ -265,15 +265,15 @@ def _debug_protocol(context: Context, args: Args) -> Reply:
             raise CommandError("ERR RESP2 is not supported by this command")
         context.push(Push([b"server-cpu-usage", 42]))
         return b"Some real reply following the push reply"
-    if name not in _SPECIMENS:
+    if name not in _SAMPLES:
         raise CommandError(
             "ERR Wrong protocol type name. Please use one of the following: "
-            + "|".join(known.decode() for known in (*_SPECIMENS, b"push"))
+            + "|".join(known.decode() for known in (*_SAMPLES, b"push"))
         )
-    return _SPECIMENS[name]
+    return _SAMPLES[name]
 
 
-_SPECIMENS: Final[dict[bytes, Reply]] = {
+_SAMPLES: Final[dict[bytes, Reply]] = {
     b"string": b"Hello World",
     b"integer": 12345,
     b"double": 3.141,
@@ -304,13 +304,13 @@ _DEBUG_HELP: Final = (
     "OBJECT <key>",
     "    Describes the value at a key.",
     "PROTOCOL <type>",
-    "    Replies with a specimen of the type.",
+    "    Replies with a sample of the type.",
     "RELOAD",
     "    Makes a checkpoint.",
     "SET-ACTIVE-EXPIRE (0|1)",
     "    Turns the deletion of expired keys in the background off or on.",
     "SLEEP <seconds>",
-    "    Holds this connection up.",
+    "    Blocks this connection.",
     "HELP",
     "    Prints this help.",
 )

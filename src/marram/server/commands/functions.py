@@ -1,9 +1,7 @@
-"""FUNCTION, and FCALL with its read-only form.
+"""FUNCTION, FCALL and FCALL_RO.
 
-Owns their handlers and rows, and what these ask of libraries; which there are, and running what is
-in them, is the node's (marram.server.node.libraries).
-
-Threading: control handlers (spec.py).
+Not here: storing the libraries, and running their functions (server/node/libraries.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""SUBSCRIBE, PUBLISH and their kin.
+"""SUBSCRIBE, PUBLISH and the other pub/sub commands.
 
-Owns their handlers and rows; who is subscribed and how messages travel is the node's.
+A change of subscriptions has no reply. It is acknowledged by one push message for each channel, in
+order with the replies. Inside EXEC these messages are the command's element of EXEC's array.
 
-A subscription is acknowledged by one message a channel, not by a reply: pushed beside the replies,
-in order with them, or, where EXEC runs the command, as the command's element of EXEC's array.
-
-Threading: control handlers (spec.py).
+Not here: the subscriptions, and delivering messages (server/node/pubsub.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ def _change(
     for name in names:
         change(session, name)
         messages.append(Push([verb, name, left()]))
-    if not names:  # nothing to leave is acknowledged all the same, once
+    if not names:  # unsubscribing with no subscriptions is still acknowledged, once
         messages.append(Push([verb, None, left()]))
     if context.in_transaction:
         return messages[0] if len(messages) == 1 else messages
@@ -79,12 +78,12 @@ def _change(
 
 
 def _publish(context: Context, args: Args) -> Reply:
-    """PUBLISH channel message: how many got it."""
+    """PUBLISH channel message: the number of receivers."""
     return context.publish(args[1], args[2])
 
 
 def _spublish(context: Context, args: Args) -> Reply:
-    """SPUBLISH channel message: how many got it."""
+    """SPUBLISH channel message: the number of receivers."""
     return context.publish(args[1], args[2], is_sharded=True)
 
 
@@ -158,7 +157,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "publish", _publish, 3, flags("pubsub loading stale fast"), "pubsub",
-        "Sends a message to a channel and counts who gets it.", since="2.0.0",
+        "Sends a message to a channel and counts its receivers.", since="2.0.0",
         complexity="O(N+M) for N subscribers and M patterns", control=True,
         args=(Arg("channel"), Arg("message")), channels=ChannelArgs(last=1), may_replicate=True,
     ),
@@ -176,15 +175,15 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "spublish", _spublish, 3, flags("pubsub loading stale fast"), "pubsub",
-        "Sends a message to such a channel, within the group that has its slot.", since="7.0.0",
+        "Sends a message to such a channel, within the shard that has its slot.", since="7.0.0",
         complexity="O(N) for N subscribers", control=True, args=(Arg("channel"), Arg("message")),
         channels=ChannelArgs(last=1, is_sharded=True), may_replicate=True,
     ),
     container(
-        "pubsub", "pubsub", "Who listens to what.",
+        "pubsub", "pubsub", "Inspects the subscriptions.",
         (
             _row("pubsub|channels", _channels, -2, _ASK, since="2.8.0",
-                 summary="Names the channels somebody listens to.",
+                 summary="Names the channels that have subscribers.",
                  complexity="O(N) for N channels", args=(_PATTERN,)),
             _row("pubsub|numsub", _numsub, -2, _ASK, since="2.8.0",
                  summary="Counts the subscribers of channels, patterns aside.",
@@ -192,7 +191,7 @@ ROWS: Final[tuple[Command, ...]] = (
             _row("pubsub|numpat", _numpat, 2, _ASK, since="2.8.0",
                  summary="Counts the different patterns."),
             _row("pubsub|shardchannels", _shard_channels, -2, _ASK, since="7.0.0",
-                 summary="Names the sharded channels somebody listens to.",
+                 summary="Names the sharded channels that have subscribers.",
                  complexity="O(N) for N channels", args=(_PATTERN,)),
             _row("pubsub|shardnumsub", _shard_numsub, -2, _ASK, since="7.0.0",
                  summary="Counts the subscribers of sharded channels.",

@@ -1,12 +1,11 @@
 """Commands about primary and replicas: REPLICAOF, ROLE, WAIT, WAITAOF, POSITION, WAITPOS, ACKS.
 
-Owns their grammar and replies; who is whose replica, and what replicas have, is the node's.
+A position names a commit by its epoch and sequence number. POSITION returns the newest one that a
+connection depends on. After WAITPOS with that position on any replica, reads there are at least as
+fresh; this gives read-your-writes across servers.
 
-A *position* names a commit: epoch and sequence number. POSITION gives the newest one that a
-connection depends on; presented to any replica (WAITPOS) it makes what is read there at least as
-fresh.
-
-Threading: control handlers (spec.py).
+Not here: the server's role, and tracking the replicas (server/cluster/).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -69,7 +68,7 @@ def _wait(context: Context, args: Args) -> Reply:
 
 
 def _waitaof(context: Context, args: Args) -> Reply:
-    """WAITAOF numlocal numreplicas timeout: [1 where the disk has it, replicas whose disk has]."""
+    """WAITAOF numlocal numreplicas timeout: [1 if synced here, replicas that have synced]."""
     num_local = integer(args[1])
     num_replicas = integer(args[2])
     timeout_ms = timeout_of(args[3])
@@ -80,7 +79,7 @@ def _waitaof(context: Context, args: Args) -> Reply:
         return [0, 0]
     position = context.session.depends_on
     if num_replicas:
-        # Replicas are sent what is on this disk, so whatever they have is.
+        # Replicas only get what is on this disk, so one that has it proves that it is synced here.
         return waits.wait_replicas(
             position, num_replicas, timeout_ms,
             lambda count: [int(count > 0 or upkeep.all_synced), count], on_disk=True,
@@ -98,19 +97,19 @@ def _position(context: Context, args: Args) -> Reply:
 
 
 def _waitpos(context: Context, args: Args) -> Reply:
-    """WAITPOS epoch-sequence timeout: 1 once what is read here is at least as fresh, else 0."""
+    """WAITPOS epoch-sequence timeout: 1 once this server has the position, 0 on timeout."""
     match = _POSITION.fullmatch(args[1])
     if match is None:
         raise CommandError("ERR a position is written epoch-sequence, for instance 1-42")
     epoch, sequence = int(match[1]), int(match[2])
     timeout_ms = timeout_of(args[2])
     if context.in_transaction:
-        raise CommandError("ERR WAITPOS may wait, and nothing waits inside MULTI")
+        raise CommandError("ERR WAITPOS blocks, so it is not allowed inside MULTI")
     return context.node.replication.waits.wait_position(epoch, sequence, timeout_ms, int)
 
 
 def _acks(context: Context, args: Args) -> Reply:
-    """ACKS numreplicas [RECEIVED|DISK] [TIMEOUT milliseconds]: of this connection's next write."""
+    """ACKS numreplicas [RECEIVED|DISK] [TIMEOUT milliseconds]: the next write's ack level."""
     wanted = integer(args[1])
     if not 0 <= wanted <= _REPLICAS_MAX:
         raise CommandError("ERR value is out of range")
@@ -132,7 +131,7 @@ def _acks(context: Context, args: Args) -> Reply:
 
 
 def timeout_of(text: bytes) -> int:
-    """Milliseconds, 0 for as long as it takes. Raises CommandError."""
+    """Parse a timeout in milliseconds; 0 means no limit. Raises CommandError."""
     timeout_ms = integer(text, "ERR timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise CommandError("ERR timeout is negative")
@@ -192,14 +191,13 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "waitpos", _waitpos, 3, flags("noscript blocking no_multi"), "marram",
-        "Waits until this server holds a position, epoch-sequence; gives 1, or 0 where the time "
-        "was over first.",
+        "Waits until this server holds a position, epoch-sequence; gives 1, or 0 on timeout.",
         since="0.2.0", control=True, support=Support.OWN, args=(Arg("position"), _TIMEOUT),
     ),
     Command(
         "acks", _acks, -2, flags("noscript fast no_multi"), "marram",
-        "Has this connection's next write, or EXEC, wait until so many replicas have it; nobody "
-        "reads it before.",
+        "Makes this connection's next write, or EXEC, wait until so many replicas have it; no "
+        "client reads it before that.",
         since="0.2.0", control=True, support=Support.OWN,
         args=(
             _REPLICA_COUNT,

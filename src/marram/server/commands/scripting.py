@@ -1,9 +1,7 @@
-"""EVAL, EVALSHA and their read-only forms; SCRIPT.
+"""EVAL, EVALSHA, their read-only forms, and SCRIPT.
 
-Owns their handlers and rows, and what these ask of scripts; running them is the node's
-(marram.server.node.scripts).
-
-Threading: control handlers (spec.py).
+Not here: caching and running scripts (server/node/scripts.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -45,7 +43,7 @@ def _evalsha_ro(context: Context, args: Args) -> Reply:
 
 
 def _keys(args: Args) -> list[int]:
-    """Where the keys are; none if their number is none."""
+    """Return the indexes of the keys; none if numkeys is invalid."""
     try:
         return list(range(3, 3 + count_keys(args)))
     except CommandError:
@@ -89,7 +87,7 @@ _MANY_ARGS: Final = Arg("arg", optional=True, multiple=True)
 def script_row(
     name: str, run: Callable[[Context, Args], Reply], what: str, since: str, summary: str
 ) -> Command:
-    """The row of EVAL, or of one of its kin. what: they run."""
+    """Return the row of EVAL, FCALL or a variant. what: the name of its first argument."""
     reads_only = name.endswith("_ro")
     return Command(
         name, run, -3, flags(f"readonly {_WORDS}" if reads_only else _WORDS), "scripting", summary,

@@ -1,11 +1,10 @@
-"""Commands about the server: INFO, CONFIG, TIME, SAVE, SHUTDOWN, CHECKPOINT, ...
+"""Commands about the server: INFO, CONFIG, TIME, SAVE, CHECKPOINT, COMPACT, BACKUP, SHUTDOWN, ...
 
-Owns their handlers; diagnostics.py has SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG, absent.py the
-commands about features that are not there. What INFO says and what CONFIG knows is the node's.
+SAVE and BGSAVE make a checkpoint. Acknowledged writes are durable without them.
 
-SAVE and BGSAVE make marram's checkpoint: acknowledged writes are durable without them.
-
-Threading: control handlers (spec.py).
+Not here: SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG (diagnostics.py), INFO's text
+(server/node/info.py), and CONFIG's parameters (server/node/parameters.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ def _config_resetstat(context: Context, args: Args) -> Reply:
 
 
 def _config_rewrite(context: Context, args: Args) -> Reply:
-    # No command of marram's writes a file of the operator's choosing, or of a client's.
+    # By design, no command writes to a path that the operator or a client has chosen.
     raise CommandError("ERR CONFIG REWRITE is not supported: edit the configuration file")
 
 
@@ -91,7 +90,7 @@ def _checkpoint(context: Context, args: Args) -> Reply:
 
 
 def _backup(context: Context, args: Args) -> Reply:
-    """BACKUP name: [epoch, sequence number] of what the copy holds."""
+    """BACKUP name: [epoch, sequence number] of the last batch in the backup."""
     name = args[1].decode("ascii", "replace")
     if not _BACKUP_NAME.fullmatch(name):
         raise CommandError("ERR a backup's name has 1 to 64 letters, digits, '.', '_' and '-'")
@@ -121,7 +120,7 @@ def _compact(context: Context, args: Args) -> Reply:
 
 
 def _compact_range(context: Context, args: Args) -> Reply:
-    """COMPACT RANGE start stop: of the selected database; an empty one is no bound."""
+    """COMPACT RANGE start stop: keys of the selected database; "" means unbounded."""
     start, stop = args[2], args[3] or None
     if stop is not None and start >= stop:
         return OK
@@ -157,7 +156,7 @@ def _lastsave(context: Context, args: Args) -> Reply:
 
 
 def _shutdown(context: Context, args: Args) -> Reply:
-    """SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: never answered; the connection ends."""
+    """SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]: no reply; the connection closes."""
     words = {argument.upper() for argument in args[1:]}
     if not words <= {b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"} or len(words) < len(args) - 1:
         raise CommandError(SYNTAX)
@@ -201,8 +200,8 @@ _own: Final = partial(subcommand, group="marram", since="0.1.0", support=Support
 
 _COMPACT: Final = container(
     "compact", "marram",
-    "Takes out of the tables what is of no use any more and answers when it is done; on the memory "
-    "engine it makes a checkpoint.",
+    "Compacts the store, dropping deleted and overwritten data, and answers when it is done; on "
+    "the memory engine it makes a checkpoint.",
     (
         _own("compact|range", _compact_range, 4, _COMPACTS,
              summary="The same for keys from start to stop of the selected database; an empty one "
@@ -210,16 +209,16 @@ _COMPACT: Final = container(
              complexity="O(N) for N keys", args=(Arg("start"), Arg("stop"))),
         _own("compact|pause", _compact_pause, 2, _COMPACTS,
              summary="Cancels the compaction that runs and starts no further one."),
-        _own("compact|resume", _compact_resume, 2, _COMPACTS, summary="Lets compactions go on."),
+        _own("compact|resume", _compact_resume, 2, _COMPACTS, summary="Resumes compactions."),
         _own("compact|status", _compact_status, 2, "admin noscript",
-             summary="Says what runs, what is owed, and what was done."),
+             summary="Gives the running compactions, the compaction debt, and the totals."),
     ),
     since="0.1.0", bare=_compact, words=_COMPACTS, support=Support.OWN,
 )  # fmt: skip
 
 ROWS: Final[tuple[Command, ...]] = (
     Command(
-        "info", _info, -1, flags("loading stale"), "server", "Describes the server in figures.",
+        "info", _info, -1, flags("loading stale"), "server", "Gives the server's statistics.",
         control=True, args=(Arg("section", optional=True, multiple=True),), categories="dangerous",
         tips="nondeterministic_output request_policy:all_shards response_policy:special",
     ),
@@ -235,7 +234,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "save", _save, 1, flags("admin noscript no_async_loading no_multi"), "server",
-        "Makes a checkpoint and answers when it is done. Others are served meanwhile.",
+        "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
         complexity="O(N) for N keys", control=True,
     ),
     Command(
@@ -260,7 +259,7 @@ ROWS: Final[tuple[Command, ...]] = (
     ),
     Command(
         "checkpoint", _checkpoint, 1, flags("admin noscript no_multi"), "marram",
-        "Makes a checkpoint and answers when it is done. Others are served meanwhile.",
+        "Makes a checkpoint and answers when it is done. Other clients are not blocked.",
         since="0.1.0", complexity="O(N) for N keys", control=True, support=Support.OWN,
     ),
     _COMPACT,

@@ -1,19 +1,17 @@
-"""SNAPSHOT and COMMITAT: a read view that stays put, and optimistic transactions over it.
+"""SNAPSHOT and COMMITAT: point-in-time reads, and optimistic transactions on top of them.
 
-Owns their grammar and replies; pinning, and what counts as changed, is the store's.
+A session opens a snapshot, reads from it with any number of commands, and then closes it or
+commits. Every read is as of one position and one time, in the keyspace that was selected when the
+snapshot was opened. Snapshots belong to their session and end with it.
 
-A session opens a snapshot, reads from it in as many commands as it likes, and either closes it or
-commits: COMMITAT applies its writes as one batch if nothing that it says it read has been written
-since. Snapshots belong to their session and end with it.
+COMMITAT writes one batch, all or nothing. It fails with CONFLICT if a key in READS or in one of
+the RANGES was written since the snapshot, or if a key that the snapshot has shown has expired. It
+closes the snapshot either way, unless its arguments are malformed.
 
-H1  every answer from a snapshot is as of one position and one time, in the keyspace that was
-    selected when it was opened.
-H2  COMMITAT writes all or nothing, and only if no key it names in READS and no key of a range it
-    names in RANGES was written since the snapshot, and nothing that the snapshot has shown has come
-    to its deadline. It ends the snapshot either way, unless its arguments are malformed.
-H3  bounds are SCANRANGE's: a key, whatever its bytes; only "", which is no key, means "no bound".
+Range bounds are as in SCANRANGE: any bytes are a key, and only "" means unbounded.
 
-Threading: control handlers (spec.py).
+Not here: holding snapshots (server/node/snapshots.py), and detecting writes (storage/store/).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -82,13 +80,13 @@ def _get(context: Context, args: Args) -> Reply:
     """SNAPSHOT GET id key [key ...]: a list of values."""
     snapshot = _find(context, args[2])
     served = snapshot.served
-    held = (
+    stored = (
         snapshot.pin.get(snapshot.keyspace, key) if served is None or served[slot_of(key)] else None
         for key in args[3:]
     )
     return [
         None if value is None or is_expired(value, snapshot.now_ms) else _shown(snapshot, value)
-        for value in held
+        for value in stored
     ]
 
 
@@ -96,7 +94,7 @@ def _scan(context: Context, args: Args) -> Reply:
     """SNAPSHOT SCAN id start stop [LIMIT n] [REV] [DEADLINES]: [cursor or null, [key, value, ...]].
 
     Collections are left out. The cursor is the next call's start, with REV its stop; null at the
-    end. DEADLINES: each value has its deadline behind it, ms since 1970, or 0 for none.
+    end. DEADLINES: each value is followed by its deadline, in ms since 1970, or 0 for none.
     """
     snapshot = _find(context, args[2])
     limit, reverse, has_deadlines = _scan_options(args)
@@ -109,17 +107,17 @@ def _scan(context: Context, args: Args) -> Reply:
         found, onward = snapshot.pin.chunk(
             snapshot.keyspace, start, stop, min(left, SLICE), snapshot.now_ms, reverse=reverse
         )
-        for key, held in found:
+        for key, stored in found:
             if size >= MAX_ANSWER_BYTES:
                 onward = last if reverse else last + b"\0"
                 break
             last = key
-            if not is_string(held) or (served is not None and not served[slot_of(key)]):
+            if not is_string(stored) or (served is not None and not served[slot_of(key)]):
                 continue
-            value = _shown(snapshot, held)
+            value = _shown(snapshot, stored)
             rows += (key, value)
             if has_deadlines:
-                rows.append(wall_time(deadline_of(held), context.view.ahead_ms))
+                rows.append(wall_time(deadline_of(stored), context.view.ahead_ms))
             size += len(key) + len(value)
             left -= 1
         if onward is None:
@@ -148,7 +146,7 @@ def _scan_options(args: Args) -> tuple[int, bool, bool]:
 
 
 def _changed(context: Context, args: Args) -> Reply:
-    """SNAPSHOT CHANGED id [READS n key ...] [RANGES n start stop ...]: 1 or 0, as for H2."""
+    """SNAPSHOT CHANGED id [READS n key ...] [RANGES n start stop ...]: 1 for a conflict, else 0."""
     snapshot = _find(context, args[2])
     at, read = _reads(args, 3)
     if at != len(args):
@@ -168,7 +166,7 @@ class _Read(NamedTuple):
 
 
 class _Write(NamedTuple):
-    """One write; the index is the key's, 0 for a range's."""
+    """One write. at: the index of its key in the arguments; 0 for DELRANGE."""
 
     at: int
     word: bytes
@@ -179,7 +177,7 @@ def commitat(context: Context, args: Args) -> Reply:
     """COMMITAT id [READS n key ...] [RANGES n start stop ...]
     WRITES n [PUT key value deadline-ms | DEL key | DELRANGE start stop ...]: [epoch, sequence].
 
-    `deadline-ms` is a time in ms since 1970, or 0 for none. Refused with CONFLICT (H2).
+    `deadline-ms` is a time in ms since 1970, or 0 for none. Raises CommandError (CONFLICT).
     """
     snapshot = _find(context, args[1])
     read, writes = _commit_parts(args)
@@ -209,7 +207,7 @@ _OPERANDS: Final = {b"PUT": 3, b"DEL": 1, b"DELRANGE": 2}
 
 
 def _commit_parts(args: Args) -> tuple[_Read, list[_Write]]:
-    """What COMMITAT says it read and writes. Raises CommandError: malformed."""
+    """Parse COMMITAT's reads and writes. Raises CommandError: malformed."""
     at, read = _reads(args, 2)
     if at >= len(args) or args[at].upper() != b"WRITES":
         raise CommandError(SYNTAX)
@@ -229,7 +227,7 @@ def _commit_parts(args: Args) -> tuple[_Read, list[_Write]]:
 
 
 def _reads(args: Args, at: int) -> tuple[int, _Read]:
-    """[READS n key ...] [RANGES n start stop ...] from `at` on, and where they end."""
+    """Parse [READS n key ...] [RANGES n start stop ...] at `at`; also return where they end."""
     read = _Read([], [])
     if at < len(args) and args[at].upper() == b"READS":
         count = counted(args, at + 1, least=1)
@@ -245,7 +243,7 @@ def _reads(args: Args, at: int) -> tuple[int, _Read]:
 
 
 def _commit_keys(args: Args) -> list[int]:
-    """Where COMMITAT's keys are; none where it is malformed, which running it will say."""
+    """Return the indexes of COMMITAT's keys; none if it is malformed, as its handler reports."""
     try:
         read, writes = _commit_parts(args)
     except CommandError:
@@ -260,7 +258,7 @@ def _commit_access(args: Args) -> list[str]:
 
 
 def _commit_ranges(args: Args) -> list[KeyRange]:
-    """Which ranges COMMITAT names; none where it is malformed."""
+    """Return the key ranges that COMMITAT names; none if it is malformed."""
     try:
         read, writes = _commit_parts(args)
     except CommandError:
@@ -270,7 +268,7 @@ def _commit_ranges(args: Args) -> list[KeyRange]:
 
 
 def _changed_ranges(args: Args) -> list[KeyRange]:
-    """Likewise of SNAPSHOT CHANGED; what keys it names counts as ranges of one."""
+    """Return the key ranges that SNAPSHOT CHANGED names, with each key as a range of one."""
     try:
         _, read = _reads(args, 3)
     except CommandError:
@@ -291,12 +289,12 @@ def _find(context: Context, text: bytes) -> OpenSnapshot:
     return snapshot
 
 
-def _shown(snapshot: OpenSnapshot, held: Stored) -> bytes:
-    """The string that a key holds, whose deadline counts from now on (H2)."""
-    entry = entry_of(held)
+def _shown(snapshot: OpenSnapshot, stored: Stored) -> bytes:
+    """Return a key's string. Its deadline is recorded: COMMITAT conflicts once it has passed."""
+    entry = entry_of(stored)
     if entry.type != TYPE_STRING:
         raise CommandError(WRONG_TYPE)
-    snapshot.until_ms = lasts_until(snapshot.until_ms, held)
+    snapshot.until_ms = lasts_until(snapshot.until_ms, stored)
     return entry.value
 
 
@@ -327,7 +325,7 @@ _row: Final = partial(
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
-        "snapshot", "marram", "Read views of one position, which stay as they are.",
+        "snapshot", "marram", "Point-in-time views of the data.",
         (
             _row("snapshot|open", _open, 2,
                  summary="Opens a snapshot of the selected database; gives its id and position.",
@@ -339,7 +337,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  complexity="O(N) for N keys", args=(_ID, KEYS), routed_by_keys=False,
                  categories="read"),
             _row("snapshot|scan", _scan, -5,
-                 summary="Gives where to go on, and keys and values of a range, in key order.",
+                 summary="Gives a cursor, and keys and values of a range, in key order.",
                  complexity="O(log(N)+M) for N keys held and M given",
                  find_ranges=lambda args: [(args[3], args[4] or None)],
                  args=(_ID, _START, _STOP, Arg("limit", "integer", "LIMIT", True),
@@ -349,7 +347,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  complexity="O(N+M) for N keys and ranges and M keys written since",
                  find_ranges=_changed_ranges,
                  args=(_ID, *_READ), categories="read"),
-            _row("snapshot|close", _close, 3, summary="Lets a snapshot go.", args=(_ID,),
+            _row("snapshot|close", _close, 3, summary="Closes a snapshot.", args=(_ID,),
                  categories="read"),
         ),
         since=_SINCE, support=Support.OWN, uses_data=True,

@@ -1,8 +1,7 @@
-"""CLIENT TRACKING and its kin: how a client that caches wants to hear of changes.
+"""CLIENT TRACKING and its related subcommands, with which a client sets up its client-side cache.
 
-Owns their grammar and rows; who is told what is the node's (marram.server.node.tracking).
-
-Threading: control handlers (spec.py).
+Not here: tracking keys, and sending invalidations (server/node/tracking.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations
@@ -78,7 +77,7 @@ def _tracking(context: Context, args: Args) -> Reply:
 
 
 def _check(options: TrackingOptions, before: TrackingOptions | None) -> None:
-    """Raises CommandError: these options do not go together, or not with those of before."""
+    """Raise CommandError if the options conflict with each other, or with the earlier ones."""
     if options.prefixes and not options.is_broadcast:
         raise CommandError("ERR PREFIX option requires BCAST mode to be enabled")
     if before is not None and before.is_broadcast != options.is_broadcast:
@@ -94,7 +93,7 @@ def _check(options: TrackingOptions, before: TrackingOptions | None) -> None:
 
 
 def _check_prefixes(new: tuple[bytes, ...], kept: tuple[bytes, ...]) -> None:
-    """Raises CommandError: a key would be told of twice."""
+    """Raise CommandError if two prefixes overlap, so that a key would be invalidated twice."""
     for at, prefix in enumerate(new):
         for what, others in (
             ("an existing prefix", kept),
@@ -107,7 +106,7 @@ def _check_prefixes(new: tuple[bytes, ...], kept: tuple[bytes, ...]) -> None:
 
 
 def _caching(context: Context, args: Args) -> Reply:
-    """CLIENT CACHING YES|NO: of the next command."""
+    """CLIENT CACHING YES|NO: applies to the next command."""
     options = context.node.tracking.of(context.session)
     if options is None or not (options.is_opt_in or options.is_opt_out):
         raise CommandError(_NOT_OPTING)
@@ -155,13 +154,13 @@ _row: Final = partial(subcommand, words="noscript loading stale", group="connect
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("client|tracking", _tracking, -3, since="6.0.0",
-         summary="Has the client told when keys change that it was shown, or keys with prefixes.",
+         summary="Sends the client invalidations for keys that it read, or for key prefixes.",
          args=syntax("(ON|OFF) [REDIRECT client-id] [PREFIX prefix]... [BCAST] [OPTIN] [OPTOUT] "
                      "[NOLOOP]")),
-    _row("client|trackinginfo", _tracking_info, 2, summary="Says how the client is told.",
+    _row("client|trackinginfo", _tracking_info, 2, summary="Gives the tracking options.",
          since="6.2.0"),
     _row("client|caching", _caching, 3, since="6.0.0", args=syntax("(YES|NO)"),
          summary="Says whether the client caches what the next command gives."),
     _row("client|getredir", _getredir, 2, since="6.0.0",
-         summary="Gives the connection that is told instead of this one."),
+         summary="Gives the connection that receives this one's invalidations."),
 )  # fmt: skip

@@ -1,9 +1,7 @@
-"""MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+"""MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-Owns their handlers and rows; queueing, and running a queue as one batch, are the node's
-(marram.server.node.transactions).
-
-Threading: control handlers (spec.py).
+Not here: queueing commands, and running the queue as one batch (server/node/transactions.py).
+Threading: control handlers, which run on the node's thread.
 """
 
 from __future__ import annotations

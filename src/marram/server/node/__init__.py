@@ -1,27 +1,54 @@
-"""One runtime: the store, sessions and the command table; no sockets, no event loop of its own.
+"""The node: one store with its sessions, and everything that runs their commands.
 
-Owns the turn: which command may run, in which order its checks come, what its reply waits for.
-Shells (marram.server, tests) bring bytes, an Env and a Loop.
+It decides which command may run, runs it, and says what its reply must wait for. It has no sockets
+and no event loop of its own: the server or a test provides the requests, an Env and a Loop. The
+handlers of the control commands are a layer above it, in server/commands/.
 
-    node.py          Node: sessions, execute(), tick(); start reading here
-    context.py       what control handlers see of it
-    rows.py          how a name becomes a row with its counters
-    session.py       Session: the state of one client
-    transactions.py  MULTI ... EXEC as one batch
-    watches.py       WATCH: who is told of a write
-    waiting.py       BLPOP and its like: who gets what comes
-    scripts.py       EVAL: a script's commands as one batch; libraries.py: FUNCTION, FCALL
-    tracking.py      CLIENT TRACKING: who cached what; notices.py: keyspace notifications
-    pubsub.py        channels and patterns
-    clients.py       who is connected; CLIENT KILL and PAUSE
-    upkeep.py        expiry, checkpoints, waiting for positions; stalls.py: writes that have no room
-    logins.py        AUTH; users.py: who there is; passwords.py: what links log in with
-    snapshots.py     read views that sessions hold
-    feeds.py         change feeds that sessions read; live.py: the end of the log, for all of them
-    copies.py        SYNC: all data as a file for Redis's tools; migration.py: MIGRATE
-    settings.py      what can be set, with types; parameters.py: CONFIG's table over it
-    info.py          INFO's text; process.py: figures about the process
-    slowlog.py, latency.py, monitor.py   what operators look at
-    deferred.py      a reply that comes later; work.py: jobs that may block, beside the loop
-    loop.py          what is asked of an event loop
+Running a command:
+    pipeline.py         check, run, write, reply; start reading here
+    node.py             Node: creates the parts below; sessions, ticks, the server's hooks
+    session.py          the state of one client
+    rows.py             each command's row at run time, with its counters
+    context.py          the first argument of a control handler
+    deferred.py         a reply that comes later
+    clients.py          the open sessions; commands that are held back
+    loop.py             what the node needs from an event loop
+    work.py             a queue of blocking jobs for a background thread
+
+Access control:
+    logins.py           AUTH
+    users.py            the ACL users, and ACL LOG
+    rights.py           what a user may do
+    passwords.py        the digests of the server's password
+
+Features:
+    transactions.py     MULTI ... EXEC as one batch
+    watches.py          WATCH
+    scripts.py          EVAL
+    libraries.py        FUNCTION and FCALL
+    blocked.py          BLPOP and the other blocking commands
+    pubsub.py           channels and patterns
+    notifications.py    keyspace notifications
+    tracking.py         invalidations for client-side caches
+    expired_events.py   events for expired and evicted keys
+    snapshots.py        the snapshots that sessions hold
+    feeds.py            the change feeds that sessions read
+    live.py             the end of the log, decoded once for all feeds
+    copies.py           SYNC: all data as an RDB file
+    migration.py        MIGRATE
+
+Maintenance:
+    upkeep.py           expiry, eviction, checkpoints, and waiting for them
+    stalls.py           holding writes back while the engine can't keep up
+    compaction.py       COMPACT
+    backups.py          scheduled backups
+
+For operators:
+    settings.py         the node's options
+    parameters.py       CONFIG GET and SET
+    info.py             INFO
+    process.py          the memory and CPU usage of the process
+    slowlog.py          SLOWLOG, and the redaction of passwords
+    latency.py          LATENCY
+    monitor.py          MONITOR
 """

@@ -613,8 +613,9 @@ class Pipeline:
         """Recompute `needs_checks`.
 
         A part that owns one of these inputs gets this method as its `on_change` callback, and
-        changes the input only in its own methods. Two inputs are derived from state that reports
-        no changes, is_elsewhere and is_stuck(), so Node.tick() also calls this.
+        changes the input only in its own methods. Changes of the settings and of the role go
+        through Node, which calls this too. So does every tick, because is_elsewhere and is_stuck()
+        are derived from state that can change without notice.
         """
         self.needs_checks = (
             self.clients.paused

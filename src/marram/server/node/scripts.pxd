@@ -32,15 +32,15 @@ cdef class Scripts(Host):
     cdef Pipeline _node
     cdef Transactions _transactions
     cdef dict _scripts
-    cdef dict _given
+    cdef dict _from_eval
     cdef Lua _lua
     cdef Session _session
     cdef dict _spellings
     cdef object _monotonic_ns
-    cdef bint _is_free
+    cdef bint _is_unrestricted
     cdef bint _reads_only
     cdef bint _has_written
-    cdef str _ends_for
+    cdef str _stop_reason
     cdef long long _looks_at_ns
 
     @cython.locals(name=bytes, script=Script, count=Py_ssize_t)

@@ -1,17 +1,19 @@
-"""Scripts: EVAL and its kin, and what the commands within them may do.
+"""Lua scripts: EVAL and EVALSHA, the script cache, and the checks behind redis.call().
 
-Owns the texts by their SHA1, who runs them, and their end; the interpreter is server/lua's, their
-batch transactions.py's. Functions, which libraries.py keeps, run here, too.
+Functions (libraries.py) run through this module too.
 
-S1  all that a script writes is one batch in the log, or a part of EXEC's. What it wrote before an
-    error stays, as in Redis.
-S2  its commands run as the client's who called it: same user, same time; the protocol and the
-    database are the script's own.
-S3  the texts that SCRIPT LOAD gave stay until SCRIPT FLUSH; of those that EVAL gave, the newest.
-    None outlives the server: clients send them again.
-S4  one that takes long is busy: others are told so, and can end it as long as it wrote nothing.
+A script is atomic: all its writes are one batch in the log, or a part of EXEC's batch. As in Redis,
+what it wrote before an error stays. Its commands run as the caller's user and at the caller's time,
+but in a session of their own, so a change of protocol or database affects only the script.
 
-Threading: the thread that owns the node. Lua runs on it, and look() comes back to Python.
+Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Of those that only EVAL sent, the newest
+500 stay. The cache does not survive a restart; clients then send their scripts again.
+
+A script that runs longer than settings.busy_script_ms is busy. Other clients then get a BUSY error,
+and can kill it as long as it has not written.
+
+Not here: the interpreter (server/lua/), and the batch (transactions.py).
+Threading: the node's thread. Lua runs on it, and calls back into look() periodically.
 """
 
 from __future__ import annotations
@@ -36,9 +38,9 @@ if TYPE_CHECKING:
     from marram.server.node.rows import Row
 
 _SHA1_DIGITS: Final = 40
-_GIVEN_MAX: Final = 500  # texts that EVAL gave
-_BATCH_BYTES: Final = 256 << 10  # that the log has room for before a script writes
-_LOOK_EVERY_NS: Final = 10_000_000  # at what other clients want, while a script is busy
+_EVAL_CACHE_MAX: Final = 500  # cached scripts that only EVAL sent
+_BATCH_BYTES: Final = 256 << 10  # reserved in the log before a script's first write
+_LOOK_EVERY_NS: Final = 10_000_000  # how often other clients are answered while a script is busy
 
 _NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
 _BUSY: Final = "BUSY Redis is busy running a script. You can only call {} KILL or SHUTDOWN NOSAVE."
@@ -55,8 +57,11 @@ _NO_CLUSTER: Final = "ERR Can not run script on cluster, 'no-cluster' flag is se
 
 
 class Running:
-    """What runs. name: a SHA1, or a function's. flags: those of its first line, or of the function;
-    None: it has no such line. command: the FCALL, if any.
+    """Describes a script or function that is to run.
+
+    name: the script's SHA1, or the function's name.
+    flags: those of the shebang line, or of the function; None for a script without that line.
+    command: the arguments of FCALL; empty for a script.
     """
 
     __slots__ = ("command", "flags", "name", "only_reads")
@@ -71,34 +76,35 @@ class Running:
 
 
 class Script:
-    """A text, and what is said of it each time that it runs."""
+    """A cached script."""
 
     __slots__ = ("function", "running", "text")
 
     def __init__(self, text: bytes, running: Running) -> None:
         self.text: bytes = text
         self.running: Running = running
-        self.function: Any = None  # compiled, for the present interpreter
+        self.function: Any = None  # compiled for the current interpreter; None: not yet
 
 
 class Shell(Protocol):
-    """Whoever reads and answers other clients while a script is busy."""
+    """The server's hook that answers other clients while a script blocks the event loop."""
 
     def serve(self) -> None:
-        """Do it now; called every few milliseconds."""
+        """Read and answer pending requests. Called every few milliseconds."""
         ...
 
     def end(self) -> None:
-        """The script is over."""
+        """Called when the busy script has ended."""
         ...
 
 
 class Scripts(Host):
-    """The node's part.
+    """Caches and runs scripts.
 
-    is_busy: a script has taken long, and others are told so (S4). running: it, or None; began_ns:
-    when look() first saw it, 0 before; caller: whose it is. shell: set by the server; None: others
-    wait.
+    running, caller: the script that is running and the session that called it, or None.
+    began_ns: when look() was first called for it; 0 until then.
+    is_busy: it has exceeded the time limit, so other clients get BUSY.
+    shell: set by the server; with None, other clients wait until the script ends.
     """
 
     def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
@@ -112,35 +118,35 @@ class Scripts(Host):
         self._node = node
         self._transactions = node.transactions
         self._scripts: dict[bytes, Script] = {}  # by SHA1
-        self._given: dict[bytes, None] = {}  # those that only EVAL gave (S3); the newest last
+        self._from_eval: dict[bytes, None] = {}  # those that only EVAL sent, the newest last
         self._lua: Lua | None = None
         self._session = Session(
             0, "lua", "", _nowhere, _never, node.store.view(0), 0, node.users.default
         )
         self._spellings: dict[bytes, Row] = node.rows.spellings
         self._monotonic_ns = node.env.monotonic_ns
-        self._is_free = False  # its caller may do everything
-        self._reads_only = False  # what runs now may not write
-        self._has_written = False  # so its batch is open, and nothing ends it any more
-        self._ends_for = ""  # why it has to end
+        self._is_unrestricted = False  # the caller needs no ACL checks
+        self._reads_only = False  # the running script may not write
+        self._has_written = False  # its batch is open, so it can't be killed
+        self._stop_reason = ""  # why it must stop; "" while it may go on
         self._looks_at_ns = 0
 
-    # -- texts -------------------------------------------------------------------------------------
+    # -- the cache ---------------------------------------------------------------------------------
 
     def load(self, text: bytes) -> bytes:
-        """Keep a text; returns its SHA1, 40 hex digits. Raises CommandError: it is no script."""
+        """Cache a script; return its SHA1 in hex. Raises CommandError if it doesn't compile."""
         name = self._of(text).running.name
-        self._given.pop(name, None)
+        self._from_eval.pop(name, None)
         return name
 
     def exists(self, name: bytes) -> bool:
-        """Whether there is a text of that SHA1."""
+        """Whether a script with this SHA1 is cached."""
         return name.lower() in self._scripts
 
     def flush(self) -> None:
-        """Forget them all."""
+        """Empty the cache, and discard the interpreter."""
         self._scripts.clear()
-        self._given.clear()
+        self._from_eval.clear()
         self._lua = None
 
     # -- running -----------------------------------------------------------------------------------
@@ -161,12 +167,12 @@ class Scripts(Host):
         count = count_keys(command)
         script = self._of(command[1])
         name = script.running.name
-        if name in self._given:
-            self._given.pop(name)
-            self._given[name] = None
-            if len(self._given) > _GIVEN_MAX:
-                oldest = next(iter(self._given))
-                del self._given[oldest], self._scripts[oldest]
+        if name in self._from_eval:
+            self._from_eval.pop(name)
+            self._from_eval[name] = None
+            if len(self._from_eval) > _EVAL_CACHE_MAX:
+                oldest = next(iter(self._from_eval))
+                del self._from_eval[oldest], self._scripts[oldest]
         return self._run(script, command, count, reads_only)
 
     def _run(
@@ -181,7 +187,7 @@ class Scripts(Host):
         return self.run_function(running, lua, script.function, command, num_keys, reads_only)
 
     def check_flags(self, flags: frozenset[str], *, reads_only: bool) -> None:
-        """Refuse what says of itself that it cannot run now. Raises CommandError, StoreFull."""
+        """Refuse a script whose flags rule out running it now. Raises CommandError, StoreFull."""
         node = self._node
         if "no-writes" not in flags:
             if "allow-oom" not in flags:
@@ -197,17 +203,17 @@ class Scripts(Host):
         self, running: Running, lua: Lua, function: Any, command: Sequence[bytes], num_keys: int,
         reads_only: bool,
     ) -> Reply:  # fmt: skip
-        """Run a function of an interpreter for the present session. Raises CommandError."""
-        # HOT: every script. What it needs seldom is found out then.
+        """Run a compiled script or function for the current session. Raises CommandError."""
+        # HOT: every script. What is rarely needed is computed only when it is.
         node, own, transactions = self._node, self._session, self._transactions
         caller = self.caller = node.session
         own.keyspace, own.view = caller.keyspace, caller.view
         if own.user is not caller.user:
             own.set_user(caller.user)
-        self._is_free = not caller.needs_checks or caller.user.is_free
+        self._is_unrestricted = not caller.needs_checks or caller.user.is_free
         self._reads_only = reads_only or running.only_reads
         self._has_written = False
-        self._ends_for = ""
+        self._stop_reason = ""
         self.running = running
         self.began_ns = 0
         node.session = own
@@ -229,13 +235,14 @@ class Scripts(Host):
 
     @property
     def busy_refusal(self) -> str:
-        """What others are told while something is busy."""
+        """The BUSY error that other clients get."""
         assert self.running is not None
         return _BUSY.format("FUNCTION" if self.running.command else "SCRIPT")
 
     def kill(self, *, function: bool = False) -> None:
-        """SCRIPT KILL, FUNCTION KILL. Raises CommandError: none is busy, or it has written, or the
-        other one is meant.
+        """SCRIPT KILL, or FUNCTION KILL.
+
+        Raises CommandError if nothing is busy, it has written, or the other command is needed.
         """
         if not self.is_busy or self.running is None:
             raise CommandError("NOTBUSY No scripts in execution right now.")
@@ -243,22 +250,22 @@ class Scripts(Host):
             raise CommandError(_UNKILLABLE)
         if bool(self.running.command) != function:
             raise CommandError(self.busy_refusal)
-        self._ends_for = _KILLED
+        self._stop_reason = _KILLED
 
     def stop(self) -> bool:
-        """Have the script that runs end, for the server does; False: it wrote, so it must go on.
+        """Abort the running script for a shutdown. Return False if it wrote, and so must finish.
 
         Safe in a signal handler.
         """
         if self.caller is not None and self._has_written:
             return False
-        self._ends_for = "the server is stopping"
+        self._stop_reason = "the server is stopping"
         return True
 
     # -- private -----------------------------------------------------------------------------------
 
     def _of(self, text: bytes) -> Script:
-        """The script of a text. Raises CommandError: it is none."""
+        """Return the cached script, compiling it if it is new. Raises CommandError."""
         name = hashlib.sha1(text).hexdigest().encode()
         script = self._scripts.get(name)
         if script is None:
@@ -266,11 +273,11 @@ class Scripts(Host):
             script = Script(code, Running(name, flags))
             self._compile(script)
             self._scripts[name] = script
-            self._given[name] = None
+            self._from_eval[name] = None
         return script
 
     def _compile(self, script: Script) -> Lua:
-        """Compile a script for the interpreter, which is returned. Raises CommandError."""
+        """Compile a script; return the interpreter, which may be a new one. Raises CommandError."""
         lua = self._lua
         try:
             if lua is None or lua.is_spent:
@@ -301,7 +308,7 @@ class Scripts(Host):
         membership = node.replication.membership if node.is_member else None
         if membership is not None and membership.is_elsewhere(row, words):
             refusal = _NOT_HERE
-        if not self._is_free:
+        if not self._is_unrestricted:
             denied = session.user.denies(row.command, words)
             if denied is not None:
                 node.users.note(session, denied, session.user.name)
@@ -325,14 +332,14 @@ class Scripts(Host):
         return row
 
     def _begin_writing(self, row: Row) -> str:
-        """Why the script may not run a command that writes; "": it may, and its batch is open."""
+        """Open the script's batch for its first write. Return the error if it may not write."""
         node = self._node
         execution = self._transactions.execution
         assert execution is not None
         if self._reads_only:
             return _READS_ONLY
-        if self._ends_for:
-            return f"ERR {self._ends_for}"
+        if self._stop_reason:
+            return f"ERR {self._stop_reason}"
         if not execution.writes:
             if row.guarded and node.replication.write_refusal:
                 return node.replication.write_refusal
@@ -355,7 +362,7 @@ class Scripts(Host):
         return self._session.user.denies(row.command, words) is None
 
     def look(self) -> str:
-        """Called by Lua every millisecond or so: why the script has to end, or ""."""
+        """Called by Lua about every millisecond. Return why the script must stop, or ""."""
         now_ns = ask(self._monotonic_ns)
         if not self.began_ns:
             self.began_ns = now_ns
@@ -368,13 +375,15 @@ class Scripts(Host):
                 node = self._node
                 expiry, now_ms = node.store.expiry, node.now_ms
                 before = node.session, node.waits_for, now_ms
-                began_ms, expiry.began_ms = expiry.began_ms, partial(int, now_ms)  # expiry.py Y3
+                # Serving others advances the node's time. Keys that the script can still see must
+                # not be deleted as expired, so expiry keeps the script's time.
+                began_ms, expiry.began_ms = expiry.began_ms, partial(int, now_ms)
                 try:
                     self.shell.serve()
                 finally:
                     node.session, node.waits_for, node.now_ms = before
                     expiry.began_ms = began_ms
-        return self._ends_for
+        return self._stop_reason
 
     def _set_busy(self, is_busy: bool) -> None:
         self.is_busy = is_busy
@@ -392,8 +401,9 @@ def count_keys(args: Sequence[bytes], refusal: str = NOT_AN_INTEGER) -> int:
 
 
 def _without_shebang(text: bytes) -> tuple[bytes, frozenset[str] | None]:
-    """(what Lua compiles, the flags). "#!lua flags=no-writes" keeps its line. Raises
-    CommandError.
+    """Parse a first line like "#!lua flags=no-writes"; return (the code to compile, the flags).
+
+    The line is left blank, so that line numbers stay the same. Raises CommandError.
     """
     if not text.startswith(b"#!"):
         return text, None
@@ -416,8 +426,8 @@ def _without_shebang(text: bytes) -> tuple[bytes, frozenset[str] | None]:
 
 
 def _nowhere(message: Any, position: int) -> None:
-    """A script has no connection."""
+    """push() of the scripts' session, which has no connection."""
 
 
 def _never() -> None:
-    """Nor does it close."""
+    """close() of the scripts' session."""

@@ -1,16 +1,15 @@
-"""Stalls: writers wait while the store cannot keep up.
+"""Write stalls: commands that write are held back while the storage engine can't keep up.
 
-Owns when commands that write are held back, and for how long they were; what holds them is
-clients.py, why there is a need for it the engine's business (Engine.throttle()).
+The node's thread never waits for a flush or a compaction. Instead, each tick checks the engine's
+throttle(), and while that is at its limit the commands that write are held. Between two checks the
+memtable can grow by one tick's worth of writes.
 
-T1  the node's thread never waits for a flush or a compaction: commands wait, it goes on.
-T2  a stall leaves a user's CLIENT PAUSE as it is, whichever of them begins or ends first.
-T3  where waiting would not help, for what makes room has failed, writes are refused instead.
-T4  every stall is counted, with its time.
+If the flush or the compaction has failed, waiting would not help, and writes are refused instead.
+A stall and a CLIENT PAUSE are independent, whichever begins or ends first. Every stall is counted,
+with its duration.
 
-Between two looks the memtable may grow by what is written meanwhile: a tick's worth.
-
-Threading: the thread that owns the node.
+Not here: holding the commands (clients.py).
+Threading: the node's thread.
 """
 
 from __future__ import annotations
@@ -26,20 +25,20 @@ from marram.storage.store.store import Store
 _logger = logging.getLogger("marram.server.node")
 
 LOOK_S: Final = 0.01
-"""How often a stall looks whether it is over; ticks look whether one has to begin."""
-_LONG_MS: Final = 1000  # a stall that is worth a line in the log
+"""How often a stall checks whether it is over. Only ticks begin one."""
+_LONG_MS: Final = 1000  # a stall this long is logged
 
 
 class Gate(Protocol):
-    """What is asked of clients.py."""
+    """The method of Clients (clients.py) that a stall needs."""
 
     def stall(self, stalled: bool) -> None:
-        """Hold commands that write, or end that."""
+        """Begin or end holding back the commands that write."""
         ...
 
 
 class Stalls:
-    """Holds writers back."""
+    """Begins, ends and counts write stalls."""
 
     def __init__(
         self, store: Store, env: Env, loop: Loop, gate: Gate, on_change: Callable[[], None]
@@ -54,7 +53,7 @@ class Stalls:
         self._gate = gate
         self._ended_ms = 0
         self._began_ns: int | None = None
-        self._looks = False
+        self._is_polling = False
 
     @property
     def refusal(self) -> str:
@@ -63,22 +62,22 @@ class Stalls:
 
     @property
     def is_on(self) -> bool:
-        """Whether writers wait now."""
+        """Whether there is a stall now."""
         return self._began_ns is not None
 
     @property
     def total_ms(self) -> int:
-        """How long they waited in all, the present stall included."""
+        """The total duration of all stalls, including the current one."""
         return self._ended_ms + self._present_ms()
 
     def figures(self) -> dict[str, int]:
-        """As stats() of a store gives them (T4)."""
+        """Return the count and the total duration, in the format of a store's stats()."""
         return {"count": self.count, "ms": self.total_ms}
 
     def look(self) -> None:
-        """Begin or end a stall, as the engine is now."""
+        """Check the engine, and begin or end a stall."""
         store = self._store
-        # A store that failed, or is closed, refuses writes itself: nothing is worth waiting for.
+        # A failed or closed store refuses writes by itself, so there is nothing to wait for.
         full = store.closed is None and store.failure is None and store.engine.throttle() >= 1.0
         refusal = _failure(store) if full else ""
         if refusal != self._refusal:
@@ -90,7 +89,7 @@ class Stalls:
             self.end()
 
     def end(self) -> None:
-        """Let writers go on."""
+        """End the stall, if there is one."""
         if self._began_ns is None:
             return
         took_ms = self._present_ms()
@@ -101,7 +100,7 @@ class Stalls:
         self._gate.stall(False)
 
     def reset(self) -> None:
-        """Count from zero."""
+        """Reset the statistics."""
         self.count = int(self.is_on)
         self._ended_ms = 0
 
@@ -110,12 +109,12 @@ class Stalls:
             self._began_ns = self._env.monotonic_ns()
             self.count += 1
             self._gate.stall(True)
-        if not self._looks:
-            self._looks = True
-            self._loop.call_later(LOOK_S, self._look_again)
+        if not self._is_polling:
+            self._is_polling = True
+            self._loop.call_later(LOOK_S, self._poll)
 
-    def _look_again(self) -> None:
-        self._looks = False
+    def _poll(self) -> None:
+        self._is_polling = False
         if self._began_ns is not None:
             self.look()
 
@@ -126,7 +125,7 @@ class Stalls:
 
 
 def _failure(store: Store) -> str:
-    """Why what writers would wait for has failed; "" where it has not."""
+    """Return why the flush or compaction that a stall would wait for has failed, or ""."""
     lsm: dict[str, Any] = store.engine.stats().get("lsm", {})
     if lsm.get("memtable", {}).get("frozen"):
         error = store.checkpointer.stats()["last_error"]

@@ -1,14 +1,15 @@
-"""Commands that run as one batch: MULTI ... EXEC, and those of a script.
+"""Running several commands as one batch: MULTI ... EXEC, and the commands of a script.
 
-Owns the queue's life, the batch and the order of its effects; WATCH is kept in watches.py.
+All changes of one EXEC are one batch in the log, so a crash keeps all of them or none. Each command
+sees the effects of the earlier ones. As in Redis there is no rollback: if one command fails, the
+changes of the others stay. If the store has no room for the queue, or accepts no writes, no command
+runs.
 
-X1  all changes of one EXEC are one batch in the log: a crash keeps all of them or none.
-X2  each command sees the effects of those before it. One that fails, fails alone, as in Redis: the
-    others' changes stay. Where the store has no room for the queue, or takes no writes, none runs.
-X3  what leaves the node because of a transaction (messages, replies) waits for its batch.
-X4  who watches a key is told of a transaction's changes once they are certain.
+Effects outside the store are put off until the end. The reply and the published messages wait for
+the batch to be committed, and WATCH in other sessions is notified once the batch is complete.
 
-Threading: the thread that owns the node; the store's lock is held from the first change to the end.
+Not here: the watched keys (watches.py).
+Threading: the node's thread. The store's lock is held from the first change to the end.
 """
 
 from __future__ import annotations
@@ -29,20 +30,20 @@ from marram.storage.store.store import Store
 if TYPE_CHECKING:
     from marram.server.node.node import Node
 
-_ARG_OVERHEAD: Final = 64  # bytes an argument costs beyond its own
+_ARG_OVERHEAD: Final = 64  # bytes of memory that an argument needs in addition to its contents
 
 ABORTED: Final = "EXECABORT Transaction discarded because of previous errors."
 
 
 class Execution:
-    """Commands that run as one, of an EXEC or a script: what is told of them at the end."""
+    """A running EXEC or script, and the notifications that it has put off until its end."""
 
     __slots__ = ("messages", "touched", "writes")
 
     def __init__(self) -> None:
         self.writes: bool = False  # its batch has begun
-        self.messages: list[tuple[Channels, bytes, bytes]] = []  # published, to be delivered then
-        self.touched: set[Session] = set()
+        self.messages: list[tuple[Channels, bytes, bytes]] = []  # to publish
+        self.touched: set[Session] = set()  # the sessions whose watched keys it wrote
 
 
 class Transactions:
@@ -54,7 +55,7 @@ class Transactions:
         self._writer = store.writer
         self.watches: Watches = Watches()
         self.execution: Execution | None = None
-        self._spare: Execution | None = None  # HOT: of a script that changed nothing in it
+        self._spare: Execution | None = None  # HOT: an empty one, for the next script to reuse
 
     # -- queueing ----------------------------------------------------------------------------------
 
@@ -65,7 +66,7 @@ class Transactions:
         session.begin_multi()
 
     def enqueue(self, session: Session, row: Row, args: list[bytes]) -> Reply:
-        """Keep a command for EXEC."""
+        """Queue a command for EXEC."""
         queue = session.queue
         assert queue is not None
         size = sum(map(len, args)) + _ARG_OVERHEAD * len(args)
@@ -84,7 +85,7 @@ class Transactions:
         self.forget(session)
 
     def forget(self, session: Session) -> None:
-        """Leave MULTI, if in it, and forget what is watched."""
+        """Leave MULTI, if the session is in it, and unwatch all its keys."""
         session.end_multi()
         self.watches.drop(session)
 
@@ -102,7 +103,7 @@ class Transactions:
             self.watches.add(session, session.keyspace, key, space, self._node.now_ms)
 
     def unwatch(self, session: Session) -> None:
-        """Forget what it watches."""
+        """UNWATCH."""
         self.watches.drop(session)
 
     # -- running -----------------------------------------------------------------------------------
@@ -113,13 +114,13 @@ class Transactions:
         if queue is None:
             raise CommandError("ERR EXEC without MULTI")
         refused, size_bytes = session.queue_refused, session.queue_bytes
-        # By the clock: a key that was watched may be deleted already though this turn began before.
+        # Use the clock, not the turn's time: a watched key may have expired since the turn began.
         spoiled = self.watches.spoiled(session, self._store.now_ms())
         self.forget(session)
         if refused:
             raise CommandError(ABORTED)
         if spoiled:
-            # That a key was written is news, too: it waits like any other (X3).
+            # The null reply reveals that a key was written, so it waits for that write.
             self._node.depend_on(self._store.last)
             return NULL_ARRAY
         return self._run_queue(session, queue, size_bytes)
@@ -143,23 +144,22 @@ class Transactions:
     def begin_batch(
         self, execution: Execution, size_bytes: int, adds: bool, may_exceed: bool = False
     ) -> None:
-        """Log what it writes from now on as one batch. adds: if any of it may add data; may_exceed:
-        also beyond the memory limit.
+        """Begin collecting all further writes into one batch. Raises as the store's write() does.
 
-        Raises as the store's write().
+        adds: some of them may add data. may_exceed: they may exceed the memory limit.
         """
         self._writer.begin_unit(size_bytes, adds, may_exceed)
         execution.writes = True
 
     def begin_script(self) -> bool:
-        """Have what runs up to end() be one batch (X1); False: it is a part of EXEC's."""
+        """Begin a script's execution. Return False inside EXEC, whose execution it then shares."""
         if self.execution is not None:
             return False
         self.execution, self._spare = self._spare or Execution(), None
         return True
 
     def end(self, session: Session) -> None:
-        """End what runs as one, and tell of it."""
+        """End the execution: complete its batch, then notify watchers and publish its messages."""
         execution, self.execution = self.execution, None
         assert execution is not None
         if execution.writes:

@@ -1,15 +1,16 @@
-"""Work on the store beside commands: expiry, checkpoints, syncs, and waiting for any of them.
+"""Maintenance of the store: expiry, eviction, checkpoints, syncs and backups, and waiting for them.
 
-Owns when background work starts and who is told of its end; the work itself is the store's, holding
-writers back meanwhile stalls.py's.
+Nothing here blocks the node's thread. Checkpoints, syncs, backups and checks run in background
+threads, and the commands that ask for them get a Deferred. The reply of checkpoint() or
+wait_synced() always comes from a run that began after the request.
 
-U1  nothing here blocks the node's thread: checkpoints and syncs run in env's threads.
-U2  a caller of checkpoint() or wait_synced() is answered after a run that began after it asked.
-U3  expired keys are deleted for EXPIRY_SLICE_MS at a time, or for one batch. If more are due, the
-    next slice comes after a pause twice as long: so they take a third of the time at most. What
-    writers pay for (store/expiry.py Y2) is deleted beside that: no rate of writes outruns both.
+Expired keys are deleted on the node's thread, in slices of EXPIRY_SLICE_MS, or of one batch if that
+takes longer. If more are due, the next slice follows after a pause twice as long, so expiry takes
+about a third of the time at most. In addition, each write that sets a deadline deletes two expired
+keys (storage/store/expiry.py), so no write rate can outrun expiry.
 
-Threading: the thread that owns the node; the work of Rounds in env's threads.
+Not here: the work itself (storage/store/), and holding writes back (stalls.py).
+Threading: the node's thread; the work of Rounds and of _run() in background threads.
 """
 
 from __future__ import annotations
@@ -34,31 +35,32 @@ from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
 
-EXPIRY_KEYS: Final = 200  # a batch
+EXPIRY_KEYS: Final = 200  # deleted in one batch
 EXPIRY_SLICE_MS: Final = 2
 LOGS_EVERY_NS: Final = 60 * 10**9
-_POLL_MIN_S: Final = 0.0005  # how often a wait with a timeout looks at what is committed:
-_POLL_MAX_S: Final = 0.01  # twice as long after each look
+# A wait polls its condition. The interval doubles each time, from the first value to the second.
+_POLL_MIN_S: Final = 0.0005
+_POLL_MAX_S: Final = 0.01
 
 
 class Replies(Protocol):
-    """What is asked of the node."""
+    """The methods of Node that Upkeep needs."""
 
     def settle(self, deferred: Deferred, reply: Any) -> None:
         """Resolve a deferred."""
         ...
 
     def depend_on(self, position: int) -> None:
-        """Hold the present reply until `position` is committed."""
+        """Hold the running command's reply until `position` is committed."""
         ...
 
     def allows_own_writes(self) -> bool:
-        """Whether writes may be made that nobody asked for."""
+        """Whether the node may write on its own initiative."""
         ...
 
 
 class Rounds:
-    """Background work that many may ask for: who asks during a run shares the next one (U2)."""
+    """A background job that many callers share. All requests during one run share the next run."""
 
     def __init__(self, env: Env, loop: Loop, name: str, work: Callable[[], None]) -> None:
         self._env = env
@@ -69,37 +71,37 @@ class Rounds:
         self.running: bool = False
 
     def ask(self, answer: Callable[[Exception | None], None]) -> None:
-        """Call answer(None), or answer(what went wrong), on the node's thread after a run."""
+        """Request a run. Afterwards, answer(its exception or None) is called on the loop."""
         self._waiting.append(answer)
         if not self.running:
             self._start()
 
     def _start(self) -> None:
         self.running = True
-        told, self._waiting = self._waiting, []
+        answers, self._waiting = self._waiting, []
 
         def work() -> None:
             failure: Exception | None = None
             try:
                 self._work()
-            except Exception as error:  # told to whoever asked
+            except Exception as error:  # becomes the error reply
                 failure = error
-            self._loop.call_soon_threadsafe(lambda: self._finish(told, failure))
+            self._loop.call_soon_threadsafe(lambda: self._finish(answers, failure))
 
         self._env.start(self._name, work)
 
     def _finish(
-        self, told: list[Callable[[Exception | None], None]], failure: Exception | None
+        self, answers: list[Callable[[Exception | None], None]], failure: Exception | None
     ) -> None:
         self.running = False
         if self._waiting:
             self._start()
-        for answer in told:
+        for answer in answers:
             answer(failure)
 
 
 class Upkeep:
-    """The store's housekeeper."""
+    """Starts the store's maintenance, and completes the replies that wait for it."""
 
     def __init__(
         self,
@@ -125,11 +127,11 @@ class Upkeep:
         self._expiring = False  # the next slice is scheduled
         self._evicting = False  # likewise
         self._logs_looked_at_ns = env.monotonic_ns()
-        self._running: set[str] = set()  # backups and checks under way
+        self._running: set[str] = set()  # the names of the jobs that _run() has in flight
 
     @property
     def active_expiry(self) -> bool:
-        """Whether expired keys that nobody reads are deleted; reads hide them all the same."""
+        """Whether expired keys are deleted in the background. Reads hide them either way."""
         return self._store.expiry.is_active
 
     @active_expiry.setter
@@ -149,7 +151,7 @@ class Upkeep:
     # -- ticks -------------------------------------------------------------------------------------
 
     def tick(self) -> float:
-        """Delete expired keys, start a due checkpoint, hold writers back; returns how long, ms."""
+        """Expire and evict keys, start what is due, check for a stall. Return the ms it took."""
         started_ns = self._env.monotonic_ns()
         if not self._expiring:
             self._expire()
@@ -167,20 +169,20 @@ class Upkeep:
         return (self._env.monotonic_ns() - started_ns) / 1e6
 
     def _release_logs(self) -> None:
-        """Have logs removed that no replica needs any more; checkpoints do it as well."""
+        """Delete, in the background, the logs that no replica needs. Checkpoints do that too."""
         store = self._store
         if store.failure is None and store.history.has_excess(store.now_ms()):
 
             def release() -> None:
                 try:
                     store.generations.release_logs()
-                except Error as error:  # the thread's last line of defence; the store is latched
+                except Error as error:  # nothing above would report it; the store is marked failed
                     _logger.error("old logs could not be removed: %s", error)
 
             self._env.start("marram-logs", release)
 
     def _expire(self) -> None:
-        """Delete expired keys for a slice, and see to the next one if more are due (U3)."""
+        """Delete expired keys for one slice, and schedule the next slice if more are due."""
         self._expiring = False
         if not self._replies.allows_own_writes():
             return
@@ -202,7 +204,7 @@ class Upkeep:
             self._no_room = False
 
     def _evict(self) -> None:
-        """Evict for a slice, as _expire(): the bound was lowered, or a unit passed it."""
+        """Evict for one slice, after the limit was lowered or EXEC or a script exceeded it."""
         self._evicting = False
         if not self._replies.allows_own_writes():
             return
@@ -219,11 +221,11 @@ class Upkeep:
     # -- checkpoints and syncs ---------------------------------------------------------------------
 
     def start_checkpoint(self) -> bool:
-        """Begin one in the background; False where one is under way."""
+        """Start a checkpoint in the background. Return False if one is running already."""
         return not self._checkpoints.running and self._store.start_checkpoint()
 
     def checkpoint(self, reply: Any) -> Deferred:
-        """Make a checkpoint; `reply` after it, or an error."""
+        """Make a checkpoint. The Deferred then resolves to `reply`, or to an error."""
         deferred = Deferred()
 
         def answer(failure: Exception | None) -> None:
@@ -235,9 +237,10 @@ class Upkeep:
     # -- backups and checks ------------------------------------------------------------------------
 
     def backup(self, name: str, answer: Callable[[Any], Any]) -> Deferred:
-        """Copy the store, as of now, to a new directory of that name; answer(its position).
+        """Back up the store to a new directory; the reply is answer(the backup's position).
 
-        It is made in the directory that the operator chose for backups. Raises CommandError.
+        name: of that directory, inside --backup-dir.
+        Raises CommandError: backups are off, or one is running.
         """
         from marram.storage.tools.backup import backup
 
@@ -247,22 +250,22 @@ class Upkeep:
         return self._run("backup", lambda: answer(backup(self._store, f"{root}/{name}")))
 
     def verify(self, answer: Callable[[Any], Any]) -> Deferred:
-        """Read every byte of the store's files; answer(the report)."""
+        """Check every byte of the store's files; the reply is answer(the report)."""
         from marram.storage.tools.verify import verify_store
 
         return self._run("verify", lambda: answer(verify_store(self._store)))
 
     def compact(self, where: Range | None, answer: Callable[[str], Any]) -> Deferred:
-        """Take out of the files what is of no use any more; answer(what was done).
+        """Compact the store; the reply is answer(a status line).
 
-        where: only that range. Raises CommandError: compactions are paused, or one was asked for
-        already.
+        where: a key range, or None for everything.
+        Raises CommandError: compactions are paused, or a requested one is still running.
         """
         self.compaction.check()
         return self._run("compact", lambda: answer(self.compaction.run(where)))
 
     def _run(self, name: str, work: Callable[[], Any]) -> Deferred:
-        """Answer with what `work` gives in a thread; one of each name at a time."""
+        """Run `work` in a thread, and reply with its result. One of each name runs at a time."""
         if name in self._running:
             raise CommandError(f"ERR a {name} is under way")
         self._running.add(name)
@@ -276,9 +279,9 @@ class Upkeep:
         def run() -> None:
             try:
                 reply = work()
-            except Exception as error:  # told to whoever asked
+            except Exception as error:  # becomes the error reply
                 reply = error
-            with suppress(RuntimeError):  # the loop ended meanwhile, and nobody waits any more
+            with suppress(RuntimeError):  # the loop has stopped, so the reply is not needed
                 self._loop.call_soon_threadsafe(lambda: finish(reply))
 
         self._env.start(f"marram-{name}", run)
@@ -287,12 +290,12 @@ class Upkeep:
     # -- waiting -----------------------------------------------------------------------------------
 
     def wait_committed(self, position: int, timeout_ms: int, answer: Callable[[bool], Any]) -> Any:
-        """answer(True) once `position` is committed, answer(False) when the time is over.
+        """Reply answer(True) once `position` is committed, or answer(False) on timeout.
 
-        timeout_ms: 0 for as long as it takes.
+        timeout_ms: 0 for no limit.
         """
         if not timeout_ms or self._store.committed >= position:
-            self._replies.depend_on(position)  # the shell holds every reply for its position
+            self._replies.depend_on(position)  # the listener then holds the reply until the commit
             return answer(True)
         store = self._store
         return self.wait_until(lambda: store.committed >= position, timeout_ms, answer)
@@ -300,9 +303,9 @@ class Upkeep:
     def wait_until(
         self, is_met: Callable[[], bool], timeout_ms: int, answer: Callable[[bool], Any]
     ) -> Deferred:
-        """answer(True) once is_met(), answer(False) when the time is over (0: never).
+        """Reply answer(True) once is_met(), or answer(False) on timeout.
 
-        The answer may be deferred once more.
+        timeout_ms: 0 for no limit. answer(True) may itself return a Deferred.
         """
         deferred = self._waiting(timeout_ms, answer)
         store = self._store
@@ -329,7 +332,7 @@ class Upkeep:
             self._replies.settle(deferred, reply)
 
     def wait_synced(self, timeout_ms: int, answer: Callable[[bool], Any]) -> Any:
-        """answer(True) once all that was written so far is on disk, whatever the durability."""
+        """Reply answer(True) once all earlier writes are on disk, whatever the durability."""
         if self._store.options.durability == "sync":
             return self.wait_committed(self._store.last, timeout_ms, answer)
         deferred = self._waiting(timeout_ms, answer)
@@ -341,7 +344,7 @@ class Upkeep:
         return deferred
 
     def sleep(self, duration_ms: int, answer: Callable[[bool], Any]) -> Deferred:
-        """answer(False) after a while; 0 for never: until it is unblocked."""
+        """Reply answer(False) after a delay. With 0, wait until CLIENT UNBLOCK."""
         return self._waiting(duration_ms, answer)
 
     def _waiting(self, timeout_ms: int, answer: Callable[[bool], Any]) -> Deferred:
@@ -357,7 +360,7 @@ class Upkeep:
 
             def look() -> None:
                 left_ns = ends_ns - self._env.monotonic_ns()
-                if left_ns > 0 and not deferred.done:  # loops' timers may be early
+                if left_ns > 0 and not deferred.done:  # an event loop's timer may fire early
                     self._loop.call_later(left_ns / 1e9, look)
                 else:
                     cancel(False)
