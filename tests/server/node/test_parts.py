@@ -20,7 +20,7 @@ from marram.server.node.process import usage
 from marram.server.node.rights import User, digest_of
 from marram.server.node.rows import Row, Rows
 from marram.server.node.slowlog import REDACTED, SlowLog, redacted, truncated
-from marram.server.node.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS, Rounds
+from marram.server.node.upkeep import EXPIRY_KEYS, EXPIRY_SLICE_MS, SharedJob
 from tests.server.node.harness import FakeLoop, World
 from tests.simulated.disk import MemoryEnv
 
@@ -174,7 +174,7 @@ def test_who_asks_during_a_round_waits_for_the_next() -> None:
     env = MemoryEnv()
     loop = FakeLoop(env)
     runs: list[int] = []
-    rounds = Rounds(env, loop, "work", lambda: runs.append(len(runs)))
+    rounds = SharedJob(env, loop, "work", lambda: runs.append(len(runs)))
     told: list[tuple[str, int]] = []
 
     def ask(name: str) -> None:
@@ -200,7 +200,7 @@ def test_a_round_that_fails_tells_why() -> None:
         raise OSError("no")
 
     told: list[Exception | None] = []
-    Rounds(env, loop, "work", work).ask(told.append)
+    SharedJob(env, loop, "work", work).ask(told.append)
     env.run_background()
     loop.run()
     assert isinstance(told[0], OSError)

@@ -58,7 +58,7 @@ class _Waiter:
         self.timer: Any = None
 
 
-class Waiting:
+class BlockedCommands:
     """The blocked commands. by_key: the queue of each awaited key; empty if none is blocked."""
 
     def __init__(self, node: Node, on_change: Callable[[], None]) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from marram.server.node.node import Node
 
 
-class Removals:
+class ExpiredEvents:
     """Receives the store's expiry and eviction callbacks."""
 
     def __init__(self, node: Node) -> None:

@@ -1,6 +1,6 @@
 """The newest changes in the log, read and decoded once for all change feeds that have caught up.
 
-Live buffers a gapless run of committed batches, RECENT_BYTES at most. It is empty while no feed is
+RecentChanges buffers a gapless run of committed batches, RECENT_BYTES at most, while any feed is
 open. ByPrefix finds the readers that a change concerns by their key prefixes, so each change is
 examined once, however many readers wait.
 

@@ -19,11 +19,11 @@ from marram.commands.spec import Command
 from marram.foundation.coding.batch import KEYSPACES, Batch, Change
 from marram.foundation.env.api import Env
 from marram.server.cluster.role import Replication
-from marram.server.node.blocked import Waiting
+from marram.server.node.blocked import BlockedCommands
 from marram.server.node.clients import Clients
 from marram.server.node.context import Context
 from marram.server.node.copies import Copies
-from marram.server.node.expired_events import Removals
+from marram.server.node.expired_events import ExpiredEvents
 from marram.server.node.feeds import Feeds
 from marram.server.node.latency import Latency
 from marram.server.node.libraries import Libraries
@@ -115,10 +115,10 @@ class Node(Pipeline):
         self.snapshots: Snapshots = Snapshots(store, settings)
         self.feeds: Feeds = Feeds(self)
         self.notices = Notices(self)
-        self.removals: Removals = Removals(self)
+        self.removals: ExpiredEvents = ExpiredEvents(self)
         self.scripts = Scripts(self, on_change)
         self.libraries: Libraries = Libraries(self)
-        self.waiting = Waiting(self, on_change)
+        self.waiting = BlockedCommands(self, on_change)
         self.tracking = Tracking(self, on_change)
         self.copies: Copies = Copies(self)
         self.parameters: Parameters = Parameters(

@@ -63,7 +63,7 @@ from marram.storage.store.view import View
 
 if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
-    from marram.server.node.blocked import Waiting
+    from marram.server.node.blocked import BlockedCommands
     from marram.server.node.clients import Clients
     from marram.server.node.context import Context
     from marram.server.node.latency import Latency
@@ -119,7 +119,7 @@ class Pipeline:
     transactions: Transactions
     users: Users
     scripts: Scripts
-    waiting: Waiting
+    waiting: BlockedCommands
     tracking: Tracking
     notices: Notices
     monitors: Monitors

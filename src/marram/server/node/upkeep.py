@@ -10,7 +10,7 @@ about a third of the time at most. In addition, each write that sets a deadline 
 keys (storage/store/expiry.py), so no write rate can outrun expiry.
 
 Not here: the work itself (storage/store/), and holding writes back (stalls.py).
-Threading: the node's thread; the work of Rounds and of _run() in background threads.
+Threading: the node's thread; the work of a SharedJob and of _run() in background threads.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Replies(Protocol):
         ...
 
 
-class Rounds:
+class SharedJob:
     """A background job that many callers share. All requests during one run share the next run."""
 
     def __init__(self, env: Env, loop: Loop, name: str, work: Callable[[], None]) -> None:
@@ -121,8 +121,8 @@ class Upkeep:
         self._loop = loop
         self._replies = replies
         self._started_s = env.wall_ms() // 1000
-        self._checkpoints = Rounds(env, loop, "marram-checkpoint", store.checkpoint)
-        self._syncs = Rounds(env, loop, "marram-sync", store.sync)
+        self._checkpoints = SharedJob(env, loop, "marram-checkpoint", store.checkpoint)
+        self._syncs = SharedJob(env, loop, "marram-sync", store.sync)
         self._no_room = False
         self._expiring = False  # the next slice is scheduled
         self._evicting = False  # likewise
