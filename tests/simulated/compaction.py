@@ -19,7 +19,7 @@ from __future__ import annotations
 import hashlib
 import sys
 from array import array
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -27,8 +27,9 @@ from itertools import accumulate
 from math import inf
 
 from marram.errors import InvalidArgument
+from marram.foundation.options import MIB
 from marram.storage.engines.lsm.job import MERGE, Job, OutputCuts
-from marram.storage.engines.lsm.options import MIB, LevelOptions
+from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.picker import pick
 from marram.storage.engines.lsm.shape import pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit, stop_after
@@ -165,6 +166,12 @@ def _shuffled(count: int, seed: int) -> list[int]:
     return sorted(range(count), key=_random_numbers(count, seed).__getitem__)
 
 
+def may_be_below(job: Job, key: bytes) -> bool:
+    """Whether a level deeper than the job's output may hold a stored key."""
+    at = bisect_right(job.below, key, key=lambda key_range: key_range[1])
+    return at < len(job.below) and job.below[at][0] <= key
+
+
 def _stored(key: int) -> bytes:
     return b"\0" + key.to_bytes(8, "big")
 
@@ -283,7 +290,7 @@ class _Tree:
             rows.update(zip(table.keys, table.marks, strict=True))
         keys = sorted(rows)
         if any(meta.tombstones for meta in job.tables):
-            keys = [key for key in keys if not rows[key] & 1 or job.may_be_below(_stored(key))]
+            keys = [key for key in keys if not rows[key] & 1 or may_be_below(job, _stored(key))]
         marks = [rows[key] for key in keys]
         before = list(accumulate(map(self._row_bytes, marks), initial=0))
         outputs = []

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from marram.storage.engines.lsm.job import DROP, MERGE, MOVE, Job, OutputCuts
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit, stop_after
 from marram.storage.engines.sstable.ranges import RangeDeletion
+from tests.simulated.compaction import may_be_below
 
 ROW_BYTES = 10
 
@@ -120,7 +121,7 @@ class Model:
             if 0 < row.deadline_ms <= expired_ms and len(reported) < self.gone_limit:
                 reported.append(row)
                 left = Row(key, row.sequence, 0, True)
-            if not left.is_tombstone or job.may_be_below(stored(key)):
+            if not left.is_tombstone or may_be_below(job, stored(key)):
                 kept.append(left)
         return self._cut(job, kept, self._kept_deletions(job, deletions)), reported
 

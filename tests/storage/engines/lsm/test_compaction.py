@@ -32,6 +32,7 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 from tests.depth import deep
+from tests.simulated.compaction import may_be_below
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 from tests.storage.engines.lsm.histories import covers
@@ -205,7 +206,7 @@ def expected_rows(
         if 0 < found[3] <= expired_ms:
             expired.append(key)
             found = (found[0], found[1], b"", 0, TOMBSTONE, found[5])
-        if found[4] != TOMBSTONE or job.may_be_below(key):
+        if found[4] != TOMBSTONE or may_be_below(job, key):
             kept.append(found)
     return kept, expired
 
@@ -232,7 +233,7 @@ def test_a_merge_equals_the_model(
     for key in {stored_key(n, key) for n in KEYSPACES for key in (*BOUNDS, b"bb", b"gg")}:
         found, wanted = newest_over(outputs, key), newest_over(ranges, key)
         # What has nothing below it may go.
-        assert found == wanted or (found == 0 and not job.may_be_below(key))
+        assert found == wanted or (found == 0 and not may_be_below(job, key))
     check_outputs(env, job, outcome, inputs)
 
 
@@ -249,7 +250,7 @@ def test_outputs_are_synced_where_no_thread_can_be_started(
 
 
 def check_outputs(env: MemoryEnv, job: Job, outcome: Outcome, inputs: list[str]) -> None:
-    """K2, K4, the counts, and that descriptions and files agree."""
+    """Durability, order and numbers of the outputs, the counts, and that descriptions and files agree."""
     metas = outcome.tables
     assert [meta.number for meta in metas] == list(range(FIRST, FIRST + len(metas)))
     assert len(metas) < numbers_needed(job) or not job.target_bytes

@@ -10,6 +10,7 @@ from marram.errors import InvalidArgument
 from marram.storage.engines.lsm.job import DROP, MERGE, MOVE, Boundary, Job, Kind, OutputCuts
 from marram.storage.engines.lsm.version import TableMeta
 from tests.depth import deep
+from tests.simulated.compaction import may_be_below
 
 EXAMPLES = deep(200)
 
@@ -59,7 +60,7 @@ def test_outputs_stay_within_their_job() -> None:
 
 def test_what_may_be_below_is_what_the_ranges_say() -> None:
     job = job_of(MERGE)
-    found = {key: job.may_be_below(key) for key in (b"b", b"c", b"c\xff", b"d", b"n", b"o", b"z")}
+    found = {key: may_be_below(job, key) for key in (b"b", b"c", b"c\xff", b"d", b"n", b"o", b"z")}
     assert [key for key, may_be in found.items() if may_be] == [b"c", b"c\xff", b"n"]
 
 

@@ -24,14 +24,13 @@ from marram.storage.engines.lsm.manifest import (
     KIND_EDIT,
     KIND_LISTING,
     MANIFEST,
-    Counts,
     Loaded,
     Manifest,
     Record,
     engine_of,
     load,
 )
-from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.version import Counts, TableMeta, Version, VersionEdit
 from marram.storage.log.format import (
     FILE_HEADER_SIZE,
     FRAME_HEADER_SIZE,
@@ -126,8 +125,8 @@ def make(edits: list[Record], env: MemoryEnv | None = None) -> MemoryEnv:
     return env
 
 
-def load_it(env: MemoryEnv | FaultyEnv, **options: int) -> Loaded:
-    return load(env, "/db", NUMBER, STORE_ID, **options)
+def load_it(env: MemoryEnv | FaultyEnv) -> Loaded:
+    return load(env, "/db", NUMBER, STORE_ID)
 
 
 def load_bytes(data: bytes) -> Loaded:
@@ -250,7 +249,7 @@ def test_a_flipped_bit_in_a_record_that_was_not_acknowledged_is_a_torn_tail() ->
 
 
 def test_a_truncation_loses_whole_records_from_the_end_or_is_corruption() -> None:
-    # This is the gap that N2 names: tables of the version that comes out are missing by then.
+    # This is the gap that manifest.py describes: tables of the version that comes out are missing by then.
     data = make(EDITS).contents(PATH)
     starts = [*frame_starts(data), len(data)]
     ends = [starts[1], starts[2], starts[4], starts[6]]  # of the listing and of each edit
@@ -262,18 +261,6 @@ def test_a_truncation_loses_whole_records_from_the_end_or_is_corruption() -> Non
         zeroed = data[:size].ljust(len(data), b"\0")
         whole = sum(data[:end] == zeroed[:end] for end in ends)
         assert outcome(zeroed) == (whole - 1 if whole else "Corruption")
-
-
-def test_a_promise_from_outside_covers_what_the_file_cannot() -> None:
-    env = make(EDITS)
-    data = env.contents(PATH)
-    last_record = frame_starts(data)[-2]
-    env.put_file(PATH, data[:last_record])
-
-    assert state_of(load_it(env)) == STATES[2]
-    with pytest.raises(Corruption, match="the manifest was synced up to") as caught:
-        load_it(env, promised=len(data))
-    assert (caught.value.path, caught.value.offset) == (PATH, last_record)
 
 
 def test_damage_is_reported_where_it_is() -> None:
@@ -774,17 +761,6 @@ def test_a_listing_that_lies_is_corruption() -> None:
 
 
 # -- the rest --------------------------------------------------------------------------------------
-
-
-def test_a_manifest_is_read_up_to_its_limit_while_it_is_appended_to() -> None:
-    env = make(EDITS[:1])
-    manifest = Manifest.resume(env, "/db", NUMBER, load_it(env))
-    limit = manifest.size_bytes
-    manifest.append(EDITS[1])
-
-    loaded = load_it(env, limit=limit)
-
-    assert (state_of(loaded), loaded.end, loaded.cut_bytes) == (STATES[1], limit, 0)
 
 
 def test_create_replaces_what_an_earlier_try_left() -> None:

@@ -19,6 +19,7 @@ from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.depth import SEED, deep
+from tests.simulated.compaction import may_be_below
 from tests.storage.engines.lsm.model import Model, Row, stored
 
 HISTORIES = deep(30)
@@ -212,10 +213,10 @@ def test_below_covers_all_deeper_tables_in_a_bounded_number_of_ranges() -> None:
     assert (job.kind, job.output_level) == ("merge", 5)
     assert 128 <= len(job.below) <= 256
     for table in deeper:
-        assert job.may_be_below(table.start)
-        assert job.may_be_below(table.start + b"~")
-    assert not job.may_be_below(at(7006))
-    assert not job.may_be_below(at(0))
+        assert may_be_below(job, table.start)
+        assert may_be_below(job, table.start + b"~")
+    assert not may_be_below(job, at(7006))
+    assert not may_be_below(job, at(0))
 
 
 @pytest.mark.parametrize(("start", "stop"), [(b"b", b"b"), (b"c", b"b")])

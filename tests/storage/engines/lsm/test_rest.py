@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from marram.api.embedded.db import DB
-from marram.storage.engines.lsm.options import MIB, LevelOptions
+from marram.foundation.options import MIB
+from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.picker import REST_COST, pick, pick_at_rest
 from marram.storage.engines.lsm.rest import BURST_BYTES, LONGEST_PAUSE_S, PAUSE_S, QUIET_BYTES
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta, Version, VersionEdit

@@ -23,8 +23,9 @@ from dataclasses import fields
 import pytest
 
 from marram.errors import InvalidArgument
+from marram.foundation.options import KIB, MIB
 from marram.storage.engines.lsm.job import MERGE, Job
-from marram.storage.engines.lsm.options import GIB, KIB, MIB, LevelOptions
+from marram.storage.engines.lsm.options import GIB, LevelOptions
 from marram.storage.engines.lsm.picker import pick, pick_in_range
 from marram.storage.engines.lsm.shape import pressure, shape_of
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit

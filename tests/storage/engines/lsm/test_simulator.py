@@ -11,7 +11,8 @@ from math import inf
 import pytest
 
 from marram.errors import InvalidArgument
-from marram.storage.engines.lsm.options import MIB, LevelOptions
+from marram.foundation.options import MIB
+from marram.storage.engines.lsm.options import LevelOptions
 from tests.simulated.compaction import Figures, Workload, simulate
 
 SCALE = 256

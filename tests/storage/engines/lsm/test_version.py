@@ -172,15 +172,18 @@ def test_weak_references_find_the_versions_that_are_alive() -> None:
         (VersionEdit(removed=((7, 1),)), "level 7 has no table 1"),
         (VersionEdit(added=((7, table(9, b"a", b"b")),)), "there is no level 7"),
         (VersionEdit(added=((-1, table(9, b"a", b"b")),)), "there is no level -1"),
-        (VersionEdit(added=((4, table(1, b"x", b"z")),)), r"table 1 is added twice \(V1\)"),
-        (VersionEdit(added=((6, table(9, b"c", b"e")),)), r"tables 1 and 9 share keys .*\(V2\)"),
+        (VersionEdit(added=((4, table(1, b"x", b"z")),)), r"table 1 is added twice"),
+        (
+            VersionEdit(added=((6, table(9, b"c", b"e")),)),
+            r"tables 1 and 9 share keys on an ordered level",
+        ),
         (
             VersionEdit(added=((0, table(9, b"c", b"e", min_sequence=2, max_sequence=2)),)),
-            r"tables 9 and 2 on level 0 share keys, and neither is newer \(V3\)",
+            r"tables 9 and 2 on level 0 share keys, and neither is newer",
         ),
         (
             VersionEdit(added=((0, table(9, b"c", b"e", min_sequence=1, max_sequence=5)),)),
-            r"tables 9 and 2 on level 0 share keys, and neither is newer \(V3\)",
+            r"tables 9 and 2 on level 0 share keys, and neither is newer",
         ),
     ],
 )

@@ -1,17 +1,18 @@
-"""How many keys there are: exact when asked, though writes do not look at what they replace.
+"""Counting keys: exact when asked, although a write never reads what it replaces.
 
-Owns the arithmetic; the numbers themselves are the memtables' tallies (memtable.py) and `base`,
-what the tables hold, by physical keyspace: (keys, keys with a deadline), or None for not known.
+The count of a physical keyspace is a sum. `table_counts` says how many keys the tables hold, and
+the tally of each memtable (memtable.Tally) says how that memtable changes the number. A tally that
+is `cleared` hides everything older.
 
-A write cannot afford to read what it replaces. So a key that comes to a memtable is counted as new,
-and is unsure; who asks for the count has the unsure ones looked up. A flush looks them up too
-where anybody asked since the one before; else the count is not known any more, and the next who
-asks has all keys counted, once.
+A write can't afford to look its key up in the tables. So a key that enters a memtable is counted as
+new, and is *unsure*. When the count is asked for, the unsure keys are looked up and the tallies are
+corrected. A flush looks them up too, if they are few or the count was asked for since the last
+flush. Otherwise the count becomes unknown, and the next request counts all keys, once.
 
-T1  total = what the tallies add, from the newest memtable to the oldest, and the base behind them;
-    a tally that was cleared hides all behind it.
-T2  the base is what the tables hold, and a tally what its memtable changes of what is behind it:
-    each for itself, so that what a flush writes down is right when the log is replayed over it.
+`table_counts` and each tally have to be right by themselves, not only in their sum. A flush writes
+`table_counts` to the manifest, and recovery replays the log on top of that.
+
+Not here: the numbers themselves, which the engine and its memtables own.
 
 Threading: under the store's lock, or on the one thread that writes.
 """
@@ -22,23 +23,22 @@ from collections.abc import Callable, Sequence
 
 from marram.foundation.coding.entry import Stored, deadline_of
 from marram.storage.engines.lsm.memtable import GONE, Memtable
-
-Counts = tuple[int, int] | None
+from marram.storage.engines.lsm.version import Counts
 
 Behind = Callable[[int, bytes], Stored | None]
-"""behind(n, key): what is held of a key behind memtable n, GONE or None for nothing."""
+"""get_older(n, key): a key's entry in what is older than memtable n; DELETED or None for none."""
 
 CountFrom = Callable[[int], tuple[int, int]]
-"""count_from(n): the keys seen from memtable n on, those with a deadline; n past the last: in the
-tables."""
+"""count_from(n): (keys, keys with a deadline) in memtable n and all that is older. If n is past
+the last memtable, in the tables alone."""
 
 
 def provisional(
     memtables: Sequence[Memtable], base: Sequence[Counts], keyspace: int
 ) -> tuple[Counts, int]:
-    """(the count if no unsure key was there before, how many are unsure). memtables: newest first.
+    """Return the count as if every unsure key were new, and the number of unsure keys.
 
-    The count is None where it is not known.
+    memtables: newest first. The count is None if it is unknown.
     """
     keys = volatile = unsure = 0
     for memtable in memtables:
@@ -55,7 +55,7 @@ def provisional(
 
 
 def settled(memtables: Sequence[Memtable], base: Sequence[Counts], keyspace: int) -> Counts:
-    """provisional(), None where any key is unsure, or where the numbers cannot be."""
+    """Return the count if no key is unsure and the numbers are plausible, else None."""
     counts, unsure = provisional(memtables, base, keyspace)
     if unsure or counts is None or not 0 <= counts[1] <= counts[0]:
         return None
@@ -69,9 +69,9 @@ def resolve(
     behind: Behind,
     count_from: CountFrom,
 ) -> tuple[int, int]:
-    """The exact count; everything unsure is looked up, and what is not known counted.
+    """Return the exact count: look up every unsure key, and scan where the count is unknown.
 
-    Raises what behind() and count_from() raise; what was found by then stays so.
+    Raises what get_older() and count_from() raise. The corrections made until then are kept.
     """
     cleared = [n for n, memtable in enumerate(memtables) if memtable.tallies[keyspace].cleared]
     deepest = cleared[0] if cleared else len(memtables) - 1
@@ -97,11 +97,11 @@ def resolve(
 
 
 def settle(memtable: Memtable, keyspace: int, key: bytes, held: Stored | None) -> None:
-    """Say what is held of an unsure key behind its memtable."""
+    """Correct the tally for an unsure key, given its entry in what is older than the memtable."""
     tally = memtable.tallies[keyspace]
     if tally.is_unsure(key):
         tally.make_sure(key)
-        # What a range deletion of the memtable hides was counted off with the range.
+        # A key that one of the memtable's range deletions hides was subtracted with the range.
         hidden = bool(memtable.ranges) and memtable.ranges.cover(keyspace, key)
         if held is not None and held is not GONE and not hidden:
             tally.keys -= 1
@@ -109,9 +109,10 @@ def settle(memtable: Memtable, keyspace: int, key: bytes, held: Stored | None) -
 
 
 def take_expired(memtables: Sequence[Memtable], base: list[Counts], row: bytes) -> None:
-    """A compaction took a key's newest row in the tables away, which had expired (T2).
+    """Account for an expired row that a compaction removed, and that was the tables' newest.
 
-    row: its stored key.
+    row: its stored key. The tables have one key less. If a memtable has subtracted that key
+    already, its tally is corrected, so that the key is not subtracted twice.
     """
     keyspace, key = row[0], row[1:]
     known = base[keyspace]
@@ -123,7 +124,7 @@ def take_expired(memtables: Sequence[Memtable], base: list[Counts], row: bytes) 
             return
         hides = bool(memtable.ranges) and memtable.ranges.cover(keyspace, key)
         if hides or key in memtable.spaces[keyspace].map:
-            if hides or not tally.is_unsure(key):  # it took the row off, which is not there now
+            if hides or not tally.is_unsure(key):  # the tally has subtracted the row
                 tally.keys += 1
                 tally.volatile += 1
             return

@@ -5,8 +5,7 @@ Then edit() gives the change of the version.
 
 Newer rows have to stay above older ones (rule newer-above-older). These conditions ensure it:
 
-* With a table of level 0, a job takes every older table of level 0 that shares keys with it,
-  unless the job leaves that table's rows on level 0.
+* A job that takes a table out of level 0 also takes every older table there that overlaps it.
 * A job takes every table of its output level that overlaps the tables it takes from above.
 * The levels between an input level and the output level are empty.
 * The outputs lie within the job's range [start, stop).
@@ -23,7 +22,6 @@ Threading: frozen values; an OutputCuts belongs to one merge.
 from __future__ import annotations
 
 import sys
-from bisect import bisect_right
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
@@ -107,14 +105,6 @@ class Job:
         """The size of its inputs: about what a MERGE reads, and the most that it writes."""
         return sum(table.size_bytes for table in self.tables)
 
-    def may_be_below(self, key: bytes) -> bool:
-        """Whether a level deeper than the output may hold `key`, a stored key in the job's range.
-
-        Where not, a tombstone has nothing left to hide there. O(log len(below)).
-        """
-        at = bisect_right(self.below, key, key=_stop)
-        return at < len(self.below) and self.below[at][0] <= key
-
     def edit(self, outputs: Iterable[TableMeta] = ()) -> VersionEdit:
         """Return the change of the version that completes the job.
 
@@ -133,10 +123,6 @@ class Job:
     def _encloses(self, tables: tuple[TableMeta, ...]) -> bool:
         start, stop = self.start, self.stop
         return all(start <= table.start and table.stop <= stop for table in tables)
-
-
-def _stop(key_range: tuple[bytes, bytes]) -> bytes:
-    return key_range[1]
 
 
 class OutputCuts:

@@ -1,22 +1,23 @@
-"""checkpoint.N of the lsm engine: which tables there are, as a listing and the edits after it.
+"""The manifest: the lsm engine's checkpoint.N, which says what tables there are.
 
-Owns the file's records, when they are durable, and checking them all when they are read back; not
-the framing (log/), not the bytes of an edit (edit.py), not the tables themselves, and not
-the generation switch. The bytes: docs/formats/manifest.md.
+A manifest begins with a *listing* of all tables, written by a flush. Each compaction appends an
+*edit*. The records are framed like those of the log; docs/formats/manifest.md has the bytes.
 
-N1  a manifest that a generation names is durable with its listing: without that it is Corruption.
-N2  an acknowledged append is durable, and so is a mark behind it which says so. Damage to a record
-    that was acknowledged is therefore Corruption; a torn tail was never acknowledged.
-N3  what is loaded was checked whole: each edit applies, numbers and counts are in range. What
-    load() would refuse is refused before it is written.
-N4  load() changes nothing. resume() makes durable what load() saw before anything can be built on
-    it: so a caller removes tables that the version does not name only after it.
+* The listing is durable before a generation names the manifest, so a missing listing is Corruption.
+* When append() returns, the record is durable, and so is a mark after it that says so. Damage to
+  an acknowledged record is therefore Corruption, while a torn tail was never acknowledged.
+* load() checks everything: each edit applies, and numbers and counts are in range. A record that
+  load() would refuse is refused before it is written.
+* load() changes nothing. resume() makes durable what load() has read, and only after that may the
+  caller remove tables that the version doesn't name.
 
-N2 has one gap, the one that every log has: damage that takes the last record and its mark at once
-(both can be in one block), or a file cut short. An older version is loaded then. It must not be
-served: the caller has to check that every table a loaded version names is there, and since an
-acknowledged edit's inputs are removed, they are found missing. Where they are not missing yet, the
-older version is as good: a compaction changes no answer.
+Like every log, this has one gap. If the file is cut short, or damage takes the last record together
+with its mark (both can be in one block), an older version is loaded. So the caller has to check
+that every table of the loaded version exists: the inputs of an acknowledged edit get removed, and
+are then found missing. If they are still there, the older version is just as good, because a
+compaction changes no answer.
+
+Not here: the framing (log/), an edit's bytes (edit.py), and the switch to a new generation.
 
 Threading: append() by one thread at a time; load() and engine_of() by any.
 """
@@ -35,7 +36,8 @@ from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
 from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Origin
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
-from marram.storage.engines.lsm.version import Version, VersionEdit
+from marram.storage.engines.lsm.version import Counts, Version, VersionEdit
+from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, U64_LIMIT
 from marram.storage.engines.sstable.format import MAGIC as TABLE_MAGIC
 from marram.storage.engines.sstable.format import has_header
 from marram.storage.log.format import (
@@ -61,16 +63,11 @@ MANIFEST = FileKind("manifest", MAGIC, 1, (KIND_MARK, KIND_LISTING, KIND_EDIT), 
 # next table u64, bits of the keyspaces whose counts are known u16
 _FIXED = struct.Struct("<QH")
 _COUNT = struct.Struct("<QQ")
-_NUMBER_LIMIT = 2**63
-_U64_LIMIT = 2**64
 _CHECKSUM_MAX = 2**32 - 1
-
-Counts = tuple[int, int] | None
-"""(keys, keys with a deadline) of what the tables hold in a keyspace; None: not known."""
 
 
 class Record(NamedTuple):
-    """One change of the tables, and what is so after it.
+    """One change of the tables, with the counters as they are after it.
 
     next_table: every table made later has at least this number. counts: by physical keyspace.
     """
@@ -81,7 +78,7 @@ class Record(NamedTuple):
 
 
 class Listing(NamedTuple):
-    """What a manifest begins with: the tables of one generation, and what goes with them."""
+    """The first record of a manifest: all tables of a generation, and the state that they hold."""
 
     origin: Origin
     spaces: tuple[int, ...]
@@ -91,11 +88,13 @@ class Listing(NamedTuple):
 
 
 class Loaded(NamedTuple):
-    """What a manifest says.
+    """The contents of a manifest, as load() returns them.
 
-    spaces: which physical keyspace each logical one is. end: of the last whole frame, bytes;
-    cut_bytes: of a torn tail after it, which resume() cuts. records: how many, the listing
-    included; vouched: the last of them is known to have been synced. chain: that one's checksum.
+    spaces: the physical keyspace of each logical one.
+    end: the offset after the last complete frame.
+    cut_bytes: the size of a torn tail after it, which resume() cuts off.
+    records: how many records there are, the listing included.
+    vouched: the last record is known to have been synced. chain: that record's checksum.
     """
 
     origin: Origin
@@ -111,7 +110,10 @@ class Loaded(NamedTuple):
 
 
 def engine_of(env: Env, directory: str, generation: int) -> str:
-    """Whose checkpoint.N is: "memory" or "lsm". Raises Corruption: neither's, or it is missing."""
+    """Return the engine that wrote checkpoint.N: "memory" or "lsm".
+
+    Raises Corruption if the file is missing, or is of neither.
+    """
     path = checkpoint_path(directory, generation)
     file = _open(env, path)
     try:
@@ -130,20 +132,10 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
     raise Corruption("neither a sorted table nor a manifest", path, 0)
 
 
-def load(
-    env: Env,
-    directory: str,
-    number: int,
-    store_id: bytes,
-    *,
-    promised: int = 0,
-    limit: int | None = None,
-) -> Loaded:
-    """Read and check checkpoint.N (N3); changes nothing. O(tables) an edit.
+def load(env: Env, directory: str, number: int, store_id: bytes) -> Loaded:
+    """Read and check checkpoint.N, without changing anything. Each edit takes O(tables).
 
-    promised: the offset some promise from outside says was synced; limit: read no further, of a
-    manifest still being appended to (its size_bytes); both bytes.
-    Raises Corruption (file, offset), UnsupportedFormat, OSError.
+    Raises Corruption (with file and offset), UnsupportedFormat, OSError.
     """
     path = checkpoint_path(directory, number)
     file = _open(env, path)
@@ -155,7 +147,7 @@ def load(
             raise Corruption(f"the file is checkpoint.{header.number} by its header", path, 0)
         if header.store_id != store_id:
             raise Corruption("the file belongs to another store", path, 0)
-        reader = FrameReader(file, MANIFEST, header, promised, limit)
+        reader = FrameReader(file, MANIFEST, header)
         try:
             return _Replay(header).run(reader)
         except UnsupportedFormat as error:
@@ -167,18 +159,18 @@ def load(
 
 
 class Manifest:
-    """The manifest of the generation that goes on, open for appending."""
+    """The manifest of the current generation, open for appending."""
 
     def __init__(
         self, frames: FrameWriter, origin: Origin, version: Version, next_table: int, records: int
     ) -> None:
-        """Go on behind `records` records, which come to `version`; for create() and resume()."""
+        """Use create() or resume(). The file has `records` records, which add up to `version`."""
         self._frames = frames
         self._origin = origin
         self._version = version
         self._next_table = next_table
         self._records = records
-        self._failed = False  # an append began and did not end: what it left is unknown
+        self._failed = False  # an append began and did not finish, so the file's end is unknown
 
     @classmethod
     def create(
@@ -190,7 +182,7 @@ class Manifest:
         spaces: Sequence[int],
         record: Record,
     ) -> Manifest:
-        """Make checkpoint.N with its listing: durable with its name when this returns (N1).
+        """Create checkpoint.N with its listing. The file and its name are durable on return.
 
         Raises InvalidArgument: nothing was done; OSError: the file is left for the caller, or the
         next recovery, to remove.
@@ -220,9 +212,9 @@ class Manifest:
 
     @classmethod
     def resume(cls, env: Env, directory: str, number: int, loaded: Loaded) -> Manifest:
-        """Go on with what load() read: its torn tail is cut, durably, before anything else (N4).
+        """Reopen a manifest that load() has read. First cut off its torn tail, durably.
 
-        Raises OSError: whatever was done, load() still gives the same.
+        Raises OSError; load() then still returns the same.
         """
         path = checkpoint_path(directory, number)
         if loaded.cut_bytes:
@@ -234,8 +226,8 @@ class Manifest:
         try:
             if file.size() != loaded.end:
                 file.truncate(loaded.end)
-            # Without a cut as well: a record can be whole in the page cache of a process that
-            # died before its sync, and the tables it removes are about to go.
+            # Sync even if nothing was cut. A process that died before its sync can have left a
+            # complete record in the page cache, and the tables it replaces are about to be removed.
             file.sync()
             header = _header_of(number, loaded.origin)
             frames = FrameWriter(file, MANIFEST, header, loaded.end, loaded.chain)
@@ -249,15 +241,15 @@ class Manifest:
 
     @property
     def size_bytes(self) -> int:
-        """Where the next record goes: load() with this limit sees every acknowledged one."""
+        """The offset at which the next record is written."""
         return self._frames.end
 
     def append(self, record: Record) -> None:
-        """Add a record: durable, and vouched for, when this returns (N2). Two syncs.
+        """Append a record and a mark that vouches for it. Both are durable on return: two syncs.
 
-        Raises InvalidArgument: it does not fit what there is; StoreFull: there is no room for it;
-        either way nothing was written. OSError: the record may or may not be found by load(), and
-        this manifest is done for; StoreFailed: it was before.
+        Raises InvalidArgument if the record doesn't apply, and StoreFull if there is no room for
+        it; in both cases nothing was written. After an OSError, load() may or may not find the
+        record, and every later append raises StoreFailed.
         """
         if self._failed:
             raise StoreFailed(f"{self._frames.file.path}: an earlier append failed")
@@ -268,8 +260,8 @@ class Manifest:
         self._write(KIND_EDIT, payload)
         self._frames.sync()
         self._records += 1
-        # Only now, and synced: a mark promises that what is before it is durable, and the caller
-        # removes the edit's inputs as soon as this returns.
+        # The mark comes after the sync, because it promises that the record is durable. It is
+        # synced too, because the caller removes the edit's inputs as soon as this returns.
         self._mark()
         self._failed = False
         self._version = version
@@ -287,7 +279,7 @@ class Manifest:
         )
 
     def _reserve(self, size_bytes: int) -> None:
-        """Make room for an append, so that a full disk refuses it and never tears it."""
+        """Allocate space for an append, so that a full disk refuses it and never tears it."""
         try:
             self._frames.file.allocate(self._frames.end, size_bytes)
         except OSError as error:
@@ -301,16 +293,17 @@ class Manifest:
 
 
 def write_manifest(env: Env, directory: str, number: int, listing: Listing) -> Manifest:
-    """Make checkpoint.N of a listing, durable; open for appending. Raises OSError."""
+    """Create a durable checkpoint.N from a listing, open for appending. Raises OSError."""
     record = Record(listing.version.listing(), listing.next_table, listing.counts)
     return Manifest.create(env, directory, number, listing.origin, listing.spaces, record)
 
 
 @contextlib.contextmanager
 def new_manifest(context: EngineContext, number: int, listing: Listing) -> Iterator[Manifest]:
-    """write_manifest(), around the switch of `version` to it (engine.NewGeneration.switching).
+    """Call write_manifest(), then let the caller switch the file `version` to the new manifest.
 
-    It is closed if the switch fails, and removed if that says that `version` is as it was.
+    If the switch fails, the manifest is closed. After an OSError, which means that `version` is
+    unchanged (contract.NewGeneration.switching), it is also removed.
     """
     manifest: Manifest | None = None
     try:
@@ -328,7 +321,7 @@ def new_manifest(context: EngineContext, number: int, listing: Listing) -> Itera
 
 
 class _Replay:
-    """What the frames read so far come to."""
+    """Applies the frames of a manifest one by one."""
 
     def __init__(self, header: LogHeader) -> None:
         self._header = header
@@ -344,7 +337,7 @@ class _Replay:
         self._vouched = False
 
     def run(self, reader: FrameReader) -> Loaded:
-        """Take all frames. Raises Corruption, UnsupportedFormat; ValueError: the frame at `end`."""
+        """Apply all frames. Raises Corruption, UnsupportedFormat; ValueError: at reader.end."""
         for frame, payload in reader.frames():
             self._check_frame(frame, reader.end)
             if frame.kind == KIND_MARK:
@@ -367,7 +360,7 @@ class _Replay:
         )
 
     def _check_frame(self, frame: FrameHeader, offset: int) -> None:
-        """Check where a frame stands in the order, and that it vouches for all before it (N2)."""
+        """Check a frame's place in the order, and that all before it had been synced."""
         if frame.first_sequence != self._records + 1:
             raise ValueError(f"record {frame.first_sequence} follows {self._records}")
         if (frame.kind == KIND_LISTING) != (self._records == 0):
@@ -388,7 +381,7 @@ class _Replay:
         self._next_table = record.next_table
         self._counts = record.counts
         self._records += 1
-        # The listing was synced before any generation named the file (N1).
+        # The listing was synced before any generation named the file.
         self._vouched = frame.kind == KIND_LISTING
 
 
@@ -396,19 +389,19 @@ class _Replay:
 
 
 def _encode(record: Record, spaces: Sequence[int] | None) -> bytes:
-    """A record's payload; `spaces` are for the listing alone."""
-    told = record.counts[:DATABASES]
-    known = sum(1 << space for space, counts in enumerate(told) if counts is not None)
+    """Return a record's payload. Only a listing has `spaces`."""
+    listed = record.counts[:DATABASES]
+    known = sum(1 << space for space, counts in enumerate(listed) if counts is not None)
     parts = [_FIXED.pack(record.next_table, known)]
     if spaces is not None:
         parts.append(bytes(spaces[:DATABASES]))
-    parts += [_COUNT.pack(*counts) for counts in told if counts is not None]
+    parts += [_COUNT.pack(*counts) for counts in listed if counts is not None]
     parts.append(encode_edit(record.edit))
     return b"".join(parts)
 
 
 def _decode(payload: bytes, *, with_spaces: bool) -> tuple[Record, tuple[int, ...]]:
-    """(record, its keyspaces: none but in a listing). Raises ValueError, UnsupportedFormat."""
+    """Return a record and, for a listing, its keyspaces. Raises ValueError, UnsupportedFormat."""
     at = _FIXED.size + (DATABASES if with_spaces else 0)
     if len(payload) < at:
         raise ValueError("a record is cut short")
@@ -432,8 +425,8 @@ def _decode(payload: bytes, *, with_spaces: bool) -> tuple[Record, tuple[int, ..
 
 
 def _applied(version: Version, next_table: int, record: Record) -> Version:
-    """The version after a record. Raises InvalidArgument: it cannot follow what was before (N3)."""
-    if not next_table <= record.next_table < _U64_LIMIT:
+    """Return the version after a record. Raises InvalidArgument if the record doesn't apply."""
+    if not next_table <= record.next_table < U64_LIMIT:
         raise InvalidArgument(f"the next table is {record.next_table} after {next_table}")
     for _, table in record.edit.added:
         if table.number >= record.next_table:
@@ -445,7 +438,7 @@ def _applied(version: Version, next_table: int, record: Record) -> Version:
     if len(record.counts) != KEYSPACES:
         raise InvalidArgument(f"counts of {len(record.counts)} keyspaces")
     for space, counts in enumerate(record.counts):
-        if counts is not None and not 0 <= counts[1] <= counts[0] < _NUMBER_LIMIT:
+        if counts is not None and not 0 <= counts[1] <= counts[0] < SEQUENCE_LIMIT:
             raise InvalidArgument(f"counts {counts} of keyspace {space}")
     return version.apply(record.edit)
 
@@ -458,7 +451,7 @@ def _check_spaces(spaces: Sequence[int]) -> None:
 def _check_origin(origin: Origin) -> None:
     if len(origin.store_id) != 16:
         raise InvalidArgument(f"a store id of {len(origin.store_id)} bytes")
-    if origin.chain > _CHECKSUM_MAX or not all(0 <= n < _NUMBER_LIMIT for n in origin[1:]):
+    if origin.chain > _CHECKSUM_MAX or not all(0 <= n < SEQUENCE_LIMIT for n in origin[1:]):
         raise InvalidArgument(f"the origin {tuple(origin[1:])} is out of range")
 
 

@@ -1,23 +1,23 @@
-"""Which tables exist, and on which level: the listing that reads, flushes and compactions share.
+"""The version: an immutable listing of the tables on each level. Reads and compactions share it.
 
-Owns table descriptions, levels and edits; not the edits' bytes (edit.py), not files (sstable/) and
-not what to do next (picker.py).
+apply() makes a new version, which shares the levels that did not change. A reader or a snapshot
+simply holds on to the version that it began with (rule files-outlive-versions).
 
-V1  a table is on one level: no number appears twice.
-V2  a level from 1 on ascends, and no stored key is in the range of two of its tables. So it holds
-    one row of a key at most, as each table does.
-V3  level 0 is newest first, by (max_sequence, number); where the ranges of two of its tables
-    meet, all that is in the one is newer than all that is in the other.
-V4  of one key, whatever a level holds is newer than whatever a deeper level holds. So the first
-    row found in read order is the newest. A listing cannot show this; the jobs keep it (job.py).
-V5  a version never changes: apply() makes another one, which shares the levels left alone. So a
-    snapshot is a version that somebody holds; a table's file has to stay while any version that
-    is alive names it.
-V6  what a version says of a blob is what its tables say: all that share one agree on its file, a
-    value has one row that points to it, and a blob that no table points into is not in the version.
+* A table is on one level, and no file number appears twice. A table has one row of a key at most.
+* The levels from 1 on are *ordered*: their tables ascend, and their ranges don't overlap.
+* Level 0 is sorted newest first, by (max_sequence, number). If two of its tables overlap,
+  everything in the one is newer than everything in the other.
+* A version's blobs are those that its tables point into. All tables agree on a blob's file, and
+  each value has one row that points to it.
 
-Stored keys are a keyspace byte and a key. Ranges of them are half-open, [start, stop), as
-everywhere; the range of a table covers its rows and its range deletions, which have no last key.
+Rule newer-above-older: for any key, a row on one level is newer than a row on a deeper level. So
+the first row that a read finds is the newest. A version can't check this; the jobs keep it true
+(job.py).
+
+A *stored key* is a keyspace byte followed by a key. Ranges of stored keys are half-open, [start,
+stop). The range of a table covers its rows and its range deletions, which have no last key.
+
+Not here: an edit's bytes (edit.py), the files (sstable/), and what to compact next (picker.py).
 
 Threading: frozen values and pure functions.
 """
@@ -47,21 +47,24 @@ LEVELS = 7
 
 LAST_LEVEL = LEVELS - 1
 
+Counts = tuple[int, int] | None
+"""(keys, keys with a deadline) in one keyspace, or None if they are not known (counts.py)."""
+
 
 def stop_after(key: bytes) -> bytes:
-    """The stop of a range whose last stored key is `key`."""
+    """Return the stop of a range whose last stored key is `key`."""
     return key + b"\0"
 
 
 BLOB_FOOTER_SIZE = 72
-"""Of a blob's end, bytes (blob.py)."""
+"""The size of a blob's footer, in bytes (blob.py)."""
 
 
 class BlobRef(NamedTuple):
-    """A blob, and what points into it from one table, or from all tables of a version.
+    """A blob, and how much of it is in use by one table, or by all tables of a version.
 
-    number, size_bytes: of the file; stamp: random, as TableMeta.stamp. rows: how many point into
-    it; live_bytes: of their values, as they are stored.
+    number, size_bytes: of the file. stamp: random, like TableMeta.stamp.
+    rows: how many rows point into it. live_bytes: the stored size of their values.
     """
 
     number: int
@@ -72,31 +75,31 @@ class BlobRef(NamedTuple):
 
     @property
     def data_bytes(self) -> int:
-        """What all its values take, live or not."""
+        """The size of all its values, live or not."""
         return self.size_bytes - HEADER_SIZE - BLOB_FOOTER_SIZE
 
     @property
     def garbage_bytes(self) -> int:
-        """What its values take that nothing points to."""
+        """The size of the values that no row points to."""
         return self.data_bytes - self.live_bytes
 
 
 @dataclass(frozen=True, slots=True)
 class TableMeta:
-    """What is known of a table without opening it. Raises InvalidArgument where it cannot be.
+    """What is known of a table without opening it. Raises InvalidArgument if that is inconsistent.
 
-    number: of the file; size_bytes: of the file. start, stop: the stored keys that its rows and
-        range deletions are in, [start, stop).
-    rows: tombstones included; tombstones: of them.
+    number, size_bytes: of the file.
+    start, stop: the range [start, stop) of stored keys that has its rows and range deletions.
+    rows: how many, tombstones included. tombstones: how many of the rows are tombstones.
     min_sequence, max_sequence: of the rows and the range deletions.
     expirable_rows, expirable_bytes: rows with a deadline (tombstones have none), and the bytes
         of their keys and values; earliest_deadline_ms, latest_deadline_ms: of those rows. All
         four are 0 where no row has a deadline.
     range_deletions: how many; covered_bytes: about how much of deeper levels they hide
         (Version.enclosed_bytes).
-    stamp: random, the same in the file; it tells this table from any other that was ever written
-        under its number (compaction.check_table).
-    blobs: what its rows point into, by ascending number.
+    stamp: a random number that is also in the file. It distinguishes this table from any other
+        that was ever written under its number (compaction.check_table).
+    blobs: the blobs that its rows point into, by ascending number.
     """
 
     number: int
@@ -139,7 +142,7 @@ class TableMeta:
         if not 0 <= self.range_deletions < U64_LIMIT or not 0 <= self.covered_bytes < U64_LIMIT:
             self._refuse("range deletions out of range")
         if self.covered_bytes and not self.range_deletions:
-            self._refuse("range deletions that are none")
+            self._refuse("covered bytes without range deletions")
         if not 0 <= self.stamp < U64_LIMIT:
             self._refuse(f"the stamp {self.stamp}")
         if not self.rows and not self.range_deletions:
@@ -163,19 +166,19 @@ class TableMeta:
         raise InvalidArgument(f"table {self.number} cannot have {what}")
 
     def overlaps(self, start: bytes, stop: bytes | None) -> bool:
-        """Whether its range meets [start, stop); stop None for no bound."""
+        """Whether its range overlaps [start, stop); stop is None for no bound."""
         return start < self.stop and (stop is None or self.start < stop)
 
     def expired_rows(self, now_ms: int) -> int:
-        """How many rows are past their deadline at now_ms.
+        """Estimate how many rows have expired at now_ms.
 
-        Exact where that is all or none of the expirable ones. In between deadlines are taken to
-        be spread evenly, and at least one row, the earliest, is past.
+        The result is exact if none or all of the expirable rows have. In between, it assumes that
+        deadlines are spread evenly, and is at least 1.
         """
         return self._expired(self.expirable_rows, now_ms)
 
     def expired_bytes(self, now_ms: int) -> int:
-        """The bytes of those rows, likewise."""
+        """Estimate the size of the expired rows, like expired_rows()."""
         return self._expired(self.expirable_bytes, now_ms)
 
     def _expired(self, whole: int, now_ms: int) -> int:
@@ -189,7 +192,7 @@ class TableMeta:
 
     @property
     def blob_bytes(self) -> int:
-        """What the values take that its rows point to."""
+        """The size of the values in blobs that its rows point to."""
         return sum(ref.live_bytes for ref in self.blobs) if self.blobs else 0
 
     def is_dead(self) -> bool:
@@ -197,7 +200,7 @@ class TableMeta:
         return self.tombstones == self.rows
 
     def is_expired(self, now_ms: int) -> bool:
-        """Whether all rows are past their deadline at now_ms, but for tombstones; exact.
+        """Whether every row that is not a tombstone has expired at now_ms. This is exact.
 
         False where all are tombstones.
         """
@@ -210,9 +213,9 @@ Slot = tuple[int, bool]
 
 
 class Level:
-    """The tables of one level in their order, and what lookups bisect. Immutable (V5).
+    """The tables of one level, with lists of their bounds for binary search. Immutable.
 
-    tables: ascending (V2), or newest first where `ordered` is False: level 0 (V3).
+    tables: ascending; or newest first if `ordered` is False, as on level 0.
     size_bytes, rows, tombstones, expirable_rows, range_deletions, covered_bytes: sums over the
         tables.
     """
@@ -223,7 +226,7 @@ class Level:
     )  # fmt: skip
 
     def __init__(self, tables: Iterable[TableMeta], *, ordered: bool) -> None:
-        """Sorts. Raises InvalidArgument: tables that cannot share a level (V2, V3)."""
+        """Sort the tables. Raises InvalidArgument if they overlap in a way the level forbids."""
         self.ordered: bool = ordered
         if ordered:
             self.tables: tuple[TableMeta, ...] = tuple(sorted(tables, key=_by_start))
@@ -246,8 +249,10 @@ class Level:
         return len(self.tables)
 
     def holding(self, key: bytes) -> Sequence[TableMeta]:
-        """The tables whose range has a stored key, newest first. O(log n), at most one; level 0
-        O(n)."""
+        """Return the tables whose range contains a stored key, newest first.
+
+        On an ordered level that is at most one, in O(log n). Level 0 takes O(n).
+        """
         if not self.ordered:
             return [t for t in self.tables if t.start <= key < t.stop]
         at = _first_after(self._stops, key)
@@ -256,10 +261,10 @@ class Level:
         return ()
 
     def slots(self, key: bytes) -> Sequence[Slot]:
-        """holding(), of each table what a look-up needs.
+        """Like holding(), but return only what a lookup needs of each table.
 
-        Hot: every point read that misses the memtables asks each level; interpreted, all seven take
-        1.7 us with 1800 tables, 2 us with 35000; compiled a fifth.
+        Hot: every point read that misses the memtables calls it for each level. Interpreted, all
+        seven levels take 1.7 us with 1800 tables, 2 us with 35000; compiled, a fifth of that.
         """
         if not self.ordered:
             if cython.compiled:
@@ -272,7 +277,7 @@ class Level:
         return ()
 
     def _slots_around(self, key: bytes) -> list[Slot]:
-        """slots() of level 0, fast compiled."""
+        """slots() for level 0, in the form that is fast when compiled."""
         wanted, size = view(key, 0, len(key)), len(key)
         found: list[Slot] = []
         for at in range(len(self._starts)):
@@ -285,9 +290,9 @@ class Level:
         return found
 
     def span(self, start: bytes, stop: bytes | None) -> tuple[int, int]:
-        """Indexes [first, end) of the tables that meet [start, stop); None: no bound. O(log n).
+        """Return the indexes [first, end) of the tables that overlap [start, stop). O(log n).
 
-        Only for an ordered level: in level 0 they need not be neighbours.
+        stop is None for no bound. Only for an ordered level: on level 0 they need not be adjacent.
         """
         assert self.ordered
         first = bisect_right(self._stops, start)
@@ -295,7 +300,7 @@ class Level:
         return first, end
 
     def overlapping(self, start: bytes, stop: bytes | None) -> tuple[TableMeta, ...]:
-        """The tables that meet [start, stop), in the level's order; stop None for no bound."""
+        """Return the tables that overlap [start, stop), in the level's order; None: no bound."""
         if not self.ordered:
             starts, stops = self._starts, self._stops
             met = [at for at in range(len(starts)) if start < stops[at]]
@@ -304,7 +309,7 @@ class Level:
         return self.tables[first:end]
 
     def overlaps(self, start: bytes, stop: bytes | None) -> bool:
-        """Whether any table meets [start, stop)."""
+        """Whether any table overlaps [start, stop)."""
         if not self.ordered:
             return any(t.overlaps(start, stop) for t in self.tables)
         first, end = self.span(start, stop)
@@ -316,7 +321,7 @@ class Level:
 
 
 def _first_after(keys: list[bytes], key: bytes) -> int:
-    """bisect_right(), of bytes."""
+    """bisect_right() for bytes; compiled, it compares them in C."""
     if not cython.compiled:
         return bisect_right(keys, key)
     wanted, size = view(key, 0, len(key)), len(key)
@@ -343,12 +348,15 @@ def _check_disjoint(tables: Sequence[TableMeta]) -> None:
     for left, right in pairwise(tables):
         if left.stop > right.start:
             raise InvalidArgument(
-                f"tables {left.number} and {right.number} share keys on an ordered level (V2)"
+                f"tables {left.number} and {right.number} share keys on an ordered level"
             )
 
 
 def _check_ages(tables: Sequence[TableMeta]) -> None:
-    """Check V3. Sequence ranges seldom meet, so this is about linear."""
+    """Check that of two overlapping tables one is entirely newer.
+
+    Their ranges of sequence numbers seldom overlap, so this takes about linear time.
+    """
     for at, newer in enumerate(tables):
         for older in tables[at + 1 :]:
             if older.max_sequence < newer.min_sequence:
@@ -356,13 +364,13 @@ def _check_ages(tables: Sequence[TableMeta]) -> None:
             if older.overlaps(newer.start, newer.stop):
                 raise InvalidArgument(
                     f"tables {newer.number} and {older.number} on level 0 share keys, and neither"
-                    " is newer (V3)"
+                    " is newer"
                 )
 
 
 @dataclass(frozen=True, slots=True)
 class VersionEdit:
-    """A change of a version, all or nothing: first `removed` go, then `added` come.
+    """An atomic change of a version: first `removed` is applied, then `added`.
 
     added: (level, table); removed: (level, number). A table that moves is in both.
     """
@@ -372,20 +380,20 @@ class VersionEdit:
 
 
 Run = tuple[tuple[TableMeta, ...], int]
-"""(tables that ascend, each going on where the one before ends; the rows of all, or of more of
-their level)."""
+"""A sorted run: ascending tables that don't overlap, and an upper bound of their rows."""
 
 
 class Version:
-    """The tables of a tree at one moment (V1 to V6).
+    """The tables of a tree at one point in time.
 
-    levels: LEVELS of them; each a Level. occupied: those that have tables, for look-ups: most
-    levels of most trees are empty. rows: of all tables, tombstones and what is replaced included;
-    has_ranges: whether any has a range deletion. blobs: what all tables together point into, by
-    number.
+    levels: LEVELS of them.
+    occupied: the levels that have tables. Lookups use it, because most levels are usually empty.
+    rows: of all tables, including tombstones and overwritten rows.
+    has_ranges: whether any table has a range deletion.
+    blobs: the blobs that the tables point into, by number, with the sums over all tables.
     """
 
-    # Weak references find the versions that are alive (V5).
+    # tables.py finds the versions that are still in use through weak references.
     __slots__ = (
         "__weakref__", "_level_of", "blobs", "has_ranges", "levels", "occupied", "rows",
     )  # fmt: skip
@@ -398,7 +406,7 @@ class Version:
     _level_of: dict[int, int]  # table number -> level
 
     def __init__(self) -> None:
-        """No tables; others come from apply()."""
+        """Create the empty version. All others come from apply()."""
         self._take(tuple([Level((), ordered=level > 0) for level in range(LEVELS)]), {}, {})
 
     def __len__(self) -> int:
@@ -411,7 +419,7 @@ class Version:
         return sum(level.size_bytes for level in self.levels)
 
     def level_of(self, number: int) -> int | None:
-        """Which level a table is on; None where there is no such table."""
+        """Return the level of a table, or None if there is no such table."""
         return self._level_of.get(number)
 
     def has_file(self, number: int) -> bool:
@@ -424,12 +432,12 @@ class Version:
         return sum(ref.size_bytes for ref in self.blobs.values())
 
     def holding(self, key: bytes) -> Iterator[TableMeta]:
-        """The tables that may hold a stored key, in read order: newest first (V4)."""
+        """Yield the tables that may hold a stored key, newest first."""
         for level in self.occupied:
             yield from level.holding(key)
 
     def runs(self, start: bytes, stop: bytes) -> list[Run]:
-        """The tables that meet [start, stop), newest first, as runs."""
+        """Return the tables that overlap [start, stop) as sorted runs, newest first."""
         found: list[Run] = []
         for level in self.occupied:
             tables = level.overlapping(start, stop)
@@ -441,7 +449,7 @@ class Version:
         return found
 
     def overlaps_below(self, level: int, start: bytes, stop: bytes) -> bool:
-        """Whether a level deeper than `level` has tables that meet [start, stop)."""
+        """Whether a level deeper than `level` has tables that overlap [start, stop)."""
         return any(deeper.overlaps(start, stop) for deeper in self.levels[level + 1 :])
 
     def enclosed_bytes(self, level: int, start: bytes, stop: bytes) -> int:
@@ -456,34 +464,34 @@ class Version:
         return total
 
     def apply(self, edit: VersionEdit) -> Version:
-        """The version after an edit; this one stays. O(tables) of the levels that change.
+        """Return the version after an edit. O(tables) of the levels that change.
 
-        Raises InvalidArgument: the edit removes what is not there, adds what is there, or breaks
-        V1, V2, V3 or V6.
+        Raises InvalidArgument if the edit removes a table that is not there, adds one that is, or
+        breaks one of the conditions in the module's docstring.
         """
         level_of = dict(self._level_of)
-        gone: dict[int, set[int]] = {}
+        removed: dict[int, set[int]] = {}
         for level, number in edit.removed:
             if not 0 <= level < LEVELS or level_of.get(number) != level:
                 raise InvalidArgument(f"level {level} has no table {number} to remove")
             del level_of[number]
-            gone.setdefault(level, set()).add(number)
+            removed.setdefault(level, set()).add(number)
         new: dict[int, list[TableMeta]] = {}
         for level, table in edit.added:
             if not 0 <= level < LEVELS:
                 raise InvalidArgument(f"there is no level {level}")
             if table.number in level_of:
-                raise InvalidArgument(f"table {table.number} is added twice (V1)")
+                raise InvalidArgument(f"table {table.number} is added twice")
             level_of[table.number] = level
             new.setdefault(level, []).append(table)
         levels = list(self.levels)
-        for level in gone.keys() | new.keys():
-            stay = gone.get(level, set())
-            kept = [t for t in levels[level].tables if t.number not in stay]
+        for level in removed.keys() | new.keys():
+            leaving = removed.get(level, set())
+            kept = [t for t in levels[level].tables if t.number not in leaving]
             levels[level] = Level([*kept, *new.get(level, ())], ordered=level > 0)
-        blobs = self._blobs_after(gone, new)
+        blobs = self._blobs_after(removed, new)
         if not level_of.keys().isdisjoint(blobs):
-            raise InvalidArgument("a table and a blob of one number (V1)")
+            raise InvalidArgument("a table and a blob of one number")
         version = Version.__new__(Version)
         version._take(tuple(levels), level_of, blobs)
         return version
@@ -499,12 +507,12 @@ class Version:
         self.blobs = blobs
 
     def _blobs_after(
-        self, gone: Mapping[int, set[int]], new: Mapping[int, Sequence[TableMeta]]
+        self, removed: Mapping[int, set[int]], new: Mapping[int, Sequence[TableMeta]]
     ) -> Mapping[int, BlobRef]:
-        """The blobs once tables are gone, and new ones there; both by level."""
+        """Return the blobs after some tables were removed and others added; both by level."""
         less = [
             ref
-            for level, numbers in gone.items()
+            for level, numbers in removed.items()
             for table in self.levels[level].tables
             if table.blobs and table.number in numbers
             for ref in table.blobs
@@ -515,29 +523,29 @@ class Version:
         blobs = dict(self.blobs)
         for sign, refs in ((1, more), (-1, less)):
             for ref in refs:
-                held = blobs.get(ref.number, ref._replace(rows=0, live_bytes=0))
-                if held[:3] != ref[:3]:
-                    raise InvalidArgument(f"tables do not agree on blob {ref.number} (V6)")
-                blobs[ref.number] = held._replace(
-                    rows=held.rows + sign * ref.rows,
-                    live_bytes=held.live_bytes + sign * ref.live_bytes,
+                sums = blobs.get(ref.number, ref._replace(rows=0, live_bytes=0))
+                if sums[:3] != ref[:3]:
+                    raise InvalidArgument(f"tables do not agree on blob {ref.number}")
+                blobs[ref.number] = sums._replace(
+                    rows=sums.rows + sign * ref.rows,
+                    live_bytes=sums.live_bytes + sign * ref.live_bytes,
                 )
         for number in {ref.number for ref in (*less, *more)}:
             after = blobs[number]
             if not after.rows and not after.live_bytes:
                 del blobs[number]
             elif not (after.rows > 0 and 0 < after.live_bytes <= after.data_bytes):
-                raise InvalidArgument(f"{after.live_bytes} bytes are used of blob {number} (V6)")
+                raise InvalidArgument(f"{after.live_bytes} bytes are used of blob {number}")
         return blobs
 
     def listing(self) -> VersionEdit:
-        """The edit that makes this version out of an empty one."""
+        """Return the edit that makes this version out of an empty one."""
         return VersionEdit(
             tuple((n, table) for n, level in enumerate(self.levels) for table in level.tables)
         )
 
     def _check(self) -> None:
-        """Assert V1, V2, V3 and V6, and that sums and lookups agree with the tables."""
+        """Assert the module's conditions, and that sums and lookups agree with the tables."""
         numbers = [table.number for level in self.levels for table in level.tables]
         assert len(self.levels) == LEVELS
         assert self.occupied == tuple(level for level in self.levels if level.tables)
