@@ -168,7 +168,7 @@ def test_p4_an_edit_that_cannot_be_made_durable_is_final() -> None:
     env.run_background()
 
     assert db.store.failure is not None
-    assert {f"{n + 1}.sst" for n in range(TRIGGER)} <= set(env.list_dir(TABLES)), "Z2"
+    assert {f"{n + 1}.sst" for n in range(TRIGGER)} <= set(env.list_dir(TABLES)), "inputs stay"
     for survival in (0.0, 1.0):
         with open_lsm(env.crash_clone(survival, seed=1)) as again:
             assert again.get(b"a") == b"3"

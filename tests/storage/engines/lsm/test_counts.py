@@ -65,7 +65,7 @@ def test_each_unsure_key_is_looked_up_behind_its_own_memtable() -> None:
     behind = behind_of({b"k": TIMED}, {b"k": b"0"})
 
     assert counts.resolve([newer, older], base_of((1, 0)), 0, behind, no_scan) == (1, 0)
-    assert (newer.tallies[0].keys, newer.tallies[0].volatile) == (0, -1), "T2: each for itself"
+    assert (newer.tallies[0].keys, newer.tallies[0].volatile) == (0, -1), "each is right by itself"
     assert (older.tallies[0].keys, older.tallies[0].volatile) == (0, 1)
 
 
@@ -110,8 +110,8 @@ def test_what_is_not_known_is_counted_once() -> None:
     assert counts.resolve([vague, sure], base, 0, no_look_up, count_from) == (7, 3)
     assert counts.resolve([vague, sure], base, 0, no_look_up, no_scan) == (7, 3)
     assert scans == [2, 0]
-    assert base[0] == (10, 1), "T2"
-    assert (vague.tallies[0].keys, vague.tallies[0].volatile) == (-3, 2), "T2"
+    assert base[0] == (10, 1)
+    assert (vague.tallies[0].keys, vague.tallies[0].volatile) == (-3, 2)
 
 
 def test_a_count_is_settled_only_where_nothing_is_unsure() -> None:

@@ -230,18 +230,18 @@ def test_to_m7_a_compaction_keeps_and_reports_what_the_rules_say(
     expected: list[VersionRow] = []
     expected_gone: list[bytes] = []
     rows = {(found[0], found[1]): found for found in sorted(chain(*history.sources), key=sequence)}
-    for (keyspace, key), newest in sorted(rows.items()):  # M4
+    for (keyspace, key), newest in sorted(rows.items()):
         wanted = stored_key(keyspace, key)
         if any(covers(d, keyspace, key) and newest[5] < d.sequence for d in history.ranges):
-            continue  # M5
+            continue
         left = newest
         room = gone_limit is None or len(expected_gone) < gone_limit
-        if 0 < newest[3] <= retention.expired_ms and room:  # M6
+        if 0 < newest[3] <= retention.expired_ms and room:
             expected_gone.append(wanted)
             left = gone(key, newest[5], keyspace=keyspace)
         below = retention.below
         is_hiding = below is None or any(start <= wanted < stop for start, stop in below)
-        if left[4] != TOMBSTONE or is_hiding:  # M7
+        if left[4] != TOMBSTONE or is_hiding:
             expected.append(left)
     assert kept == expected
     assert reported is None or reported == expected_gone

@@ -166,7 +166,7 @@ def a_task(env: Env, directory: str = DIR, count: int = 60, **fields: Any) -> Ta
     return task_of(job, directory, expired_ms=20, **fields)
 
 
-# -- W1 ------------------------------------------------------------------------------------------
+# -- the same result as inline ---------------------------------------------------------------------
 
 
 def test_the_helper_does_as_inline(runner: Callable[[Env], Runner]) -> None:
@@ -622,7 +622,7 @@ def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
     assert pid is not None
     os.kill(pid, signal.SIGSTOP)
     wait_until(lambda: bool(caplog.records))
-    assert f"pid {pid}, has told nothing for 1 s" in caplog.text
+    assert f"pid {pid}, has reported nothing for 1 s" in caplog.text
     assert runs.silent_s >= 1
     stopped.set()
     thread.join(WAIT_S)

@@ -1,19 +1,18 @@
-"""Blobs: files of large values that tables point into (docs/formats/blob.md).
+"""The blob format: a file of large values that table rows point into (docs/formats/blob.md).
 
-Owns the bytes of a blob and of a pointer, writing a blob and reading it; not which values go there
-(flush.py), not what of a blob is garbage (version.py), and neither removing blobs nor keeping them
-open (blobs.py).
+A row has a pointer in place of such a value, and POINTER is added to its type. Pointers are looked
+at only to read a value, to collect a blob's garbage, and to verify.
 
-L1  a value is returned only after its checksum was right, which covers its place: file number,
-    offset and store id.
-L2  a blob is written once, front to back, and is one only after finish(): then it is durable, but
-    for its name, which the caller's sync of the folder makes so.
-L3  a blob is opened as what the manifest says of it: of that size, with that stamp. So another
-    file of the same number, of yesterday or of a copy that went on separately, is Corruption.
-L4  a pointer stands in a table row in place of the value, and the row's type has POINTER added to
-    it. Nothing but reading a value, collecting it and verifying looks at one.
+A blob is written once, front to back, and is valid only after finish(). Its contents are durable
+then; the caller makes its name durable by syncing the folder.
 
-Threading: a BlobWriter is one thread's; any number of threads may read a Blob.
+A value is returned only if its checksum matches. The checksum also covers its place: file number,
+offset and store id. A blob is opened only if it has the size and the stamp that the manifest gives.
+So another file with the same number, an older one or one from a diverged copy, is Corruption.
+
+Not here: which values go to a blob (flush.py), how much of one is garbage (version.py), keeping
+blobs open (blobs.py), and removing them (tables.py).
+Threading: a BlobWriter belongs to one thread; any number of threads may read a Blob.
 """
 
 from __future__ import annotations
@@ -63,12 +62,15 @@ _U32 = struct.Struct("<I")
 _STAMP_BYTES = 8
 
 READ_BYTES = 1024 * 1024
-"""How much of neighbouring records is read at a time, bytes; or one record, if that is more."""
+"""How many bytes of adjacent records are read at a time; a larger record is read whole."""
 
 
 class Pointer(NamedTuple):
-    """Where a value is. blob: the file's number; offset, stored_bytes: of its record, the seal
-    included; value_bytes: its length."""
+    """Where a value is.
+
+    blob: the file's number. offset, stored_bytes: of the value's record, with its header and
+    checksum. value_bytes: the value's length.
+    """
 
     blob: int
     offset: int
@@ -87,12 +89,12 @@ def is_pointer(type_: int) -> bool:
 
 
 def is_pointed(held: Stored) -> bool:
-    """Whether what a row holds, as look-ups have it, is a pointer."""
+    """Whether an entry that a lookup found is a pointer."""
     return held.__class__ is not bytes and is_pointer(held.type)  # type: ignore[union-attr]
 
 
 def pointer_of(data: bytes) -> Pointer:
-    """The pointer in the place of a value. Raises Corruption: it cannot be one."""
+    """Decode the pointer that a row has in place of its value. Raises Corruption."""
     if len(data) != POINTER_SIZE:
         raise Corruption(f"a row points to a value with {len(data)} bytes")
     pointer = Pointer(*_POINTER.unpack(data))
@@ -102,10 +104,7 @@ def pointer_of(data: bytes) -> Pointer:
 
 
 class BlobWriter:
-    """Writes a blob; the file is made when the first value comes.
-
-    size_bytes: of the file so far. ref: what finish() made, pointed into by every value.
-    """
+    """Writes a blob. The file is created when the first value is added."""
 
     def __init__(
         self,
@@ -116,9 +115,9 @@ class BlobWriter:
         options: TableOptions,
         wrapped: Callable[[File], File] = lambda file: file,
     ) -> None:
-        """allot: gives the blob its number when it is made. options: whose compression it uses.
+        """allocate: returns the blob's number when it is created. options: for the compression.
 
-        wrapped: the file is used through what it returns.
+        wrapped: wraps the file, for example to count its bytes.
         """
         self._env = env
         self._directory = directory
@@ -145,7 +144,7 @@ class BlobWriter:
         return _POINTER.pack(self._place.number, offset, output.end - offset, len(value))
 
     def finish(self) -> BlobRef | None:
-        """Write what is left, sync and close; None where no value came. Raises OSError."""
+        """Write the footer, sync and close. Returns None if no value was added. Raises OSError."""
         output, file = self._output, self._file
         if output is None or file is None:
             return None
@@ -173,7 +172,7 @@ class BlobWriter:
             file.close()
 
     def abandon(self) -> None:
-        """Close and remove what there is. Never raises: what stays is an orphan."""
+        """Close and remove the file. Never raises: a file that stays is only an orphan."""
         with suppress(OSError):
             self.close()
         if self._is_made:
@@ -192,13 +191,15 @@ class BlobWriter:
 
 
 class Blob:
-    """An open blob; number: the file's own. Methods raise Corruption with path and offset, OSError;
-    the file is closed when the last who uses it lets go of it."""
+    """An open blob; number: its file number. The file is closed with the last reference to it.
+
+    Its methods raise Corruption, with path and offset, and OSError.
+    """
 
     __slots__ = ("_file", "_place", "_ref", "number")
 
     def __init__(self, file: File, ref: BlobRef, store_id: bytes) -> None:
-        """Check header and footer against what the manifest says (L3).
+        """Check the header and the footer against the manifest's description, `ref`.
 
         Raises Corruption, UnsupportedFormat, OSError; `file` is then the caller's to close.
         """
@@ -222,7 +223,7 @@ class Blob:
         return self._unsealed(pointer, data)
 
     def values(self, pointers: Sequence[Pointer]) -> list[bytes]:
-        """The values of pointers of which each begins where the one before ends: one read."""
+        """Return the values of adjacent records, with a single read."""
         first, last = pointers[0], pointers[-1]
         self._check_bounds(first)
         self._check_bounds(last)
@@ -264,10 +265,10 @@ class Blob:
         """Close the file now."""
         self._file.close()
 
-    # -- inside ----------------------------------------------------------------------------------
+    # -- private ---------------------------------------------------------------------------------
 
     def _footer(self) -> tuple[int, int, int]:
-        """(records, value bytes, stamp), checked."""
+        """Read and check the footer; return (records, value bytes, stamp)."""
         path, size_bytes, ref = self._file.path, self._file.size(), self._ref
         if size_bytes != ref.size_bytes:
             raise Corruption(f"{size_bytes} bytes, the manifest says {ref.size_bytes}", path)
@@ -305,7 +306,7 @@ class Blob:
         return value
 
     def _payload(self, offset: int, data: memoryview) -> memoryview:
-        """What the record at `offset`, which fills `data`, holds."""
+        """Check the record at `offset`, which fills `data`, and return its value."""
         path = self._file.path
         try:
             return unseal_block(data, BLOB, self._place.seed(offset))

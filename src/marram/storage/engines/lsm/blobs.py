@@ -1,17 +1,18 @@
-"""The values that rows point to: separating, reading, counting and collecting them.
+"""Key-value separation: how large values get into blobs, to readers, and through merges.
 
-Owns which blobs are open, and the ways of rows with pointers: into a flush, to a reader, through a
-merge; not a blob's bytes (blob.py), not which blobs are collected (picker.py).
+A flush moves large values to a blob (separated()). OpenBlobs replaces pointers by values for
+readers, which never see a pointer; a read that needs no values opens no blob. A merge moves live
+values out of blobs that are mostly garbage (BlobCollector). While a table is written, its pointers
+are counted row by row (BlobReferences), so the garbage of each blob is known exactly.
 
-Q1  blobs are opened as the version says that they are, and read while it is held: so their files
-    are there (tables.py, G2).
-Q2  a reader gets values, never pointers; who needs none reads no blob.
-Q3  a table's references are counted row by row as it is written, so they are exact.
+A blob is read only while a version that names it is held, so its file exists
+(rule files-outlive-versions).
 
-Values that were read are not kept: they would push out blocks of some hundred rows each, and the
-operating system has the blob's pages anyway.
+Values are not cached. Each would evict blocks of some hundred rows, and the operating system caches
+the blob's pages anyway.
 
-Threading: OpenBlobs any thread; the others are one thread's.
+Not here: a blob's bytes (blob.py), and choosing the blobs to collect (picker.py).
+Threading: OpenBlobs from any thread; each of the others belongs to one thread.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _BLOB_MEMORY = 1500
 
 
 class OpenBlobs:
-    """Blobs that are open; where there are too many, the one opened first goes."""
+    """The open blobs. If there are too many, the one that was opened first is dropped."""
 
     def __init__(
         self,
@@ -53,9 +54,9 @@ class OpenBlobs:
         max_open: int,
         wrapped: Callable[[File], File] = lambda file: file,
     ) -> None:
-        """max_open: files held open at most, >= 1, beside those somebody is reading from.
+        """max_open: the most files to keep open, >= 1, not counting dropped ones still in use.
 
-        wrapped: a file is used through what it returns.
+        wrapped: wraps each file, for example to count its bytes.
         """
         self._env = env
         self._directory = directory
@@ -68,7 +69,7 @@ class OpenBlobs:
 
     @property
     def memory_bytes(self) -> int:
-        """About what they take."""
+        """About how much memory the open blobs take."""
         return len(self._blobs) * _BLOB_MEMORY
 
     def __len__(self) -> int:
@@ -76,7 +77,7 @@ class OpenBlobs:
         return len(self._blobs)
 
     def get(self, ref: BlobRef) -> Blob:
-        """The blob, opened where it is not (Q1). Raises Corruption, OSError, Closed."""
+        """Return the blob, opening it if needed. Raises Corruption, OSError, Closed."""
         blob = self._blobs.get(ref.number)
         if blob is None:
             # A signal handler that reads must not find the lock taken.
@@ -92,12 +93,12 @@ class OpenBlobs:
             if blob is None:  # else another thread was faster
                 blob = self._open(ref)
                 while len(self._blobs) >= self._max_open:
-                    del self._blobs[next(iter(self._blobs))]  # who reads it still holds it
+                    del self._blobs[next(iter(self._blobs))]  # its readers keep it open
                 self._blobs[ref.number] = blob
             return blob
 
     def value(self, refs: Mapping[int, BlobRef], data: bytes) -> bytes:
-        """The value that a pointer's bytes point to. refs: of a version that is held.
+        """Read the value for an encoded pointer. refs: the blobs of a version that is held.
 
         Raises Corruption, OSError, Closed.
         """
@@ -105,15 +106,15 @@ class OpenBlobs:
         return blob.value(pointer)
 
     def stored(self, refs: Mapping[int, BlobRef], held: Stored) -> Stored:
-        """What a row holds that points to a value. Raises what value() raises."""
+        """Return the entry with its value in place of its pointer. Raises like value()."""
         assert isinstance(held, Entry)
         value = self.value(refs, held.value)
         return stored(value, held.deadline_ms, held.type ^ POINTER)
 
     def portions(self, refs: Mapping[int, BlobRef], rows: Rows, limit: int) -> Iterator[Rows]:
-        """Rows with values in place of pointers, in lists of 1 to `limit`.
+        """Yield the rows with values in place of pointers, in lists of 1 to `limit`.
 
-        About READ_BYTES of values are read for each list; those that are neighbours in one read.
+        About READ_BYTES of values are read for each list. Adjacent values take a single read.
         """
         if not any(is_pointed(held) for _, held in rows):
             for at in range(0, len(rows), limit):
@@ -159,12 +160,12 @@ class OpenBlobs:
         return rows
 
     def drop(self, number: int) -> None:
-        """Let go of a blob that is about to be removed."""
+        """Drop a blob that is about to be removed."""
         with self._lock:
             self._blobs.pop(number, None)
 
     def close(self) -> None:
-        """Let go of all, and refuse further ones; idempotent."""
+        """Drop all blobs and refuse to open others; idempotent."""
         with self._lock:
             self._closed = True
             self._blobs.clear()
@@ -191,7 +192,7 @@ class OpenBlobs:
 
 
 def separated(rows: list[VersionRow], blob: BlobWriter, least_bytes: int) -> list[VersionRow]:
-    """Rows with pointers in place of values of least_bytes and more, which go to `blob`.
+    """Write values of least_bytes and more to `blob`, and return the rows with pointers to them.
 
     Raises OSError; ValueError: a type that leaves no room for POINTER.
     """
@@ -210,7 +211,7 @@ def separated(rows: list[VersionRow], blob: BlobWriter, least_bytes: int) -> lis
 
 
 class References:
-    """What the rows of one table point to, by blob (Q3)."""
+    """Counts the pointers in the rows of one table, by blob."""
 
     __slots__ = ("_held",)
 
@@ -218,7 +219,7 @@ class References:
         self._held: dict[int, list[int]] = {}  # blob -> rows, bytes
 
     def count(self, rows: Sequence[VersionRow]) -> None:
-        """Rows that were written to the table."""
+        """Count the pointers in rows that were written to the table."""
         held = self._held
         for row in rows:
             if row[4] >= POINTER and row[4] != TOMBSTONE:
@@ -228,7 +229,7 @@ class References:
                 sums[1] += pointer.stored_bytes
 
     def refs(self, blobs: Mapping[int, BlobRef]) -> tuple[BlobRef, ...]:
-        """As TableMeta.blobs has them; blobs: what is known of each."""
+        """Return the value for TableMeta.blobs. blobs: describes each blob's file."""
         return tuple(
             blobs[number]._replace(rows=rows, live_bytes=live_bytes)
             for number, (rows, live_bytes) in sorted(self._held.items())
@@ -245,7 +246,7 @@ class Collector:
         self._target = target
 
     def rows(self, rows: list[VersionRow]) -> Iterator[list[VersionRow]]:
-        """Rows, in portions, that point into `target` where they pointed into a collected blob.
+        """Copy the collected blobs' values to `target`; yield the rows with their new pointers.
 
         Raises Corruption, OSError.
         """

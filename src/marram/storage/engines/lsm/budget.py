@@ -1,10 +1,10 @@
-"""One memory budget, and what each part of the engine gets of it.
+"""Divides the memory limit among the memtables and the caches.
 
-Owns the shares; keeping to them is each part's own.
+There can be two full memtables: one is flushed while the next fills, and writers are held back only
+when that one is full too. What the shares leave over is for memory that no cache accounts for: the
+rows in flight in flushes and scans, and the helper process that compacts.
 
-The memtables get the most: while one is flushed the next fills, and writers are held back only when
-that is full, too. What is left beyond the shares is for what no cache sees: rows under way in
-flushes and scans, and the helper process that compacts.
+Not here: keeping to a share, which each part does itself.
 
 Threading: frozen values.
 """
@@ -16,14 +16,14 @@ from typing import NamedTuple, Self
 from marram.foundation.options import MIB, Options
 
 DEFAULT_BYTES = 512 * MIB
-"""The budget where options.memory_limit is 0."""
+"""The budget if options.memory_limit is 0."""
 
 _MEMTABLE_MAX = 64 * MIB
 _MEMTABLE_MIN = 1 * MIB
 
 
 class Budget(NamedTuple):
-    """Bytes. total_bytes: all of it; memtable_bytes: at which the active memtable is flushed."""
+    """The shares, in bytes. memtable_bytes: the size at which the active memtable is flushed."""
 
     total_bytes: int
     memtable_bytes: int
@@ -32,7 +32,7 @@ class Budget(NamedTuple):
 
     @classmethod
     def of(cls, options: Options) -> Self:
-        """The shares that options ask for."""
+        """Compute the shares from a store's options."""
         total = options.memory_limit or DEFAULT_BYTES
         memtable = options.memtable_bytes
         if not memtable:

@@ -1,35 +1,37 @@
-"""What a tree of tables keeps in memory to read: decoded blocks, and open tables.
+"""The caches for reading tables: decoded blocks, single rows, and open tables.
 
-Owns the two budgets and who has to go; not reading (sstable/reader.py) and not which tables exist.
+Each cache stays within its capacity in bytes, by the sizes that blocks and tables report. The one
+exception is the table that was opened last, which is kept however large it is. A block of more than
+an eighth of the capacity is not cached: one large value would evict hundreds of others. The block
+cache may borrow what the table cache doesn't use of three quarters of its capacity. The last
+quarter stays free for blobs.
 
-C1  what is kept never takes more than its capacity, bytes, by the sizes blocks and tables say of
-    themselves; but for tables, that the one opened last is kept however large.
-C2  nothing is pinned: what goes is let go of, and whoever still uses it goes on undisturbed. A
-    table's file is closed when the last of them is done (the reference to it counts).
-C3  a hit takes no lock. What was hit since it was last considered is spared once (CLOCK); what
-    never was goes in the order it came, so a scan cannot push out what is used again and again.
-C4  what does not fit an eighth of the capacity is not kept: one large value would cost hundreds of
-    others their place.
-C5  blocks may take what tables leave of three quarters of their capacity, until tables need it. The
-    last quarter stays free for blobs.
+Blocks and tables are evicted by CLOCK, so a hit takes no lock. An entry that was hit since the hand
+last passed it is spared once. Entries that were never hit are evicted in the order in which they
+came, so a scan can't push out what is used again and again.
 
-Blocks are kept decoded, not as their bytes: a look-up then takes 1.8 us instead of 15 us, for 1.4
-times the memory (rows of 16 + 100 bytes). A block's keys are listed when it is hit first, so that
-blocks which are read once do not pay for it.
+Nothing is pinned. Eviction only drops a reference, and a reader that still uses the entry goes on
+undisturbed. A table's file is closed when the last reference to it is dropped.
 
-Single rows are kept, too, in a quarter of the blocks' memory: hot keys lie scattered, so a block
-is kept for one of its 66 rows. Microseconds of CPU a DB.get, of 1000000 keys of 16 + 100 bytes
-in one level, 200000 look-ups, one run each; the look-up below it became faster at the same time,
-which is the least of the difference where keys are hot, and most of it where they are uniform:
+Blocks are cached decoded: a lookup then takes 1.8 us instead of 15 us, for 1.4 times the memory
+(rows of 16 + 100 bytes). A block's keys are listed at its first hit, so that blocks which are read
+only once don't pay for it.
 
-    memory_limit  keys                before   with
+Single rows are cached too, in a quarter of the blocks' memory, because hot keys are scattered: a
+block would be cached for one of its 66 rows. The table has the microseconds of CPU for a DB.get,
+with 1000000 keys of 16 + 100 bytes in one level, 200000 lookups, one run each. The runs with the
+row cache also had a faster lookup below it. That explains the least of the difference for hot keys,
+and most of it for uniform ones.
+
+    memory_limit  keys                without  with
     512 MiB       zipfian, 0.99           20.4  11.8
     128 MiB       zipfian, 0.99           37.4  17.9
     512 MiB       uniform                 42.8  40.3
     512 MiB       40000 keys, uniform      4.3   1.4
 
-Threading: any thread may call anything. Counts of hits and misses may miss some where threads race,
-since counting them exactly would take the lock.
+Not here: reading a table (sstable/reader.py), and which tables exist (tables.py).
+Threading: any thread may call anything. If threads race, some hits and misses may go uncounted,
+since counting them exactly would need the lock.
 """
 
 from __future__ import annotations
@@ -47,19 +49,19 @@ from marram.storage.engines.sstable.block import DataBlock, Kept
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
 from marram.storage.engines.sstable.reader import block_id as block_id_of
 
-# What keeping an entry takes: its id, its places in the dict and in the ring.
+# The overhead of a cached block or table: its id, and its slots in the dict and in the ring.
 _ENTRY_BYTES = 150
-# What keeping a row takes beside key and value: two objects around bytes, its place in a dict.
+# The overhead of a cached row: the headers of two bytes objects, and a slot in a dict.
 _ROW_BYTES = 180
-_DROPPED_BLOCKS = 256  # at once
-# Which rows that were read are kept: those whose count has none of these bits.
+_DROPPED_BLOCKS = 256  # how many blocks drop_some() frees at once
+# A row is cached if the number of misses has none of these bits set: one miss in four.
 _OFFER_MASK = 3
 
 
 class CacheStats(NamedTuple):
-    """What a cache holds and did. hits, misses, evictions: since it was made.
+    """A cache's statistics. hits, misses, evictions: since it was created.
 
-    entries: blocks or tables; bytes, capacity_bytes: what they take, and may take.
+    entries: blocks, rows or tables. bytes, capacity_bytes: the memory they take, and may take.
     """
 
     hits: int
@@ -78,7 +80,7 @@ class BlockCache(BlockStore):
     )  # fmt: skip
 
     def __init__(self, capacity_bytes: int) -> None:
-        """capacity_bytes: >= 0; with 0 nothing is kept. Raises InvalidArgument."""
+        """capacity_bytes: >= 0; with 0 nothing is cached. Raises InvalidArgument."""
         if capacity_bytes < 0:
             raise InvalidArgument(f"a cache of {capacity_bytes} bytes")
         self.capacity_bytes: int = capacity_bytes
@@ -86,12 +88,12 @@ class BlockCache(BlockStore):
         self._lock = threading.Lock()
         self._clock = _Clock()  # guarded by _lock
         self._blocks: dict[int, DataBlock] = self._clock.entries  # for get(), without the lock
-        self._ends: dict[int, int] = {}  # by table, the id behind its last block that was kept
+        self._ends: dict[int, int] = {}  # by table: the id after its highest cached block
         self._hits = 0
         self._misses = 0
 
     def get(self, block_id: int) -> DataBlock | None:
-        """The block, if it is kept. Hot: 0.1 us, no lock (C3)."""
+        """Return the block if it is cached. Hot: 0.1 us, no lock."""
         block = self._blocks.get(block_id)
         if block is None:
             self._misses += 1
@@ -103,7 +105,7 @@ class BlockCache(BlockStore):
         return block
 
     def put(self, block_id: int, block: DataBlock) -> None:
-        """Keep a block, unless another thread was faster, or it is too large (C4)."""
+        """Cache a block, unless it is too large or another thread was faster."""
         if block.memory_bytes > self.capacity_bytes // 8:
             return
         with self._lock:
@@ -116,21 +118,21 @@ class BlockCache(BlockStore):
                     self._ends[table] = block_id + 1
 
     def lend(self, more_bytes: int) -> None:
-        """Let it take so much more than its own capacity, until told otherwise."""
+        """Set the capacity to its own plus `more_bytes`, until the next call."""
         with self._lock:
             self.capacity_bytes = self._own_bytes + more_bytes
             while self._clock.bytes > self.capacity_bytes:
                 self._clock.evict()
 
     def has_room(self, size_bytes: int) -> bool:
-        """Whether a block of about that size is kept (C4) without another one going."""
+        """Whether a block of about this size can be cached without evicting another."""
         most = self.capacity_bytes // 8
         return size_bytes < most and self._clock.bytes + most < self.capacity_bytes
 
     def drop_some(self, number: int) -> bool:
-        """Let go of some blocks of a table, as its file goes; returns whether there may be more.
+        """Drop some blocks of a table that is being removed; return whether there may be more.
 
-        All at once would keep readers waiting: freeing a table's blocks takes milliseconds.
+        Dropping all at once would keep readers waiting: it takes milliseconds.
         """
         with self._lock:
             stop = self._ends.pop(number, 0)
@@ -142,27 +144,27 @@ class BlockCache(BlockStore):
             return has_more
 
     def stats(self) -> CacheStats:
-        """What it holds and did."""
+        """Return its statistics."""
         with self._lock:
             return self._clock.stats(self._hits, self._misses, self.capacity_bytes)
 
     def _check(self) -> None:
-        """Verify C1 and the counters; tests call it after every step."""
+        """Verify the capacity and the counters; tests call it after every step."""
         with self._lock:
             self._clock._check()
-            assert self._clock.bytes <= self.capacity_bytes, "C1"
+            assert self._clock.bytes <= self.capacity_bytes, "within the capacity"
 
 
 class RowCache:
-    """What look-ups found in the tables of one version: a hit is a dict look-up and no more.
+    """The results of lookups in the tables of one version. A hit is a single dict lookup.
 
-    A version never changes, so neither does what it says of a key: nobody has to invalidate
-    anything, and a new version begins with an empty cache. Two generations decide what stays: a
-    row enters the young one, and again where it is hit in the old one; when the young one has
-    half of the capacity it becomes the old one, which goes whole.
+    A version never changes, so nothing has to be invalidated: a new version starts with an empty
+    cache. Eviction uses two dicts. A row enters `young`, and enters it again when it is hit in
+    `old`. When `young` has half of the capacity, it replaces `old`, which is dropped as a whole.
 
-    levels: the version's, by which it is known; young, old: what stored keys hold, for look-ups
-    without a call, which count their own hits; misses: rows that were offered.
+    levels: the version's levels, which identify it without keeping it alive.
+    young, old: entries by stored key. Lookups read them directly, and count their own hits.
+    misses: how many rows were offered.
     """
 
     __slots__ = (
@@ -171,7 +173,7 @@ class RowCache:
     )  # fmt: skip
 
     def __init__(self, capacity_bytes: int, levels: object = None) -> None:
-        """capacity_bytes: >= 0; with 0 nothing is kept."""
+        """capacity_bytes: >= 0; with 0 nothing is cached."""
         self.capacity_bytes: int = capacity_bytes
         self.levels: object = levels
         self.young: dict[bytes, Stored] = {}
@@ -183,13 +185,13 @@ class RowCache:
         self._old_bytes = 0  # guarded by _lock
 
     def offer(self, row: bytes, held: Stored) -> None:
-        """Keep one of a few rows that were read: what is asked for often comes in soon."""
+        """Cache one in four of the rows that were missed. A hot row still gets in soon."""
         self.misses += 1
         if not self.misses & _OFFER_MASK:
             self.put(row, held)
 
     def put(self, row: bytes, held: Stored) -> None:
-        """Keep what a stored key holds, unless it is too large (C4)."""
+        """Cache the entry of a stored key, unless it is too large."""
         size = _row_cost(row, held)
         half = self.capacity_bytes // 2
         if size > half // 16:
@@ -204,26 +206,26 @@ class RowCache:
             self._bytes += size
 
     def stats(self) -> CacheStats:
-        """What it holds and did; evictions are not counted, and a row may be in it twice."""
+        """Return its statistics. Evictions are not counted, and a row may count twice."""
         with self._lock:
             entries = len(self.young) + len(self.old)
             size = self._bytes + self._old_bytes
         return CacheStats(self.hits, self.misses, 0, entries, size, self.capacity_bytes)
 
     def _check(self) -> None:
-        """Verify C1 and the counters; tests call it after every step."""
+        """Verify the capacity and the counters; tests call it after every step."""
         with self._lock:
             young = sum(_row_cost(row, held) for row, held in self.young.items())
             old = sum(_row_cost(row, held) for row, held in self.old.items())
             assert (young, old) == (self._bytes, self._old_bytes), "the sizes add up"
-            assert young + old <= self.capacity_bytes, "C1"
+            assert young + old <= self.capacity_bytes, "within the capacity"
 
 
 class TableCache:
     """Open tables, by their file number: their files, indexes and filters.
 
-    open_tables: those open, for look-ups that save get()'s call and are not counted as hits; what
-    is found there is to be marked `recent`, and nobody else changes it.
+    open_tables: the open tables, for lookups that save the call of get() and are not counted as
+    hits. Such a lookup marks the table as `recent`, and must not change the dict.
     """
 
     __slots__ = (
@@ -242,13 +244,13 @@ class TableCache:
         capacity_bytes: int,
         max_tables: int,
     ) -> None:
-        """path_of: from a table's number to its path; blocks: where the tables keep blocks, which
-        may take what the tables leave of capacity_bytes.
+        """Raises InvalidArgument if a limit is out of range.
 
-        check: raises Corruption where a table that was opened is not the one it should be.
-
-        capacity_bytes: for indexes and filters, >= 0; max_tables: how many files may be open,
-        >= 1, besides those that somebody still uses (C2). Raises InvalidArgument.
+        path_of: returns the path for a table's number.
+        blocks: the tables' block cache. It may borrow what they leave of capacity_bytes.
+        check: raises Corruption if a table that was just opened is not the expected one.
+        capacity_bytes: for indexes and filters, >= 0.
+        max_tables: how many files may be open, >= 1, not counting evicted ones still in use.
         """
         if capacity_bytes < 0 or max_tables < 1:
             raise InvalidArgument(f"a cache of {max_tables} tables in {capacity_bytes} bytes")
@@ -268,17 +270,17 @@ class TableCache:
         self._misses = 0
 
     def get(self, number: int) -> Table:
-        """The table, opened where it is not. Do not close it.
+        """Return the table, opening it if needed. Do not close it.
 
-        Raises Corruption (also where the file is missing), UnsupportedFormat, OSError, Closed.
-        Hot: 0.1 us, no lock, where the table is open (C3).
+        Raises Corruption (also if the file is missing), UnsupportedFormat, OSError, Closed.
+        Hot: 0.1 us and no lock if the table is open.
         """
         table = self._tables.get(number)
         if table is not None:
             self._hits += 1
             table.recent = True
             return table
-        # Opening runs plain code: a signal handler that reads must not find the lock taken.
+        # Opening runs Python code, and a signal handler that reads must not find the lock taken.
         return self._env.apart(partial(self._opened, number))
 
     def _opened(self, number: int) -> Table:
@@ -300,7 +302,7 @@ class TableCache:
             return table
 
     def drop(self, number: int) -> None:
-        """Let go of a table and its blocks, where it is about to be removed."""
+        """Drop a table that is about to be removed, and its blocks."""
         with self._lock:
             if number in self._tables:
                 self._clock.remove({number})
@@ -310,18 +312,18 @@ class TableCache:
                 self._env.pause()
 
     def close(self) -> None:
-        """Let go of all tables and refuse further ones; idempotent. Who reads one may go on."""
+        """Drop all tables and refuse to open others; idempotent. Reads in flight can finish."""
         with self._lock:
             self._closed = True
             self._clock.remove(set(self._tables))
 
     def stats(self) -> CacheStats:
-        """What it holds and did."""
+        """Return its statistics."""
         with self._lock:
             return self._clock.stats(self._hits, self._misses, self.capacity_bytes)
 
     def _lend(self) -> None:
-        """Let blocks take what tables do not (C5)."""
+        """Lend the block cache the memory that tables don't use."""
         if self._block_cache is not None:
             most = self.capacity_bytes * 3 // 4
             self._block_cache.lend(max(0, most - self._clock.bytes))
@@ -341,18 +343,18 @@ class TableCache:
             raise
 
     def _check(self) -> None:
-        """Verify C1 and the counters; tests call it after every step."""
+        """Verify the capacity and the counters; tests call it after every step."""
         with self._lock:
             self._clock._check()
-            assert self._clock.bytes <= self.capacity_bytes or len(self._tables) == 1, "C1"
+            assert self._clock.bytes <= self.capacity_bytes or len(self._tables) == 1, "capacity"
             assert len(self._tables) <= self.max_tables
 
 
 class _Clock:
-    """Entries in the order in which they are considered when room is needed.
+    """The entries of a cache, with the ring in which CLOCK considers them for eviction.
 
-    entries: by id; its owner reads it without a lock, all else is under the owner's lock.
-    bytes: what they take.
+    entries: by id. The cache reads it without a lock; everything else needs the cache's lock.
+    bytes: the memory that they take.
     """
 
     __slots__ = ("_evictions", "_ring", "bytes", "entries")
@@ -370,11 +372,9 @@ class _Clock:
         self.bytes += _cost(entry)
 
     def evict(self) -> None:
-        """Let go of the next entry that was not hit since it was last considered; one is there."""
+        """Evict the next entry that was not hit since it was last considered. One must exist."""
         entries, ring = self.entries, self._ring
-        left = len(
-            ring
-        )  # one round at most: hits that come meanwhile must not keep this from ending
+        left = len(ring)  # one round at most, or concurrent hits could keep this from ending
         while True:
             id_ = ring.popleft()
             entry: Kept | None = entries.get(id_)
@@ -390,18 +390,18 @@ class _Clock:
         self._evictions += 1
 
     def remove(self, ids: Iterable[int]) -> None:
-        """Let go of those of these entries that are there."""
+        """Drop these entries, if they are there."""
         entries = self.entries
         for id_ in ids:
             entry: Kept | None = entries.pop(id_, None)
             if entry is not None:
                 self.bytes -= _cost(entry)
-        # Their places in the ring go when they come up, or with many others.
+        # Their ids leave the ring when the hand reaches them, or here once there are many.
         if len(self._ring) > 2 * len(entries) + _DROPPED_BLOCKS:
             self._ring = deque([id_ for id_ in self._ring if id_ in entries])
 
     def stats(self, hits: int, misses: int, capacity_bytes: int) -> CacheStats:
-        """The owner's statistics."""
+        """Return the cache's statistics."""
         return CacheStats(
             hits, misses, self._evictions, len(self.entries), self.bytes, capacity_bytes
         )
@@ -412,10 +412,10 @@ class _Clock:
 
 
 def _cost(entry: Kept) -> int:
-    """What keeping an entry takes, bytes."""
+    """Return the bytes that a cached block or table takes."""
     return entry.memory_bytes + _ENTRY_BYTES
 
 
 def _row_cost(row: bytes, held: Stored) -> int:
-    """What keeping a row takes, bytes."""
+    """Return the bytes that a cached row takes."""
     return len(row) + len(held if isinstance(held, bytes) else held.value) + _ROW_BYTES

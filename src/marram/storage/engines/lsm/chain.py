@@ -1,23 +1,21 @@
-"""Sources of rows merged row by row, each compared where it is; for compiled code.
+"""A merging iterator for compiled code: it compares each source's next row in place.
 
-Owns which source's row is next, and that of rows of one key the newest counts; not what is done
-with it (overlay.py shows it, merge.py keeps it).
+The sources are given newest first. If several have a key, the first one's row wins. overlay.py uses
+a chain for scans, and merge.py for compactions.
 
-A source yields *parts*, none empty:
+A source yields *parts*, none of them empty, in one of three shapes:
 
-    (keys, what they hold)          columns of a memtable, as overlay.py describes them
+    (keys, entries)                 columns of a memtable; a deleted key has the entry DELETED
     (block, first row, end)         a stretch of a table's block, whose order was checked
     [rows]                          VersionRows of one keyspace
 
-Within a part keys strictly ascend, and so they do from one to the next; a reverse source yields the
-later parts first, each still ascending. Columns do not say of which keyspace they are: where there
-are any, all sources are of one.
+Keys strictly ascend within a part, and from one part to the next. A reverse source yields the later
+parts first, but each still ascends. Columns don't name their keyspace, so if any source yields
+columns, all sources must be of one keyspace.
 
-H1  sources come newest first: of a key in several, the row of the first one is the newest.
+Interpreted, this is ten times slower than a merge of whole lists, and only the tests use it.
 
-Interpreted this is slow, ten times a merge by whole lists, and nothing uses it but the tests.
-
-Threading: a chain is one thread's.
+Threading: a chain belongs to one thread.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ else:
 if not cython.compiled:  # else they are inlined
     from marram.foundation.coding.raw import order, view
 
-# A window of rows that are not copied ends once their values come to this.
+# A window of rows that are not copied ends once their values reach this size.
 _WINDOW_BYTES = 4 * 1024 * 1024
 
 Column = tuple[list[bytes], list[Stored]]
@@ -48,10 +46,10 @@ Part = Column | Stretch | list[VersionRow]
 
 
 class Row:
-    """The next row of a source, where it is.
+    """A cursor on the current row of one source.
 
-    key, size: its key, as raw.py has it; keyspace: its keyspace, where the part says it. following:
-    the row behind it in a chain.
+    key, size: the row's key, as a pointer and a length (raw.py). keyspace: the row's, if the part
+    names it. following: the next cursor in the chain.
     """
 
     __slots__ = (
@@ -63,7 +61,7 @@ class Row:
     size: int
 
     def __init__(self, source: Iterator[Part], age: int, reverse: bool) -> None:
-        """age: its place among the sources, 0 for the newest."""
+        """age: the source's index, 0 for the newest."""
         self._source = source
         self._reverse = reverse
         self.age: int = age
@@ -75,10 +73,10 @@ class Row:
         self._held: list[Stored] | None = None
         self._rows: list[VersionRow] | None = None
         self._row = 0
-        self._left = 0  # of the part, this one included
+        self._left = 0  # rows left in the part, the current one included
 
     def load(self) -> bool:
-        """Have the first row of the next part at hand; False at the end."""
+        """Move to the first row of the next part; return False at the end."""
         part = next(self._source, None)
         if part is None:
             return False
@@ -99,7 +97,7 @@ class Row:
         return True
 
     def advance(self) -> bool:
-        """Go on to the next row; False at the end."""
+        """Move to the next row; return False at the end."""
         if self._left == 1:
             return self.load()
         self._left -= 1
@@ -108,7 +106,7 @@ class Row:
         return True
 
     def show(self, rows: Rows, now_ms: int) -> None:
-        """Add it to what a reader sees, if it does: not what is GONE, or past its deadline."""
+        """Append the current row to `rows`, unless it is DELETED or has expired."""
         block, keys, held_column = self._block, self._keys, self._held
         held: Stored
         if block is not None:
@@ -123,7 +121,7 @@ class Row:
             rows.append((key, held))
 
     def show_rest(self, rows: Rows, now_ms: int, most: int) -> bool:
-        """show() and advance() until there are `most` rows, or another part; False at the end."""
+        """show() and advance() until there are `most` rows or the part ends; False at the end."""
         if self.is_plain() and not self._reverse:
             return self.show_some(rows, min(most - len(rows), self._left))
         left = self._left
@@ -144,14 +142,14 @@ class Row:
         return self.advance()
 
     def lead(self, other: Row, most: int) -> int:
-        """How many of the next rows, up to `most`, come before another source's; 1 where not plain.
+        """Count the next rows, up to `most`, that come before another cursor's; 1 if not plain.
 
-        Hot: where a table has a hundred rows and a memtable one among them, it looks at ten.
+        Hot: it gallops. If a memtable has one key among a table's hundred, it compares ten.
         """
         if self._reverse or not self.is_plain():
             return 1
         known, ahead, high = 1, 1, min(most, self._left)
-        while known < high:  # ever larger steps, while that is not too far
+        while known < high:  # double the step until it overshoots, then bisect
             at = min(known + ahead, high) - 1
             if not self._precedes(self._row + at, other):
                 high = at
@@ -167,11 +165,11 @@ class Row:
         return known
 
     def is_plain(self) -> bool:
-        """Whether it is certainly a string without a deadline."""
+        """Whether the row is known to be a string without a deadline."""
         return self._block is not None and self._block.is_plain
 
     def copy_to(self, copies: Copies) -> bool:
-        """Copy it, if it is certainly a string, and there is room."""
+        """Copy the row if it is known to be a string and there is room; return whether it was."""
         block, row = self._block, self._row
         if block is None or block.has_types:
             return False
@@ -182,7 +180,7 @@ class Row:
         )  # fmt: skip
 
     def version(self) -> VersionRow:
-        """All of it."""
+        """Return the current row with all its fields."""
         return self._version() if self._block is None else self._block.version(self._row)
 
     def _version(self) -> VersionRow:
@@ -190,7 +188,7 @@ class Row:
         return self._rows[self._row]
 
     def _precedes(self, row: int, other: Row) -> bool:
-        """Whether a row of the block comes before another source's."""
+        """Whether a row of the block comes before another cursor's row."""
         block = self._block
         assert block is not None
         start = block.key_ends[row - 1] if row else 0
@@ -209,25 +207,25 @@ class Row:
 
 
 class Chain:
-    """The rows of several sources, the newest of each key (H1).
+    """The newest row of each key, from several sources.
 
-    The sources' rows at hand are chained in the order of their keys, those of one key next to each
-    other.
+    The sources' cursors form a linked list, sorted by their current keys. Cursors at the same key
+    are next to each other. The first cursor is put in its place only when the next row is needed.
     """
 
     __slots__ = ("_first", "_is_taken", "_reverse", "_several")
 
     def __init__(self, sources: list[Iterator[Part]], reverse: bool, several: bool) -> None:
-        """several: the rows are of several keyspaces; else of one, whatever it is called."""
+        """several: whether the rows are of several keyspaces. If not, keyspaces are ignored."""
         self._reverse = reverse
         self._several = several
         self._first: Row | None = None
-        self._is_taken = False  # whether next() gave the first row away
+        self._is_taken = False  # whether next() has returned the first cursor's row
         for age, source in enumerate(sources):
             self._add(Row(source, age, reverse))
 
     def next(self) -> Row | None:
-        """The next row; None at the end. It is good until somebody asks again."""
+        """Return the cursor on the next row, or None at the end. Valid until the next call."""
         if self._is_taken:
             self._is_taken = False
             self._pass_first()
@@ -244,7 +242,7 @@ class Chain:
             if ordered > 0:
                 self._first = second
                 self._put(first, second)
-            elif first.age < second.age:  # the older one of a key does not count
+            elif first.age < second.age:  # the same key: skip the older row
                 first.following = second.following
                 if second.advance():
                     self._put(second, first)
@@ -254,7 +252,7 @@ class Chain:
         return first
 
     def show(self, now_ms: int, most: int) -> Rows:
-        """The next rows that a reader sees, `most` of them; fewer at the end."""
+        """Return the next `most` rows that a reader sees; fewer at the end."""
         found: Rows = []
         while len(found) < most:
             row = self.next()
@@ -276,10 +274,10 @@ class Chain:
         return found
 
     def window(self, most: int) -> Window | CopiedWindow | None:
-        """The next rows of a keyspace; None at the end.
+        """Return the next rows of one keyspace, or None at the end.
 
-        As many as can be copied, which ends at one that may be no string, or is large; if the first
-        is that, `most` of whatever kind, or fewer.
+        It copies as many as it can, and stops at a row that is large or may not be a string. If the
+        first row is such a one, it returns up to `most` rows of any kind, without copying.
         """
         row = self.next()
         if row is None:
@@ -301,17 +299,17 @@ class Chain:
                 rows.append(version)
                 size += len(version[2])
                 row = self.next()
-        self._is_taken = False  # the last one was looked at only
+        self._is_taken = False  # the last row was only peeked at
         return Window.of(rows) if rows else CopiedWindow(keyspace, copies.frozen())
 
     def _pass_first(self) -> None:
-        """Go on to the next row of the first source; it may have to go further back."""
+        """Advance the first cursor. That may leave it out of order, which next() repairs."""
         first = self._first
         if first is not None and not first.advance():
             self._first = first.following
 
     def _add(self, row: Row) -> None:
-        """Chain a source's first row, if it has any."""
+        """Link a new cursor into the chain, unless its source is empty."""
         first = self._first
         if row.load():
             if first is not None and self._order(first, row) < 0:
@@ -321,7 +319,7 @@ class Chain:
                 self._first = row
 
     def _put(self, row: Row, before: Row) -> None:
-        """Chain a row where it belongs behind `before`, whose key does not come after its own."""
+        """Link a cursor in at its place after `before`, whose key does not come after its own."""
         following = before.following
         while following is not None and self._order(following, row) < 0:
             before = following
@@ -330,7 +328,7 @@ class Chain:
         before.following = row
 
     def _order(self, left: Row, right: Row) -> int:
-        """< 0, 0 or > 0, as their keys come."""
+        """Compare two cursors' keys in the direction of the scan: < 0, 0 or > 0."""
         if self._reverse:
             left, right = right, left
         if self._several and left.keyspace != right.keyspace:

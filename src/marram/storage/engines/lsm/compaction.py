@@ -1,27 +1,27 @@
-"""Runs one MERGE job: from table files to table files.
+"""Runs one MERGE job: reads table files, and writes new table files.
 
-Owns opening and checking the inputs, cutting and writing the outputs, and their removal where it
-fails; not the choice (picker.py), not the rules of what is kept (merge.py), not where it runs
-(worker.py), and not the version: the caller applies job.edit(outcome.tables).
+run() first checks that every input is the table that its TableMeta describes. Then it merges their
+rows into outputs, which ascend, share no key, lie within the job's range, and are cut as
+job.OutputCuts says. They are numbered from first_number on. When run() returns they are durable,
+contents first and names second, and the caller applies job.edit(result.tables).
 
-K1  nothing is written before every input was what its TableMeta says.
-K2  the outputs of an Outcome are durable: contents first, then names.
-K3  where run() raises, no file that it made is left, unless removing one failed, too; what nobody
-    names is removed when the store is opened. If whoever asked has gone, nothing is removed: the
-    next owner of the store may have files of the same names already.
-K4  outputs ascend, share no key, lie within the job's range, are cut as job.OutputCuts says, and
-    have the numbers from first_number on.
-K5  memory holds a window of rows for each table of level 0 and each other level, one open table
-    each, and one output; besides, all range deletions, and the keys in Outcome.gone.
-K6  values in blobs are neither read nor written, but for those of the blobs that job.collect names:
-    they go to one new blob, which has the last of the task's numbers.
+Values in blobs are neither read nor written, except for the blobs that job.collect names. Their
+live values go to one new blob, which has the last of the task's numbers.
 
-Hot: 0.3 M rows/s and core, interpreted: four tables of 250000 rows of 16 + 100 bytes into tables
-with a filter, 3 to 3.6 s; the same in a helper process, whose parent spends 10 ms on it. Compiled,
-2 to 3 M rows/s.
+If run() raises, it removes the files that it made. One that can't be removed is an orphan, which
+the next open removes. But if the process that asked for the merge has died, nothing is removed: the
+store's next owner may have files with the same names already.
 
-Threading: run() is one thread's; its callbacks are called in it. Outputs go to the disk in threads
-of their own, one after the other: a sync takes a third as long as writing one.
+In memory are one open table and one window of rows for each input table of level 0 and for each
+other input level, one output, all range deletions, and the keys in MergeResult.expired_keys.
+
+Hot: interpreted, 0.3 M rows/s per core: merging four tables of 250000 rows of 16 + 100 bytes into
+tables with a filter takes 3 to 3.6 s. It takes the same in a helper process, whose parent spends
+10 ms on it. Compiled, 2 to 3 M rows/s.
+
+Not here: choosing the job (picker.py), which rows are kept (merge.py), the helper (worker.py).
+Threading: run() and its callbacks run in one thread. Outputs are synced in background threads, one
+after the other, because a sync takes a third as long as writing the table.
 """
 
 from __future__ import annotations
@@ -53,36 +53,37 @@ from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 STAMP = "stamp"
 """The property that holds a table's stamp: TableMeta.stamp, u64, little-endian."""
 
-# Whether merge.py is compiled, which this module never is.
+# Whether merge.py is compiled. This module never is.
 _IS_COMPILED = state() == "compiled"
-# How much larger outputs may be than inputs, for numbers_needed(): compression was switched off.
+# How much larger than the inputs numbers_needed() lets outputs be: compression may be off now.
 _GROWTH = 4
 # What a range deletion adds to a table beside its keys, bytes.
 _RANGE_BYTES = 18
-# A merge that was held up catches up on no more than that much time at full speed.
+# After a delay, a rate-limited merge catches up on at most this much time at full speed.
 _BURST_NS = 200_000_000
-# How far an output may be ahead of the disk.
+# How much of an output may be written but not yet sent to the disk.
 _UNSENT_BYTES = 8 * 1024 * 1024
-# How long it waits before it looks whether it was cancelled, seconds.
+# How often a merge that waits for its rate limit checks whether it was cancelled, in seconds.
 _WAIT_S = 0.1
 _STAMP_BYTES = 8
-# How many blobs it holds open to move values out of them.
+# How many blobs a merge keeps open to collect their values.
 _OPEN_BLOBS = 64
 
 
 class Cancelled(Exception):
-    """The merge was told to stop, and left nothing behind (K3). It never leaves the engine."""
+    """The merge was cancelled, and has left no files. This exception never leaves the engine."""
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A merge to run, as values, so that another process can run it.
+    """All that a merge needs, as plain values, so that another process can run it.
 
-    directory: of the store; store_id: 16 bytes. job: of kind MERGE. first_number, numbers: the
-    tables it makes have numbers in [first_number, first_number + numbers), which nothing else
-    uses; numbers_needed() says how many. expired_ms: rows with 0 < deadline <= this have expired,
-    ms since 1970; 0: none. options: of the outputs. rate_bytes_s: about how much it may read and
-    write together, bytes per second; 0 for no limit.
+    directory, store_id: of the store; the id has 16 bytes. job: of kind MERGE.
+    first_number, numbers: its files get numbers in [first_number, first_number + numbers), which
+        nothing else uses. numbers_needed() says how many to reserve.
+    expired_ms: rows with 0 < deadline <= this have expired, in ms since 1970; 0 for none.
+    options: of the outputs.
+    rate_bytes_s: about how many bytes a second it may read and write together; 0 for no limit.
     """
 
     directory: str
@@ -96,7 +97,7 @@ class Task:
 
     @property
     def outputs(self) -> range:
-        """The numbers of the tables and the blob that it makes."""
+        """The file numbers that are reserved for its tables and its blob."""
         return range(self.first_number, self.first_number + self.numbers)
 
 
@@ -104,10 +105,10 @@ class Task:
 class Outcome:
     """What a merge did.
 
-    tables: the outputs, in order, durable; their covered_bytes is 0: only a version knows it.
-    gone: stored keys whose newest row among the inputs had expired and was taken away, ascending;
-    job.GONE_LIMIT of them at most, further expired rows stay. rows_read, rows_written; bytes_read,
-    bytes_written: of the files, headers, indexes and checks included.
+    tables: the durable outputs, in order. Their covered_bytes is 0, since that takes a version.
+    expired_keys: the stored keys whose newest row among the inputs had expired and was removed,
+        ascending. There are at most job.EXPIRED_KEYS_LIMIT; further expired rows stay.
+    bytes_read, bytes_written: of the files, including headers, indexes and checksums.
     """
 
     tables: tuple[TableMeta, ...]
@@ -130,9 +131,9 @@ def run(
     cancelled: Callable[[], bool] = _never,
     abandoned: Callable[[], bool] = _never,
 ) -> Outcome:
-    """Run a merge. progress(bytes read, bytes written) and cancelled() are asked once a read.
+    """Run a merge. progress(bytes read, bytes written) and cancelled() are called once per read.
 
-    abandoned: whether whoever wanted the merge has gone; asked if it fails (K3).
+    abandoned: whether the process that asked for the merge has died; called if the merge fails.
 
     Raises Cancelled; Corruption, UnsupportedFormat: of an input; InvalidArgument: not a MERGE;
     OSError; and what the callbacks raise.
@@ -146,7 +147,7 @@ def run(
         merge.check_inputs()
         gone = merge.write_to(outputs)
         if outputs.tables:
-            env.sync_dir(tables_path(task.directory))  # K2: else a crash may lose a name
+            env.sync_dir(tables_path(task.directory))  # or a crash may lose an output's name
     except BaseException:
         if not abandoned():
             outputs.remove()
@@ -159,11 +160,11 @@ def run(
 
 
 def numbers_needed(job: Job) -> int:
-    """How many numbers of tables and blobs a Task for `job` needs; reserving them costs nothing.
+    """Return how many file numbers to reserve for a job. Reserving too many costs nothing.
 
-    Each output has two thirds of target_bytes, or ends at a boundary, or is the last. Where even
-    that does not do, because outputs are compressed much worse than inputs, the last number takes
-    all the rest.
+    Each output has two thirds of target_bytes, or ends at a boundary, or is the last. If the
+    numbers still run out, because outputs compress much worse than inputs, the last table takes all
+    remaining rows.
     """
     blobs = 1 if job.collect else 0
     if not job.target_bytes:
@@ -174,11 +175,11 @@ def numbers_needed(job: Job) -> int:
 def finish_table(
     env: Env, writer: TableWriter, number: int, ranges: Sequence[RangeDeletion]
 ) -> TableMeta | None:
-    """Finish table `number` with a stamp of its own; returns its description, None: it is empty.
+    """Finish table `number` with a new stamp, and return its description; None if it is empty.
 
-    Its covered_bytes is 0: Version.enclosed_bytes() knows it. Syncing the file is the caller's.
-    Raises what TableWriter.finish() raises; InvalidArgument: a range deletion with no end in the
-    last keyspace, which no range can cover.
+    Its covered_bytes is 0; see Version.enclosed_bytes(). The caller has to sync the file.
+    Raises what TableWriter.finish() raises; and InvalidArgument for a range deletion without an end
+    in the last keyspace, which no range of stored keys can cover.
     """
     stamp = env.random_bytes(_STAMP_BYTES)
     info = writer.finish({STAMP: stamp}, ranges)
@@ -208,11 +209,10 @@ def finish_table(
 
 
 def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:
-    """Check that an open table is the one that `meta` describes, by all that opening it tells.
+    """Check that an open table is the one that `meta` describes, without reading its rows.
 
-    So an older file in its place is noticed, and one of a copy of the store that went on
-    separately: where all else agrees, their stamps differ. path: for the message. Raises
-    Corruption.
+    This detects an older file in its place, or a file from a copy of the store that has diverged:
+    if all else agrees, their stamps differ. path: for the message. Raises Corruption.
     """
     try:
         start, stop = _extent(table.smallest, table.largest, table.ranges)
@@ -248,9 +248,9 @@ def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:
 
 
 class _Pace:
-    """How fast a merge goes on, and whether.
+    """Limits the rate of a merge, reports its progress, and checks for cancellation.
 
-    read_bytes, written_bytes: by its files so far.
+    read_bytes, written_bytes: what its files have read and written so far.
     """
 
     __slots__ = (
@@ -271,11 +271,11 @@ class _Pace:
         self._cancelled = cancelled
         self.read_bytes = 0
         self.written_bytes = 0
-        self._paid_bytes = 0  # of those, what is accounted for in _due_ns
-        self._due_ns = 0  # when that much is due, at the rate
+        self._paid_bytes = 0  # how many of these bytes _due_ns accounts for
+        self._due_ns = 0  # when the rate allows that many to be done
 
     def step(self) -> None:
-        """Between reads: tell how far it is, let others run, keep to the rate.
+        """Call this between reads: it reports progress, lets other threads run, keeps the rate.
 
         Raises Cancelled, and what progress() raises.
         """
@@ -294,7 +294,7 @@ class _Pace:
         self._due_ns += (total - self._paid_bytes) * 1_000_000_000 // self._rate_bytes_s
         self._paid_bytes = total
         left_s = (self._due_ns - now_ns) / 1e9
-        # By what was waited, not by the clock: a simulated one need not move (Env.wait).
+        # Count the waits and not the clock: a simulated clock need not move (Env.wait).
         while left_s > 0:
             self._env.wait(min(left_s, _WAIT_S))
             left_s -= _WAIT_S
@@ -345,7 +345,7 @@ class _MeteredFile:
         self._file.allocate(offset, size)
 
     def window(self, offset: int, size: int) -> None:
-        """None: what is stored in memory could not be counted."""
+        """Return None: bytes that go through a memory map could not be counted."""
 
     def truncate(self, size: int) -> None:
         self._file.truncate(size)
@@ -361,7 +361,7 @@ class _MeteredFile:
 
 
 class _Beside:
-    """Work that is done beside the merge."""
+    """A call that runs in a thread of its own, or at once if no thread can be started."""
 
     __slots__ = ("_error", "_task", "_work")
 
@@ -375,11 +375,11 @@ class _Beside:
             self._run()
 
     def is_done(self) -> bool:
-        """Whether wait() would not wait."""
+        """Whether wait() would return at once."""
         return self._task is None or self._task.join(0)
 
     def wait(self) -> None:
-        """Until it is done. Raises what it raised."""
+        """Wait until the call has ended, and raise what it raised."""
         if self._task is not None:
             self._task.join()
         if self._error is not None:
@@ -393,7 +393,7 @@ class _Beside:
 
 
 class _OutputFile(_MeteredFile):
-    """An output. What was written goes to the disk beside the merge, which need not wait for it."""
+    """An output file. It is written back in the background, so the merge need not wait."""
 
     __slots__ = ("_env", "_sending", "_unsent_bytes")
 
@@ -420,7 +420,7 @@ class _OutputFile(_MeteredFile):
 
     def close(self) -> None:
         if self._sending is not None:
-            with suppress(OSError):  # sync() has told it, or nobody needs the file
+            with suppress(OSError):  # sync() has raised it already, or the file is not needed
                 self._sending.wait()
         self._file.close()
 
@@ -433,7 +433,7 @@ class _OutputFile(_MeteredFile):
 
 
 class _Merge:
-    """The inputs, and their way to the outputs."""
+    """Opens the inputs of a merge, and passes their merged rows to the outputs."""
 
     __slots__ = ("_env", "_pace", "_ranges", "_task", "rows_read")
 
@@ -445,7 +445,7 @@ class _Merge:
         self.rows_read = 0
 
     def check_inputs(self) -> None:
-        """Check each input (K1), and collect the range deletions of all."""
+        """Check each input against its description, and collect all their range deletions."""
         for meta in self._task.job.tables:
             self._pace.step()
             table = self._open(meta)
@@ -453,14 +453,14 @@ class _Merge:
             table.close()
 
     def write_to(self, outputs: _Outputs) -> tuple[bytes, ...]:
-        """Merge everything into the outputs; returns the keys that are gone."""
+        """Merge everything into the outputs; return the keys of the expired rows it removed."""
         job = self._task.job
         retention = Retention(self._task.expired_ms, job.below, job.kept_after)
         outputs.begin(kept_ranges(self._ranges, retention))
         sources = [
             self._rows(tables)
             for level, all_tables in self._task.job.inputs
-            # Tables of level 0 may share keys; of another level one follows the other.
+            # Each table of level 0 is a source of its own; those of another level form one.
             for tables in ([[table] for table in all_tables] if level == 0 else [all_tables])
         ]
         gone: list[bytes] = []
@@ -470,11 +470,11 @@ class _Merge:
             outputs.end()
         finally:
             for source in sources:
-                source.close()  # and with it the table it is in
+                source.close()  # which closes the table that it is reading
         return tuple(gone)
 
     def _rows(self, tables: Iterable[TableMeta]) -> Generator[Part, None, None]:
-        """The rows of tables of which one follows the other, opened in their turn (K5)."""
+        """Yield the rows of a sorted run of tables. Only one of them is open at a time."""
         for meta in tables:
             table = self._open(meta)
             try:
@@ -490,7 +490,7 @@ class _Merge:
                 table.close()
 
     def _open(self, meta: TableMeta) -> Table:
-        """An input, checked against its description. Raises Corruption."""
+        """Open an input, and check it against its description. Raises Corruption."""
         path = table_path(self._task.directory, meta.number)
         try:
             file = _MeteredFile(self._env.open(path), self._pace)
@@ -506,11 +506,11 @@ class _Merge:
 
 
 class _Outputs:
-    """The outputs: one at hand, those before it whole. tables: these, in order.
+    """Writes the output tables of a merge, one after the other. tables: the finished ones.
 
-    Where an output begins and ends is asked at keys in ascending order: of rows, and of *marks*,
-    where a range deletion starts or goes on over a boundary. So what a range deletion covers
-    belongs to an output, rows or not, and outputs together leave no part of one out.
+    An output can begin at the key of a row or at a *mark*. Marks are the keys at which a range
+    deletion starts or crosses a boundary. So the keys that a range deletion covers belong to some
+    output even where there are no rows, and no part of a range deletion is lost.
     """
 
     def __init__(self, env: Env, task: Task, pace: _Pace) -> None:
@@ -521,7 +521,7 @@ class _Outputs:
         self._ranges: list[RangeDeletion] = []
         self._marks: list[bytes] = []
         self._next_mark = 0
-        self._asked = b""  # the key that was asked for last
+        self._asked = b""  # the last key that _ask() got
         self._made: list[str] = []  # the paths of all tables it made
         self._blobs = {ref.number: ref for table in task.job.tables for ref in table.blobs}
         self._references: list[References] = []  # of each output, where there are blobs
@@ -531,15 +531,15 @@ class _Outputs:
         if task.job.collect:
             self._begin_collecting()
         self.tables: list[TableMeta] = []
-        # The output at hand.
+        # The current output.
         self._file: _OutputFile | None = None
-        self._syncing: _Beside | None = None  # the one before it
+        self._syncing: _Beside | None = None  # the sync of the previous output
         self._writer: TableWriter | None = None
         self._start = b""  # the key it begins at
         self._range_bytes = 0
 
     def begin(self, ranges: list[RangeDeletion]) -> None:
-        """ranges: that the outputs have to keep."""
+        """ranges: the range deletions that the outputs have to keep."""
         self._ranges = ranges
         keys = [boundary.key for boundary in self._task.job.boundaries]
         marks: set[bytes] = set()
@@ -551,7 +551,7 @@ class _Outputs:
         self._marks = sorted(marks)
 
     def take(self, window: Window | CopiedWindow) -> None:
-        """Add rows, in order; values to be collected are moved."""
+        """Add the next rows, and move their values out of the blobs that are collected."""
         if self._collector is None:
             self.add(window)
             return
@@ -571,12 +571,12 @@ class _Outputs:
             assert writer is not None
             stop = self._stretch(window, start, writer)
             window.write(writer, start, stop)
-            if self._blobs and not isinstance(window, CopiedWindow):  # whose rows have no pointers
+            if self._blobs and not isinstance(window, CopiedWindow):  # that one has no pointers
                 self._references[-1].count(window.versions()[start:stop])
             start = stop
 
     def end(self) -> None:
-        """All rows were added."""
+        """Finish the last output and the blob, and wait until they are synced."""
         self._pass_marks(None)
         if self._writer is not None:
             self._finish(None)
@@ -594,7 +594,7 @@ class _Outputs:
             ]
 
     def remove(self) -> None:
-        """Remove every file it made (K3)."""
+        """Remove every file that was made."""
         if self._file is not None:
             with suppress(OSError):
                 self._file.close()
@@ -605,12 +605,12 @@ class _Outputs:
         if self._blob is not None:
             self._blob.abandon()
         for path in self._made:
-            # One that stays is a stray, which the error that led here must not be hidden by.
+            # A file that stays is only an orphan. That must not hide the error that led here.
             with suppress(OSError):
                 self._env.remove(path)
 
     def _pass_marks(self, until: bytes | None) -> None:
-        """Ask for the marks up to a stored key, None for all."""
+        """Call _ask() for the marks up to a stored key; None for all of them."""
         while self._next_mark < len(self._marks):
             mark = self._marks[self._next_mark]
             if until is not None and mark > until:
@@ -620,7 +620,7 @@ class _Outputs:
             self._range_bytes += _RANGE_BYTES + 2 * len(mark)
 
     def _ask(self, key: bytes) -> None:
-        """Have an output at hand that takes a stored key, the next in order."""
+        """Make sure that an output is open for the next stored key; cut the current one if due."""
         self._asked = key
         size_bytes = 0
         if self._writer is not None:
@@ -631,14 +631,14 @@ class _Outputs:
             self._open(key)
 
     def _is_last(self) -> bool:
-        """Whether the output at hand has the last number, and so takes all the rest."""
+        """Whether the current output has the last number, and so takes all remaining rows."""
         return len(self.tables) + 1 == self._table_numbers
 
     def _stretch(self, window: Window | CopiedWindow, start: int, writer: TableWriter) -> int:
-        """Up to where rows from `start` on go to the output at hand, without being asked for."""
+        """Return up to which index the rows from `start` on can be written without a cut."""
         room = self._cuts.small_bytes - writer.size_bytes - self._range_bytes
         if room <= 0 and self._is_last():
-            return len(window)  # it is asked in vain
+            return len(window)  # the last output is never cut
         stop = window.reach(start, room)
         mark = self._marks[self._next_mark] if self._next_mark < len(self._marks) else None
         for bound in (self._cuts.next_key, mark):
@@ -662,7 +662,7 @@ class _Outputs:
 
     @property
     def _table_numbers(self) -> int:
-        """How many of the task's numbers are for tables (K6)."""
+        """How many of the task's numbers are for tables; the last one may be for a blob."""
         return self._task.numbers - (1 if self._task.job.collect else 0)
 
     def _begin_collecting(self) -> None:
@@ -680,21 +680,21 @@ class _Outputs:
         self._collector = Collector(self._sources, refs, self._blob)
 
     def _finish(self, stop: bytes | None) -> None:
-        """End the output at hand before a stored key, None: where it ends."""
+        """End the current output before a stored key; None if it is the last output."""
         assert self._writer is not None
         assert self._file is not None
         ranges = clip(self._ranges, self._start, stop)
         number = self._task.first_number + len(self.tables)
         meta = finish_table(self._env, self._writer, number, ranges)
         assert meta is not None, "an output begins at a row or a range deletion"
-        self._pace.step()  # making a filter takes its time, and so does what comes
+        self._pace.step()  # building the filter took a while, and so may the wait for the sync
         self._await_synced()
         self._syncing = _Beside(self._env, self._file.finish)
         self._file = self._writer = None
         self.tables.append(meta)
 
     def _await_synced(self) -> None:
-        """Until the output before the one at hand is durable. Raises OSError."""
+        """Wait until the previous output is durable. Raises OSError."""
         syncing, self._syncing = self._syncing, None
         if syncing is not None:
             syncing.wait()
@@ -703,7 +703,7 @@ class _Outputs:
 def _extent(
     smallest: bytes, largest: bytes, ranges: Sequence[RangeDeletion]
 ) -> tuple[bytes, bytes]:
-    """The range of a table: [start, stop) of stored keys over its rows and range deletions.
+    """Return a table's range [start, stop) of stored keys, over its rows and range deletions.
 
     smallest, largest: stored keys of the first and the last row, b"" where there is none.
     """
@@ -721,7 +721,7 @@ def _extent(
 
 
 def _sequences(*parts: tuple[int, int] | None) -> tuple[int, int]:
-    """The lowest and the highest sequence number of some (lowest, highest), None for nothing."""
+    """Combine some (lowest, highest) sequence numbers into one such pair; skip None."""
     there = [part for part in parts if part is not None]
     return min(part[0] for part in there), max(part[1] for part in there)
 

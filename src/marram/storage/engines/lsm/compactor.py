@@ -1,24 +1,23 @@
-"""Background compaction: picks jobs, has them run, installs what they made.
+"""Background compaction: picks a job, has it run, installs the result, and repeats.
 
-Owns when a compaction runs, stops and is tried again; not which one (picker.py), not the merge
-(compaction.py), not where it runs (worker.py).
+One job runs at a time, beside readers and writers, and in a helper process if the env has any. Its
+inputs are removed only after the edit that replaces them is durable.
 
-Z1  one job at a time. Readers and writers go on beside it; it runs in a helper process where the
-    env has any.
-Z2  inputs go only after the edit that replaces them is durable.
-Z3  a job that fails leaves its inputs as they are. For want of room it is tried again later; damage
-    ends compactions until the store is opened again, and is told in stats; an edit that cannot be
-    made durable is final (P4).
-Z4  no expired row goes that a replay of the log would need (engine.py X6): jobs are picked and run
-    as if it were not later than LsmEngine.spare_ms(), and what came to need one while a job ran
-    ends the job.
-Z5  where nothing is due and the store is at rest (rest.py), a memtable that is no small one is
-    flushed, and level 0 is taken down, all the same. That job is given up when a burst of writes
-    begins.
-Z6  a merge that nobody waits for makes way for those who read (readers.py).
+A job that fails leaves its inputs as they are. If the disk was full, it is tried again later.
+Corruption stops compactions until the store is reopened, and shows in the statistics. If an edit
+can't be made durable, the store becomes read-only (P4).
 
-Threading: poke() and the figures from any thread; jobs run in one background task; compact() in its
-caller's thread, in turn with that task.
+Jobs are picked and run as if the time were LsmEngine.purge_before_ms(), so they remove no expired
+row that a replay needs (rule keep-rows-for-replay). If a write comes to depend on such a row while
+the job runs, the job is cancelled.
+
+When nothing is due and the store is idle (idle.py), a memtable that is not small is flushed and
+level 0 is compacted early. A burst of writes cancels that job. A merge that neither writers nor
+compact() wait for pauses for reads (read_priority.py).
+
+Not here: choosing a job (picker.py), the merge (compaction.py), the helper process (worker.py).
+Threading: poke() and the statistics from any thread. Jobs run in one background task; compact()
+runs them in its caller's thread, taking turns with that task.
 """
 
 from __future__ import annotations
@@ -57,15 +56,15 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.lsm")
 
-_HELD_WAIT_S = 0.01  # how long compact() waits before it looks again whether it may go on
-_RETRY_NS = 10 * 10**9  # after a job found no room
-_TIDY_NS = TELL_MS * 10**6 // 2  # then the helper is heard again
-_FLUSHED_SHARE = 8  # a memtable is flushed at rest from this part of its budget on
+_HELD_WAIT_S = 0.01  # how often compact() checks whether a stopped() block has ended
+_RETRY_NS = 10 * 10**9  # the delay after a job failed, for example on a full disk
+_TIDY_NS = TELL_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
+_FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of its budget
 
 
 @dataclass(slots=True)
 class Figures:
-    """What compactions did since the store was opened. Bytes and rows of tables."""
+    """What compactions did since the store was opened. Bytes and rows are those of tables."""
 
     merges: int = 0
     moves: int = 0
@@ -79,13 +78,13 @@ class Figures:
 
 
 class Compactor:
-    """Keeps a tree in shape."""
+    """Runs the compactions of one engine; a contract.BackgroundWork."""
 
     def __init__(
         self, engine: LsmEngine, context: EngineContext, fail: Callable[[BaseException], None]
     ) -> None:
         self.figures: Figures = Figures()
-        self.error: str = ""  # why compactions stopped, or wait
+        self.error: str = ""  # why compactions have stopped, or wait for a retry
         self.running: Job | None = None
         self.paused: bool = False
         self.options: LevelOptions = LevelOptions.for_memtable(engine.budget.memtable_bytes)
@@ -95,8 +94,8 @@ class Compactor:
         self._runner = Runner(context.env)
         self._rest = Rest(context, self.poke)
         self._readers = Readers(context.env, self._block_reads)
-        self._turn = threading.Lock()  # one job at a time (Z1)
-        self._gate = threading.RLock()  # a finalizer may poke in the middle of a poke
+        self._turn = threading.Lock()  # held while a job is picked and run
+        self._gate = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
         self._task: Background | None = None  # guarded by _gate
         self._pending = False  # guarded by _gate
         self._busy = False  # guarded by _gate
@@ -108,13 +107,13 @@ class Compactor:
 
     @property
     def silent_s(self) -> int:
-        """For how many seconds the helper process has told nothing of the job that it runs."""
+        """For how many seconds the helper process has reported nothing about its job."""
         return self._runner.silent_s
 
     # -- asking for work ---------------------------------------------------------------------------
 
     def poke(self) -> None:
-        """Something changed: see, in the background, whether there is a job. Never blocks long."""
+        """Check in the background whether there is a job. Never blocks for long."""
         with self._gate:
             self._pending = True
             if self._busy or self._closing:
@@ -123,22 +122,22 @@ class Compactor:
             try:
                 self._task = self._context.env.start("marram-compaction", self._in_background)
             except BaseException as error:
-                self._busy = False  # whatever it was: somebody pokes again
-                if not isinstance(error, RuntimeError):  # a signal handler's
+                self._busy = False  # so that the next poke() tries again
+                if not isinstance(error, RuntimeError):  # a signal handler raised it
                     raise
                 _logger.error("compaction could not be started: %s", error)
 
     def await_rest(self) -> None:
-        """poke(), once nobody writes any more."""
+        """poke() once the store is idle."""
         self._rest.await_it()
 
     def retry(self) -> None:
-        """poke(), where there is room again, though the last job found none."""
+        """poke() without waiting for the retry delay: a flush may have freed disk space."""
         self._retry_at_ns = 0
         self.poke()
 
     def try_again(self) -> None:
-        """poke(), where the last job found no room, and that is a while ago."""
+        """poke() if the last job failed and the retry delay has passed."""
         if self.error and self._context.env.monotonic_ns() >= self._retry_at_ns:
             self.poke()
 
@@ -147,13 +146,13 @@ class Compactor:
         self.paused = True
 
     def resume(self) -> None:
-        """Go on."""
+        """End a pause."""
         self.paused = False
         self.poke()
 
     @contextlib.contextmanager
     def stopped(self) -> Iterator[None]:
-        """Run no job for a while; one that runs is cancelled."""
+        """Run no job during a `with` block. A running job is cancelled."""
         with self._gate:
             self._holds += 1
         try:
@@ -165,7 +164,7 @@ class Compactor:
             self.poke()
 
     def wait(self, timeout_s: float) -> None:
-        """Wait until background work has ended, but not longer than that."""
+        """Wait until background work has ended, for timeout_s seconds at most."""
         task = self._task
         if task is not None:
             task.join(timeout_s)
@@ -182,10 +181,10 @@ class Compactor:
             self._runner.close()
 
     def compact(self, start: bytes, stop: bytes | None, progress: Progress | None = None) -> None:
-        """Bring all rows of stored keys [start, stop) as deep as they go, without garbage.
+        """Compact the rows of stored keys [start, stop) as deep as they go, without garbage.
 
-        Ends although writes go on. progress: of bytes read, about. Raises Interrupted: compactions
-        are paused; StoreFull, StoreFailed, Corruption, OSError, Closed.
+        It ends even if writes go on. progress: gets about how many bytes were read. Raises
+        Interrupted if compactions are paused; StoreFull, StoreFailed, Corruption, OSError, Closed.
         """
         engine = self._engine
         upto = max(
@@ -199,7 +198,7 @@ class Compactor:
         )
         done = 0
         while True:
-            while self._holds and not self._closing:  # who needs the files for a moment goes first
+            while self._holds and not self._closing:  # a stopped() block goes first
                 self._context.env.wait(_HELD_WAIT_S)
             with self._turn:
                 self._check()
@@ -222,7 +221,7 @@ class Compactor:
                 try:
                     self._run(job, expired_ms, told)
                     done += job.input_bytes
-                except Cancelled:  # by who needs the files for a moment, or a row: once more, then
+                except Cancelled:  # by stopped(), or because a replay needs a row: pick again
                     continue
                 except OSError as error:
                     if error.errno not in SPACE_ERRORS:
@@ -234,18 +233,18 @@ class Compactor:
             progress(max(done, total), max(done, total))
 
     def pressure(self) -> Pressure:
-        """What writers should know of the tree."""
+        """Return how far compactions have fallen behind; cached for each version."""
         version = self._engine.tree.version
         if self._pressure is None or self._pressure[0]() is not version:
-            # Weakly: a version that is remembered keeps its tables' files (tables.py, G2).
+            # Weakly, or the cache would keep obsolete files (rule files-outlive-versions).
             expired_ms = self._engine.spare_ms(self._now_ms())
             self._pressure = (ref(version), pressure(version, self.options, expired_ms))
         return self._pressure[1]
 
     def throttle(self) -> float:
-        """How much writers should be held back for the tree's sake, 0.0 to 1.0.
+        """Return how much to slow writers down so that compactions can catch up, 0.0 to 1.0.
 
-        Not at all where no compaction would end it: paused, out of room, stopped by damage.
+        It is 0.0 if waiting would not help: compactions are paused, or the last one failed.
         """
         if self.error or self._is_stopped():
             return 0.0
@@ -269,14 +268,14 @@ class Compactor:
             raise
 
     def _tidy(self, is_over: Callable[[], bool]) -> None:
-        """Remove the tables that nobody needs any more; read new ones until is_over()."""
+        """Remove obsolete files, and load new tables into the cache until is_over()."""
         tables = self._engine.tables
         tables.collect()
         tables.warm(self._engine.tree.version, lambda: self._is_stopped() or is_over())
-        tables.collect()  # others may have done with a version that was held meanwhile
+        tables.collect()  # warm() held a version, which may have become obsolete meanwhile
 
     def _tidy_a_while(self) -> None:
-        """_tidy() beside a merge, whose end must not wait for it."""
+        """Like _tidy(), but briefly: it runs beside a merge, whose result must not wait for it."""
         until_ns = self._context.env.monotonic_ns() + _TIDY_NS
 
         def is_over() -> bool:
@@ -299,14 +298,14 @@ class Compactor:
                     self._run(job, expired_ms, None)
                     if job.reason == "rest":
                         self._rest.note_done()
-                if self._runner.pid is None:  # then nothing is tidied beside merges
+                if self._runner.pid is None:  # without a helper, nothing is tidied during merges
                     self._engine.tables.collect()
                 self._context.env.pause()  # compact() may wait for its turn
             except (Cancelled, Closed):
                 if job is not None and job.reason == "rest":
                     self._rest.give_up()
                 return
-            except Exception as error:  # also of a bug: it would come again at once, for ever
+            except Exception as error:  # a bug too: without the delay it would recur in a loop
                 self._note(error)
                 return
 
@@ -326,7 +325,7 @@ class Compactor:
         )  # fmt: skip
 
     def _pick_at_rest(self, expired_ms: int) -> Job | None:
-        """What to do beyond what is due (Z5); None where it is to wait for rest."""
+        """Return a job that is not due yet, if the store is idle; else have that watched for."""
         engine = self._engine
         held_bytes = engine.tree.active.memory_bytes()
         is_flush = held_bytes >= max(1, engine.budget.memtable_bytes // _FLUSHED_SHARE)
@@ -339,11 +338,11 @@ class Compactor:
             self._rest.await_it()
             return None
         if is_flush and self._context.flush():
-            return None  # the end of it pokes
+            return None  # the flush calls poke() when it ends
         return job
 
     def _run(self, job: Job, expired_ms: int, progress: Callable[[int, int], None] | None) -> None:
-        """Run a job, install it. Raises OSError, Error, Cancelled; the inputs are as they were."""
+        """Run a job and install it. Raises OSError, Error, Cancelled; the inputs then stay."""
         engine, context = self._engine, self._context
         self.running = job
         try:
@@ -358,7 +357,7 @@ class Compactor:
                     with engine.editing():
                         self._install(job.edit(added), outcome.gone, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
-                    # The manifest is as it was: where that cannot be told, it is StoreFailed.
+                    # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
                     remove_tables(context.env, context.directory, task.outputs)
                     raise
                 self._count(outcome)
@@ -380,37 +379,38 @@ class Compactor:
 
     def _merge(self, task: Task, progress: Callable[[int, int], None] | None) -> Outcome:
         if self._is_stopped():
-            raise Cancelled  # before the helper is asked: it would be killed for it
+            raise Cancelled  # now, because cancelling it in the helper would kill the helper
 
         def is_cancelled() -> bool:
             return self._is_stopped() or (task.job.reason == "rest" and not self._rest.is_here())
 
         def makes_way() -> bool:
-            is_awaited = progress is not None or self.pressure().throttle > 0  # compact(); writers
+            is_awaited = progress is not None or self.pressure().throttle > 0  # compact(), writers
             return not is_awaited and self._readers.come_first()
 
         return self._runner.run(task, progress, is_cancelled, self._tidy_a_while, makes_way)
 
     def _block_reads(self) -> int:
-        return self._engine.tables.block_reads()  # which are others after a reset
+        return self._engine.tables.block_reads()  # not bound once: a replacement may swap `tables`
 
     def _install(self, edit: VersionEdit, gone: tuple[bytes, ...], expired_ms: int) -> None:
         newest = self._engine.counted(edit, gone)
         if newest:
-            # Who read the clock before the job did, and took the lock after it, comes late; not so
-            # late, one trusts, as to come while the edit is written, with the merge in between.
+            # A writer that read the clock before the job did, but took the lock after it, may have
+            # come to depend on an expired row. This assumes that no writer is so late that it
+            # arrives after the whole merge, while the edit is being written.
             with self._context.lock:
                 if self._engine.spare_ms(expired_ms) < expired_ms:
                     raise Cancelled
         try:
             self._engine.install(edit, newest, self._context.lock)
         except OSError as error:
-            # Whether a crash would find the edit is not known: nothing may go, and no edit follow.
+            # The edit may or may not survive a crash: no file may be removed, and no edit follow.
             self._fail(error)
             raise StoreFailed(f"the manifest could not be written: {error}") from error
 
     def _described(self, job: Job, table: TableMeta) -> TableMeta:
-        """A table as the picker wants it described: with what its range deletions hide below."""
+        """Return the table with covered_bytes: how much its range deletions hide below."""
         if not table.range_deletions:
             return table
         covered = self._engine.tree.version.enclosed_bytes(
@@ -443,8 +443,8 @@ class Compactor:
             raise StoreFailed(f"compactions have stopped: {self.error}")
 
     def _expired_ms(self) -> int:
-        """The deadline up to which rows may go now (Z4)."""
-        # Under the lock: who changes a key under it looked at its deadline by an earlier clock.
+        """Return the deadline up to which rows may be removed now (rule keep-rows-for-replay)."""
+        # Under the lock: a writer that holds it has judged its key's deadline by an earlier clock.
         with self._context.lock:
             return self._engine.spare_ms(self._now_ms())
 

@@ -1,14 +1,10 @@
-"""Range deletions laid side by side: which one counts for a key.
+"""Flattens overlapping range deletions into disjoint segments, to find the newest one over a key.
 
-Owns the overlay of many range deletions; not their bytes (sstable/ranges.py) and not what is done
-with what they hide (merge.py, and whoever looks up a single key).
+Each segment has the highest sequence number of the range deletions that cover it. A row is hidden
+if that number is higher than its own. Segments ascend, and each lies within one keyspace. n range
+deletions make at most 2 n segments, in O(n log n). RocksDB calls this fragmenting range tombstones.
 
-G1  newest(key) is the highest sequence number among the range deletions that the key is in, 0
-    where it is in none. So a row is hidden where that is higher than its own.
-G2  segments are disjoint, ascend, and each lies within one keyspace.
-
-n range deletions make at most 2 n segments, in O(n log n): only the newest is kept of those that
-lie over each other.
+Not here: their bytes (sstable/ranges.py), and leaving out the hidden rows (merge.py, tables.py).
 
 Threading: a Coverage does not change.
 """
@@ -24,7 +20,7 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 
 
 class Coverage:
-    """The newest of some range deletions, by key."""
+    """Some range deletions, as disjoint segments."""
 
     __slots__ = ("_bounds", "_sequences")
 
@@ -39,14 +35,14 @@ class Coverage:
         return bool(self._bounds)
 
     def newest(self, wanted: bytes) -> int:
-        """The sequence number of the newest range deletion over a stored key, or 0 (G1)."""
+        """Return the sequence number of the newest range deletion over a stored key, or 0."""
         segment = bisect_right(self._bounds, wanted) - 1
         return self._sequences[segment] if segment >= 0 else 0
 
     def over(
         self, keyspace: int, first: bytes, last: bytes | None
     ) -> Iterator[tuple[bytes, bytes | None, int]]:
-        """The segments that meet [first, last] of a keyspace: (start, stop, sequence).
+        """Yield the segments that overlap [first, last] of a keyspace: (start, stop, sequence).
 
         last: None for no bound. stop is None where the segment goes on to the end of the keyspace.
         """
@@ -59,7 +55,7 @@ class Coverage:
                 yield deletion[1:]
 
     def segments(self) -> Iterator[RangeDeletion]:
-        """All segments, in order (G2): range deletions that together cover what the given did."""
+        """Yield all segments in order, as range deletions that cover what the given ones did."""
         for number in range(len(self._bounds)):
             deletion = self._segment(number)
             if deletion is not None:
@@ -77,7 +73,7 @@ class Coverage:
         return RangeDeletion(start[0], start[1:], stop[1:] if ends_inside else None, sequence)
 
     def _lay(self, ranges: Iterable[RangeDeletion]) -> None:
-        """Make the segments: walk the bounds, and hold the ranges around at hand, newest first."""
+        """Build the segments: sweep over the bounds, with a heap of the ranges that are open."""
         starting = sorted(
             (stored_key(d.keyspace, d.start), -d.sequence, stored_stop(d) or b"") for d in ranges
         )
@@ -91,7 +87,7 @@ class Coverage:
             while around and b"" != around[0][1] <= bound:
                 heappop(around)
             sequence = -around[0][0] if around else 0
-            # One that goes on is one segment, but never beyond its keyspace (G2).
+            # Extend the last segment if the sequence number is the same, within one keyspace.
             if (
                 not self._bounds
                 or sequence != self._sequences[-1]

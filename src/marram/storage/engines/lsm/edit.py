@@ -1,7 +1,6 @@
-"""The bytes of a version edit: what a manifest keeps, one edit a frame.
+"""The encoding of a version edit. A manifest has one edit in each frame.
 
-Owns encoding and decoding; not the frames around an edit nor their checksums: the manifest's. A
-full listing is an edit that only adds.
+A full listing is an edit that only adds. The frames and their checksums are manifest.py's.
 
 Integers are little-endian and unsigned.
 
@@ -45,7 +44,7 @@ _HAS_BLOBS = 4
 
 
 def encode_edit(edit: VersionEdit) -> bytes:
-    """An edit's bytes, in the form the module's docstring gives."""
+    """Encode an edit as the module's docstring describes."""
     parts = [_EDIT.pack(EDIT_FORMAT, len(edit.removed), len(edit.added))]
     parts += [_REMOVAL.pack(level, number) for level, number in edit.removed]
     for level, table in edit.added:
@@ -76,10 +75,10 @@ def encode_edit(edit: VersionEdit) -> bytes:
 
 
 def decode_edit(data: bytes) -> VersionEdit:
-    """The edit whose bytes fill `data`.
+    """Decode an edit that fills `data` exactly. Memory use stays in proportion to `data`.
 
-    Raises ValueError: not the bytes of an edit (InvalidArgument, a ValueError, where a table
-    cannot be); UnsupportedFormat: a newer version's. Memory stays in proportion to `data`.
+    Raises ValueError if it is not an edit (InvalidArgument, a ValueError, for an inconsistent
+    table), and UnsupportedFormat if a newer release wrote it.
     """
     if not data:
         raise ValueError("an edit is cut short")
@@ -89,7 +88,7 @@ def decode_edit(data: bytes) -> VersionEdit:
     format_, removals, additions = source.take(_EDIT)
     if format_ != EDIT_FORMAT or data[1:4] != b"\0\0\0":
         raise ValueError("unknown fields at the start of an edit")
-    # Each entry takes bytes, so that a wrong count runs out of them instead of out of memory.
+    # Each entry consumes bytes, so a wrong count runs out of input and not out of memory.
     removed = []
     for _ in range(removals):
         level, number = source.take(_REMOVAL)
@@ -101,7 +100,7 @@ def decode_edit(data: bytes) -> VersionEdit:
 
 
 class _Source:
-    """Bytes to take things from, one after the other."""
+    """Reads fields from bytes, front to back."""
 
     __slots__ = ("_data", "offset")
 

@@ -1,27 +1,29 @@
-"""The lsm engine: memtables in front of a tree of sorted tables, as one map.
+"""The lsm engine: memtables in front of a tree of sorted tables, presented as one map.
 
-Owns the newest state and how it changes: which memtables there are, which version of the tree is
-read, applying batches. Reading tables is tables.py's, writing a generation
-generation.py's, choosing and running compactions compactor.py's, the manifest's bytes
-manifest.py's.
+Everything that a reader needs hangs on one Tree: the active memtable, the frozen ones, and the
+version. The engine replaces the Tree as a whole, so readers need no lock.
 
-X1  everything a reader needs hangs on one Tree, which is replaced whole: active memtable, frozen
-    ones, newest first, version. Of one key each is newer than those behind it.
-X2  a batch is applied to the active memtable alone. What EXPIRE and PATCH need of what is behind
-    was read by prepare() before the batch got a number: so a disk that cannot be read refuses a
-    batch, and never leaves it half applied.
-X3  a memtable is frozen by the begin of a generation, and leaves the tree when its tables are in
-    a manifest that `version` names.
-X4  `counting` is held while what is behind the active memtable is counted, and while it changes:
-    who counts without the store's lock, on the one thread that writes, sees tree and base together.
-X5  `_edits` is held while the manifest or the version changes: flushes and compactions take turns.
-X6  a replay finds behind the memtable what apply() found there: a row with a deadline whose value
-    an EXPIRE or a PATCH of a memtable took stays in the tables until that memtable is in them.
-X7  while a snapshot is pinned, compactions keep the deletions that came after its memtable. So what
-    was written since is found by its sequence number, tombstones included (pin.py).
+A batch changes only the active memtable. EXPIRE, PATCH and EDIT need a key's old value, which may
+be on disk. prepare() reads it before the batch gets its sequence number, so a read error refuses
+the batch and never leaves it half applied.
 
-Threading: reading needs no lock; changes, snapshot(), release() and freezing the store's lock;
-_edits is taken before that lock, counting after it.
+A new generation freezes the active memtable. The memtable leaves the Tree when its table is in a
+manifest that the file `version` names.
+
+Rule keep-rows-for-replay: EXPIRE, PATCH and EDIT are logged without the old value, so a replay has
+to find the same row in the tables that apply() found. Even if that row expires, it stays in the
+tables until the memtable with the change has been flushed. See purge_before_ms().
+
+Rule keep-deletions-for-snapshots: while a snapshot is pinned, compactions keep the deletions that
+are newer than its memtable. So every write since the snapshot, deletions included, can be found by
+its sequence number (pin.py). See kept_after().
+
+Not here: reading tables (tables.py), flushing (generation.py), compacting (compactor.py), and
+installing their results (editor.py).
+Threading: reads need no lock. Changes, snapshot(), release() and freezing need the store's lock.
+The lock `counting` is held while keys are counted, and while the older memtables, the version or
+`table_counts` change. So the writing thread can count without the store's lock, and sees them
+consistently. The order of locks is: the editor's, the store's, `counting`.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ from marram.storage.engines.lsm import counts, manifest
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.generation import LsmGeneration
-from marram.storage.engines.lsm.manifest import Counts, Listing, Loaded, Manifest, Record
+from marram.storage.engines.lsm.manifest import Listing, Loaded, Manifest, Record
 from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally
 from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
 from marram.storage.engines.lsm.recent import Recent
@@ -70,7 +72,7 @@ from marram.storage.engines.lsm.sampling import held_bytes
 from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.lsm.stats import describe
 from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
-from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.version import Counts, TableMeta, Version, VersionEdit
 from marram.storage.engines.memory.hashes import Hashes
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import Pins
@@ -79,7 +81,7 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.log.writer import GROW_MAX, GROW_MIN
 
 _RESERVE_MIN = 256 * 1024
-_ROW_BYTES = 100  # what a dict that grows takes at once for each of its keys
+_ROW_BYTES = 100  # what a dict allocates at once for each of its keys when it grows
 
 
 class Tree:
@@ -102,7 +104,7 @@ class Tree:
 
 
 class LsmEngine(EngineBase):
-    """A tree of tables, and what was not flushed to it yet."""
+    """A contract.Engine: a tree of tables, and the memtables that were not flushed to it yet."""
 
     __slots__ = (
         "_edits",
@@ -136,7 +138,7 @@ class LsmEngine(EngineBase):
 
     name = "lsm"
     key_bytes = 0
-    replay_bytes = 2**26  # the more, the less sorting
+    replay_bytes = 2**26  # a replay sorts once for each portion, so large ones are faster
 
     def __init__(
         self, env: Env, directory: str, store_id: bytes, options: Options, loaded: Loaded
@@ -151,12 +153,12 @@ class LsmEngine(EngineBase):
         self.tables.add(loaded.version, (t for n in loaded.version.levels for t in n.tables))
         self.tree: Tree = Tree(Memtable(loaded.origin.sequence), (), loaded.version)
         self.spaces: list[LsmSpace] = [LsmSpace(self, number) for number in loaded.spaces]
-        self._numbers: tuple[int, ...] = loaded.spaces  # of the spaces; () where not known now
-        self.base: list[Counts] = list(loaded.counts)  # what the tables hold (counts.py)
-        self.count_asked: bool = False  # since the last flush
+        self._numbers: tuple[int, ...] = loaded.spaces  # of `spaces`; () if to be recomputed
+        self.base: list[Counts] = list(loaded.counts)  # by physical keyspace (counts.py)
+        self.count_asked: bool = False  # whether the count was asked for since the last flush
         self.next_table: int = loaded.next_table
         self.generation: int = 0
-        self.incarnation: int = 0  # how often the state of another store took the place of this one
+        self.incarnation: int = 0  # how often the whole state was replaced or rolled back
         self._origin = loaded.origin  # of the generation, as are:
         self._listed_spaces = loaded.spaces
         self.flushed_bytes: int = 0  # since it was opened
@@ -167,17 +169,17 @@ class LsmEngine(EngineBase):
         self._manifest: Manifest | None = None
         self.counting: threading.Lock = threading.Lock()
         self._edits = threading.Lock()
-        self._pinned: list[tuple[int, Pins]] = []  # of frozen memtables: their last batches
+        self._pinned: list[tuple[int, Pins]] = []  # (last batch, pins) of frozen memtables
         self._prepared: dict[tuple[int, bytes], Stored | None] = {}
-        self.hashes: dict[int, Hashes] = {}  # with deadlines of fields, by the space's number
+        self.hashes: dict[int, Hashes] = {}  # those with field deadlines, by physical keyspace
 
-    # -- in the order of a life --------------------------------------------------------------------
+    # -- opening and closing -----------------------------------------------------------------------
 
     @classmethod
     def load(
         cls, env: Env, directory: str, generation: int, store_id: bytes, options: Options
     ) -> tuple[LsmEngine, Origin]:
-        """The engine as generation N begins with it; changes nothing.
+        """Load the engine as it is at the start of a generation. No file is changed.
 
         Raises Corruption, UnsupportedFormat, OSError.
         """
@@ -188,16 +190,16 @@ class LsmEngine(EngineBase):
         return engine, loaded.origin
 
     def resume(self) -> list[str]:
-        """All was read and found good: open the manifest, remove orphans; returns their names."""
+        """After a successful recovery, open the manifest; remove orphan files and return them."""
         assert self._loaded is not None
-        # A store without tables may have lost the empty folder to a copy that leaves such out.
+        # A copy of a store without tables may lack the folder: some tools skip empty ones.
         self.env.make_dir(layout.tables_path(self.directory))
         self._manifest = Manifest.resume(self.env, self.directory, self.generation, self._loaded)
         self._loaded = None
         return remove_orphans(self.env, self.directory, self.tree.version)
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """Start compacting. fail: latches the store (P4)."""
+        """Start compacting. fail: makes the store read-only after an error (P4)."""
         self.now_ms = context.now_ms
         self.compactor = Compactor(self, context, fail)
         self.compactor.poke()
@@ -214,12 +216,15 @@ class LsmEngine(EngineBase):
     # -- changing ----------------------------------------------------------------------------------
 
     def prepare(self, batch: Batch) -> int:
-        """Read what apply() will need of the changes' keys (X2). Raises Corruption, OSError."""
+        """Read the old values that apply() will need; see contract.Engine.
+
+        Raises Corruption, OSError.
+        """
         self._prepared = {}
         shape = type(batch)
         if shape is Put or shape is Puts or shape is FramedPuts or shape is Delete:
             return 0
-        needed: dict[tuple[int, bytes], int] = {}  # by key: what one change allocates, it frees
+        needed: dict[tuple[int, bytes], int] = {}  # by key; a change frees its memory for the next
         spaces = self.spaces
         for kind, keyspace, key, value, number, type_ in changes_of(batch):
             if kind in (EXPIRE, PATCH, EDIT):
@@ -231,7 +236,7 @@ class LsmEngine(EngineBase):
                     size = self._change_bytes(place, held, value, number, type_, kind == EDIT)
                     if size > LARGE_BYTES:
                         needed[place] = max(size, needed.get(place, 0))
-            elif kind == SWAP:  # what comes after it means the other one
+            elif kind == SWAP:  # later changes of the batch refer to the swapped keyspaces
                 spaces = list(spaces)
                 spaces[keyspace], spaces[number] = spaces[number], spaces[keyspace]
         return sum(needed.values())
@@ -245,7 +250,7 @@ class LsmEngine(EngineBase):
         type_: int,
         is_edit: bool,
     ) -> int:
-        """About what an EDIT or a PATCH of what is held allocates at once, bytes."""
+        """Estimate how many bytes an EDIT or a PATCH of this entry allocates at once."""
         held_bytes = 0 if held is None else len(entry_of(held).value)
         if not is_edit:
             return max(held_bytes, offset + len(value))
@@ -283,7 +288,7 @@ class LsmEngine(EngineBase):
             self._prepared = {}
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
-        """See contract.Engine: keys find their places in the order by one sort."""
+        """See contract.Engine. New keys are put in order by one sort, not one by one."""
         for batch in by_column(batches):
             self.apply(batch, sequence)
 
@@ -338,14 +343,14 @@ class LsmEngine(EngineBase):
         )
 
     def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
-        """Unpin; returns retired versions, which the caller may free at leisure."""
+        """Unpin a snapshot. Returns old values that it kept alive; the caller frees them later."""
         memtable = pin.memtable
         spaces: Collection[Recent] = pin.spaces
         if tuple(memtable.spaces) != spaces:  # one was cleared since
             spaces = {*memtable.spaces, *spaces}
         retired = memtable.pins.remove(pin.position, spaces)
         pin.let_go()
-        keeps_less = memtable is not self.tree.active and not memtable.pins  # X7
+        keeps_less = memtable is not self.tree.active and not memtable.pins  # see kept_after()
         if (keeps_less or self.tables.has_obsolete()) and self.compactor is not None:
             self.compactor.poke()
         return retired
@@ -374,13 +379,16 @@ class LsmEngine(EngineBase):
         )
 
     def kept_after(self) -> int:
-        """Deletions of later batches have to stay in the tables (X7). After reading the version."""
+        """Return the sequence number after which compactions have to keep deletions.
+
+        See rule keep-deletions-for-snapshots. Read the version first, then call this.
+        """
         return min((last for last, pins in self._pinned if pins), default=SEQUENCE_LIMIT)
 
     # -- reading -----------------------------------------------------------------------------------
 
     def get(self, physical: int, key: bytes) -> Stored | None:
-        """The newest of a key: a value, GONE, or None for nothing. Raises Corruption, OSError."""
+        """Return a key's newest entry: a value, DELETED or None. Raises Corruption, OSError."""
         tree = self.tree
         held = tree.active.get(physical, key)
         return self.behind(tree, 0, physical, key) if held is None else held
@@ -388,7 +396,7 @@ class LsmEngine(EngineBase):
     def behind(
         self, tree: Tree, number: int, physical: int, key: bytes, with_value: bool = True
     ) -> Stored | None:
-        """The newest of a key behind memtable `number` of a tree's: value, GONE or None.
+        """Like get(), but look only at what is older than tree.memtables[number].
 
         with_value: as for Tables.find().
         """
@@ -399,7 +407,7 @@ class LsmEngine(EngineBase):
         return self.tables.find(tree.version, physical, key, with_value)
 
     def count(self, physical: int) -> tuple[int, int]:
-        """(keys, keys with a deadline) exactly. Under the lock, or on the thread that writes."""
+        """Count (keys, keys with a deadline) exactly. Under the lock, or on the writing thread."""
         self.count_asked = True
         with self.counting:
             tree = self.tree
@@ -414,12 +422,12 @@ class LsmEngine(EngineBase):
             )
 
     def settled_counts(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
-        """What the tables will hold once these memtables are flushed to them."""
+        """Return the counts that the tables will have once these memtables are flushed."""
         with self.counting:
             return tuple(counts.settled(frozen, self.base, n) for n in range(KEYSPACES))
 
     def about(self, physical: int) -> tuple[int, int]:
-        """count(), about and quickly."""
+        """Estimate count() without reading from disk."""
         tree = self.tree
         found, _ = counts.provisional(tree.memtables, self.base, physical)
         if found is not None:
@@ -438,7 +446,7 @@ class LsmEngine(EngineBase):
     # -- generations -------------------------------------------------------------------------------
 
     def generation_bytes(self) -> int:
-        """What is in memtables, and not cleared by a newer one."""
+        """Return the size of the data in the memtables, without keyspaces that were cleared."""
         found, cleared = 0, set[int]()
         for memtable in self.tree.memtables:
             for keyspace, space in enumerate(memtable.spaces):
@@ -448,7 +456,7 @@ class LsmEngine(EngineBase):
         return found
 
     def reserve_bytes(self) -> int:
-        """Room for the next log and manifest, to flush the memtables, and for a compaction."""
+        """Return the disk space for the next log and manifest, a flush, and a compaction."""
         return _RESERVE_MIN + 2 * self.generation_bytes()
 
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
@@ -466,7 +474,7 @@ class LsmEngine(EngineBase):
         )
 
     def begin_generation(self, context: EngineContext, number: int, position: int) -> LsmGeneration:
-        """Freeze the active memtable; what is frozen is what generation `number` flushes."""
+        """Freeze the active memtable. Generation `number` flushes all frozen memtables."""
         active, frozen, version = self.tree
         self._pinned = [pinned for pinned in self._pinned if pinned[1]]
         if active:
@@ -480,7 +488,7 @@ class LsmEngine(EngineBase):
         return LsmGeneration(self, context, number, position, frozen, spaces, asked)
 
     def go_back(self, earlier: LsmEngine) -> None:
-        """Have another one's memtable in front of the same tables."""
+        """Roll back: take the memtable of an engine that replayed less of the log."""
         with self.counting:
             self.base[:] = earlier.base
             self.tree = Tree(earlier.tree.active, (), self.tree.version)
@@ -581,11 +589,12 @@ class LsmEngine(EngineBase):
         self._kept_since_ms = since_ms
 
     def spare_ms(self, now_ms: int) -> int:
-        """Rows with deadlines up to this may be taken out of the tables at now_ms (X6).
+        """Return the latest deadline, at most now_ms, whose rows a compaction may remove.
 
-        Any thread; nothing comes in between under the store's lock. By deadline and not by key:
-        where all keys are given new ones all the time they are many, and what expires meanwhile
-        only waits for the next flush.
+        See rule keep-rows-for-replay. Any thread may call it; under the store's lock no write can
+        lower the result. It goes by deadline and not by key, because a workload that keeps renewing
+        deadlines would need many keys tracked. The price is small: other rows that expire meanwhile
+        wait for the next flush.
         """
         return min(
             now_ms,
@@ -625,7 +634,7 @@ class LsmEngine(EngineBase):
         self.tables.retire(before.blobs.keys() - version.blobs.keys())
 
     def compact(self, where: Range | None, progress: Progress | None) -> None:
-        """Bring all rows, or those of a range, as deep as they go, without garbage."""
+        """Compact all rows, or those of a range, as deep as they go, and drop their garbage."""
         assert self.compactor is not None
         if where is None:
             self.compactor.compact(b"\0", None, progress)
@@ -634,20 +643,20 @@ class LsmEngine(EngineBase):
         self.compactor.compact(*bounds(self.spaces[keyspace].number, start, stop), progress)
 
     def wait(self, timeout_s: float) -> None:
-        """Wait for compactions that run, but not longer than that."""
+        """Wait for running compactions, for timeout_s seconds at most."""
         if self.compactor is not None:
             self.compactor.wait(timeout_s)
 
-    # -- figures -----------------------------------------------------------------------------------
+    # -- sizes and statistics ----------------------------------------------------------------------
 
     def data_bytes(self) -> int:
-        """Keys and values held, about, bytes: tables count whole."""
+        """Estimate the size of all keys and values. Tables count with their garbage."""
         tree = self.tree
         held = sum(s.data_bytes for memtable in tree.memtables for s in memtable.spaces)
         return held + tree.version.size_bytes + tree.version.blob_bytes
 
     def memory_bytes(self) -> int:
-        """About what it takes in memory: memtables, block cache, open tables."""
+        """Estimate the memory in use: memtables, caches, open tables and blobs."""
         blocks, tables = self.tables.stats()
         held = sum(memtable.memory_bytes() for memtable in self.tree.memtables)
         held += self.tables.row_stats().bytes + self.tables.blob_memory_bytes
@@ -655,11 +664,11 @@ class LsmEngine(EngineBase):
 
     @property
     def log_step_bytes(self) -> int:
-        """An eighth of a memtable, so that it is flushed about when it should be."""
+        """An eighth of a memtable, so that a flush that is due is noticed in time."""
         return max(GROW_MIN, min(self.budget.memtable_bytes // 8, GROW_MAX))
 
     def bounded_bytes(self) -> int:
-        """What the keys and values take on disk, about, without what is replaced or deleted."""
+        """Estimate the size of the live keys and values, without overwritten or deleted ones."""
         return held_bytes(self)
 
     def is_full(self) -> bool:
@@ -670,7 +679,7 @@ class LsmEngine(EngineBase):
         )
 
     def throttle(self) -> float:
-        """How much writers should be held back: 1.0 until a flush or a compaction has ended."""
+        """Return how much to slow writers down; at 1.0 they wait for a flush or a compaction."""
         tree = self.tree
         if tree.frozen and tree.active.memory_bytes() >= self.budget.memtable_bytes:
             return 1.0
@@ -678,23 +687,23 @@ class LsmEngine(EngineBase):
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Keep tables and manifest from changing for a while."""
+        """Keep the tables and the manifest from changing during a `with` block."""
         turn = contextlib.nullcontext() if self.compactor is None else self.compactor.stopped()
         with turn, self.editing():
             yield
 
     def files(self) -> Set[str]:
-        """Tables and blobs that are kept for those who read an older version."""
+        """Return the tables and blobs that are kept only for readers of an older version."""
         return self.tables.obsolete_names()
 
     def stats(self) -> dict[str, Any]:
-        """The tree, the caches and what compactions did, under "lsm"."""
+        """Return the statistics of the tree, the caches and compactions, under "lsm"."""
         return {"lsm": describe(self)}
 
     # -- private -----------------------------------------------------------------------------------
 
     def _no_tables(self, store_id: bytes) -> Tables:
-        """The tables of a store that has none yet."""
+        """Return a Tables that has no tables yet."""
         return Tables(
             self.env,
             self.directory,
@@ -705,7 +714,10 @@ class LsmEngine(EngineBase):
         )
 
     def _before(self, space: LsmSpace, key: bytes) -> Stored | None:
-        """What a key holds, of what is behind as prepare() read it; a replay will need that."""
+        """Return a key's entry before a change that depends on it, or None.
+
+        An entry from outside the active memtable was read by prepare(). A replay will need it too.
+        """
         held = self.tree.active.get(space.number, key)
         if held is not None:
             return None if held is GONE else held
@@ -716,7 +728,7 @@ class LsmEngine(EngineBase):
         return held
 
     def _hold(self, physical: int, key: bytes, held: Stored, sequence: int) -> None:
-        """Have the active memtable hold it."""
+        """Put an entry into the active memtable, and count it."""
         memtable = self.tree.active
         space: Recent = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
@@ -725,7 +737,7 @@ class LsmEngine(EngineBase):
             self.expect_fields(physical, key, held)
 
     def expect_fields(self, physical: int, key: bytes, held: Stored | None) -> None:
-        """Note when the first field of what a key holds now is due."""
+        """Note when the first field of a key's new entry expires, if it is a hash with any."""
         first_ms = first_due_of(held.value, held.type) if type(held) is Entry else 0
         if first_ms and physical not in self.hashes:
             self.hashes[physical] = Hashes(LsmSpace(self, physical))
@@ -733,7 +745,7 @@ class LsmEngine(EngineBase):
             self.hashes[physical].expect(key, first_ms)
 
     def _edit(self, space: LsmSpace, key: bytes, type_: int, steps: bytes, sequence: int) -> None:
-        """Change a collection's elements: where it is if only the active memtable has it."""
+        """Change a collection's elements: in place if it belongs to the active memtable."""
         held = self._before(space, key)
         memtable = self.tree.active
         own: Recent = memtable.spaces[space.number]
@@ -751,7 +763,7 @@ class LsmEngine(EngineBase):
     def _hold_many(
         self, physical: int, keys: list[bytes], values: list[Stored], sequence: int
     ) -> None:
-        """_hold() of each key with the value at its place."""
+        """_put() for each key and the value with the same index."""
         memtable = self.tree.active
         space: Recent = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
@@ -770,7 +782,7 @@ class LsmEngine(EngineBase):
         is_all = start == b"" and stop is None
         memtable.ranges = memtable.ranges.with_range(RangeDeletion(physical, start, stop, sequence))
         if is_all:
-            # Snapshots hold the old Recent itself, so clearing costs nothing.
+            # Snapshots hold on to the old MemtableSpace, so clearing copies nothing.
             memtable.spaces[physical] = space = Recent()
             memtable.tallies[physical] = Tally(space.map, cleared=True)
             self.hashes.pop(physical, None)
@@ -783,7 +795,7 @@ class LsmEngine(EngineBase):
                 if before is not None:
                     tally.forget(key, before)
             start = keys[-1] + b"\0"
-        # How much of what is behind it hides, nobody knows.
+        # The range also hides an unknown number of older keys.
         tally.vague = tally.vague or not tally.cleared
 
     def _is_hidden(self, version: Version, row: bytes, inputs: set[int]) -> bool:

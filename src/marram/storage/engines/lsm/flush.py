@@ -1,17 +1,18 @@
-"""Writing tables from rows in memory: a memtable's flush, and what it shares with loading.py.
+"""Writes a frozen memtable to a table. Bulk loading (loading.py) uses the same TableFile.
 
-Owns what of a memtable goes into its table, and a table's file while it is written; not when
-(generation.py), and not merging tables (compaction.py).
+A memtable becomes one table. All its rows and range deletions get the sequence number of its last
+batch, so a flush is a single point in the order of tables. Values of blob_bytes and more go
+to a blob beside the table, in key order, and their rows point to them.
 
-F1  a memtable becomes one table, whose rows and range deletions all have the number of its last
-    batch: a flush is one moment in the order of tables.
-F2  where nothing is behind, tombstones and range deletions have nothing to hide, and are left out.
-F3  the lock is held for a slice of keys at a time, and other threads run between slices. Compiled,
-    rows that are not compressed are found and written without it: a frozen memtable's maps do not
-    change (memtable.py B3).
-F4  values of blob_bytes and more go to a blob beside the table, in key order; its rows point there.
-F5  what a newer memtable of the same generation clears is not written: a full disk would have no
-    room for it, and nothing would ever make any.
+Two things are left out. If there is no older data, tombstones and range deletions have nothing to
+hide. And a keyspace that a newer memtable of the same generation has cleared is skipped: a full
+disk would have no room for it, and only this flush can make room.
+
+The store's lock is held for one slice of keys at a time, and other threads run in between.
+Compiled, rows that are not compressed are found and written without the lock, because the dicts of
+a frozen memtable don't change.
+
+Not here: when to flush (generation.py), and merging tables (compaction.py).
 
 Threading: in the background, beside readers and writers.
 """
@@ -38,12 +39,12 @@ from marram.storage.engines.sstable.frozen import LARGE_BYTES, FrozenRows
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 
-# So many plain rows in a row are worth blocks of their own making; fewer go through windows.
+# So many consecutive plain rows are worth copying straight into blocks; fewer go through windows.
 _LONG_STRETCH = 4 * SLICE_KEYS
 
 
 def table_options(options: Options) -> TableOptions:
-    """How the tables of a store are written."""
+    """Return the options with which a store's tables are written."""
     return TableOptions(
         compression=options.compression,
         filter_bits_per_key=options.filter_bits_per_key,
@@ -51,7 +52,7 @@ def table_options(options: Options) -> TableOptions:
 
 
 class Separation(NamedTuple):
-    """Which values go to a blob. allot: gives it its number; least_bytes: of such a value."""
+    """Values of least_bytes and more go to a blob. allocate() gives the blob its file number."""
 
     allot: Callable[[], int]
     least_bytes: int
@@ -106,15 +107,15 @@ def flush(
 
 
 def separation(options: Options, allot: Callable[[], int]) -> Separation | None:
-    """What goes to a blob by the options."""
+    """Return which values go to a blob under these options, or None if none do."""
     return Separation(allot, options.blob_bytes) if options.blob_bytes else None
 
 
 def remove_tables(env: Env, directory: str, numbers: Iterable[int]) -> None:
-    """Remove the tables and blobs with these numbers, which are in no listing; there may be none.
+    """Remove the tables and blobs with these numbers, if they exist. No manifest may list them.
 
-    Only for the owner of the store: what a flush or a merge left behind that failed, or the merge
-    process of an owner that was killed (compaction.py, K3). The next opening removes them, too.
+    They are what a failed flush or merge left behind, or the merge process of an owner that was
+    killed (compaction.py). Only the store's owner may call this. The next open removes them too.
     """
     for number in numbers:
         for path in (layout.table_path(directory, number), layout.blob_path(directory, number)):
@@ -131,9 +132,9 @@ def _add_frozen(
     told: Callable[[int], None],
     take: Callable[[TableFile, Window], None],
 ) -> None:
-    """Add the rows of a frozen memtable: long stretches of plain ones from where they are.
+    """Add the rows of a frozen memtable. Long stretches of plain rows are copied from its dicts.
 
-    take: adds a window and tells of it.
+    take: adds a window of the other rows, and reports the progress.
     """
     for keyspace, space in enumerate(memtable.spaces):
         if not space.map or keyspace in hidden:
@@ -154,7 +155,7 @@ def _add_frozen(
 
 
 class TableFile:
-    """One table being written from rows in order, and its blob; finish() or close() ends it."""
+    """A table and its blob, being written from sorted rows. End with finish() or close()."""
 
     def __init__(
         self,
@@ -165,7 +166,7 @@ class TableFile:
         options: TableOptions,
         blob: Separation | None,
     ) -> None:
-        """blob: None for all values to stay with their keys (F4). Raises OSError."""
+        """blob: None to keep all values in the table. Raises OSError."""
         self._env = env
         self._directory = directory
         self._number = number
@@ -184,7 +185,7 @@ class TableFile:
             raise
 
     def _allot_blob(self) -> int:
-        """A number that no file has."""
+        """Allocate the blob's number, and remove any leftover file that has it."""
         assert self._blob is not None
         number = self._blob.allot()
         remove_tables(self._env, self._directory, [number])
@@ -201,15 +202,15 @@ class TableFile:
 
     @property
     def least_apart(self) -> int:
-        """Values from this size on are not for add_frozen(), bytes."""
+        """Values of this size and more can't go through add_frozen(); in bytes."""
         return LARGE_BYTES if self._blob is None else min(LARGE_BYTES, self._blob.least_bytes)
 
     def add_frozen(self, keyspace: int, rows: FrozenRows, start: int, stop: int) -> int:
-        """add() of rows of a map, as TableWriter.add_frozen() has it; values < least_apart."""
+        """Add frozen rows, like TableWriter.add_frozen(). Values must be below large_bytes."""
         return self._writer.add_frozen(keyspace, rows, start, stop)
 
     def finish(self, ranges: Sequence[RangeDeletion]) -> TableMeta | None:
-        """Make it durable; None where there was nothing to write. Raises OSError."""
+        """Make the table durable and describe it; None if it is empty. Raises OSError."""
         table = finish_table(self._env, self._writer, self._number, ranges)
         if table is None:
             self._env.remove(self._path)
@@ -233,7 +234,7 @@ class TableFile:
 def _separated(
     window: Window, values: BlobWriter, least_bytes: int, references: References
 ) -> Window:
-    """The rows with pointers in place of large values, which are counted."""
+    """Move the large values to the blob, count the pointers, and return the rows with them."""
     if max(map(len, window.values)) < least_bytes:
         return window
     rows = separated(window.versions(), values, least_bytes)

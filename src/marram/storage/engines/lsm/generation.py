@@ -1,12 +1,12 @@
-"""The next generation of the lsm engine: frozen memtables become tables, and a new manifest.
+"""The steps of a flush: frozen memtables become tables, which a new manifest lists.
 
-Owns the order of a flush; not the tables' bytes (flush.py) nor the switch of `version`
-(store/generations.py).
+The new manifest lists the current version and the new tables. From the time it is written until
+the switch of the file `version` has succeeded or failed, no compaction can install its result.
 
-W1  the new manifest lists what the old one came to and the new tables; nothing is edited from when
-    it is written until `version` was switched or the switch failed.
-W2  where the flush finds no room, the memtables stay frozen, are read on, and are flushed by the
-    next generation, together with what was written since.
+If the disk has no room for the flush, the memtables stay frozen and readable. The next generation
+flushes them, together with what was written since.
+
+Not here: writing a table (flush.py), and switching `version` (store/generations.py).
 
 Threading: one generation at a time (store/generations.py); beside readers, writers, compactions.
 """
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.lsm")
 
-_SETTLE_KEYS = 64  # unsure keys looked up per step, with the lock held for their arithmetic only
-_SETTLE_ALWAYS = 10_000  # so many are looked up whether anybody asked for the count or not
+_SETTLE_KEYS = 64  # unsure keys looked up in one step; `counting` is held only to add them up
+_SETTLE_ALWAYS = 10_000  # up to so many are looked up even if the count was not asked for
 
 
 class LsmGeneration:
-    """An engine.NewGeneration. memtables: the frozen ones, newest first."""
+    """A contract.NewGeneration. memtables: the frozen ones, newest first."""
 
     def __init__(
         self,
@@ -91,12 +91,12 @@ class LsmGeneration:
         try:
             self._settle(check)
         except (OSError, Corruption, UnsupportedFormat) as error:
-            # Only the count needs what is in other tables: it is not known, then.
+            # Only the count needs the other tables. The flush goes on, and the count is unknown.
             _logger.warning("keys are not counted: %s", error)
 
     @contextlib.contextmanager
     def switching(self) -> Iterator[None]:
-        """Write the new manifest; go on in it if `version` was switched."""
+        """Write the new manifest, and use it if the caller's switch of `version` succeeds."""
         engine, context = self._engine, self._context
         assert self._origin is not None
         with engine.editing():
@@ -109,7 +109,7 @@ class LsmGeneration:
                 self._attempted = True
                 try:
                     yield
-                except OSError:  # `version` is as it was
+                except OSError:  # `version` is unchanged
                     self._attempted = False
                     raise
             engine.adopt(self._number, new, listing, self._tables, context.lock)
@@ -122,14 +122,14 @@ class LsmGeneration:
             remove_tables(self._context.env, self._context.directory, self._numbers)
 
     def _allot_blob(self) -> int:
-        """A number for the blob of the table under way."""
+        """Allocate a number for the blob of the table that is being written."""
         with self._engine.editing():
             number = self._engine.allot(1)
         self._numbers.append(number)
         return number
 
     def _settle(self, check: Callable[[], None]) -> None:
-        """Look up the keys that were counted as new, where the count is wanted (counts.py)."""
+        """Look up the unsure keys, if they are few or the count is in use (counts.py)."""
         engine = self._engine
         tree = engine.tree
         unsure = sum(t.unsure_count for memtable in self._memtables for t in memtable.tallies)
@@ -142,7 +142,7 @@ class LsmGeneration:
                 keys = sorted(tally.unsure())
                 for at in range(0, len(keys), _SETTLE_KEYS):
                     check()
-                    # While compactions wait: one could take a row away that was just found.
+                    # Keep compactions out: one could remove a row that was just found.
                     with engine.editing():
                         now = engine.tree
                         some = keys[at : at + _SETTLE_KEYS]

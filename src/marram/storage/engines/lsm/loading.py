@@ -1,7 +1,8 @@
-"""Loading a tree in bulk: rows in table order become tables of the last level.
+"""Bulk loading: sorted rows are written straight to tables of the last level.
 
-Owns where one table ends and the next begins, counting, and making a new store that way; not the
-tables' bytes (flush.py), and not when a running store does it (replacement.py).
+It cuts the rows into tables and counts the keys. write_store() creates a new store this way.
+
+Not here: writing a table (flush.py), and replacing the data of a running store (replacement.py).
 
 Threading: one thread.
 """
@@ -29,9 +30,9 @@ from marram.storage.engines.sstable.block import Row
 def write_store(
     env: Env, directory: str, options: Options, origin: Origin, slices: Iterable[list[Row]]
 ) -> None:
-    """Write tables and checkpoint.0 of a store whose rows come in order, on the last level.
+    """Write the tables and checkpoint.0 of a new store from sorted rows.
 
-    Durable when this returns, but for `version` and the log. Raises OSError.
+    Both are durable on return. The file `version` and the log are the caller's. Raises OSError.
     """
     folder = layout.tables_path(directory)
     env.make_dir(folder)
@@ -53,10 +54,10 @@ def write_store(
 
 
 class Loader:
-    """Tables being made of rows that come in order; finish() or close() ends it.
+    """Writes sorted rows to a series of tables. End with finish() or close().
 
-    tables: those that are whole. counts: (keys, keys with a deadline) so far, by keyspace.
-    numbers: of all files begun.
+    tables: the completed ones. counts: (keys, keys with a deadline) so far, by keyspace.
+    numbers: of all files that were begun.
     """
 
     def __init__(
@@ -68,7 +69,7 @@ class Loader:
         sequence: int,
         allot: Callable[[], int],
     ) -> None:
-        """sequence: of the rows. allot: gives each file its number, ascending."""
+        """sequence: the rows' sequence number. allocate: returns ascending file numbers."""
         self.tables: list[TableMeta] = []
         self.counts: list[tuple[int, int]] = [(0, 0)] * KEYSPACES
         self.numbers: list[int] = []
@@ -79,7 +80,7 @@ class Loader:
         self._sequence = sequence
         self._allot = allot
         self._table: TableFile | None = None
-        self._size_bytes = 0  # of the rows in it, about
+        self._size_bytes = 0  # about the size of the rows in _table
         self._target_bytes = LevelOptions.for_memtable(
             Budget.of(options).memtable_bytes
         ).table_bytes
@@ -104,12 +105,12 @@ class Loader:
             self._end_table()
 
     def finish(self) -> Version:
-        """There are no more rows; returns what the tables come to, durable. Raises OSError."""
+        """Make the last table durable, and return the version with all tables. Raises OSError."""
         self._end_table()
         return Version().apply(VersionEdit(tuple((LAST_LEVEL, table) for table in self.tables)))
 
     def close(self) -> None:
-        """Close the file of a table that is not whole; idempotent."""
+        """Close the file of an unfinished table; idempotent."""
         table, self._table = self._table, None
         if table is not None:
             table.close()

@@ -1,19 +1,19 @@
-"""The memtable: what was written since the last flush, in front of the tables.
+"""The memtable, which has the writes since the last flush, and the Tree that stacks memtables.
 
-Owns the newest changes of every physical keyspace, deletions included, and what pinned positions
-may see of older ones; not the tables behind it (engine.py) nor the log. The map is the memory
-engine's (memory/space.py).
+A memtable has a map for each physical keyspace (recent.py), and a set of range deletions. For one
+key it gives one of three answers:
 
-B1  a key that is not in the map says nothing, unless a range deletion of this memtable covers it:
-    then it is gone. GONE in the map says that it was deleted.
-B2  range deletions hide what is behind the memtable, never what is in its map: what was in the map
-    and in their range was taken out when they came.
-B3  a frozen memtable does not change any more, but for versions that nobody may see any longer.
-    Its maps do not even then: a flush reads them where they are (sstable/frozen.py Z1).
-B4  tallies[n] says how the memtable changes the counts of physical keyspace n (counts.py), by the
-    map of spaces[n].
-B5  leaned_ms is no later than the deadline of any row behind it that an EXPIRE or a PATCH took its
-    value from: the log does not hold that value, so a replay will need the row (engine.py X6).
+    a value    the map has one
+    DELETED    the map has this tombstone; or it lacks the key, and a range deletion covers it
+    None       the memtable knows nothing of the key: ask the older memtables and the tables
+
+A range deletion hides only older memtables and tables. The keys of its range that were in the map
+were removed from the map when it came, so whatever the map has is newer.
+
+A frozen memtable doesn't change, except that old values are dropped when no snapshot needs them.
+Its dicts never change, because a flush reads them in place (sstable/frozen.py).
+
+Not here: applying batches (engine.py), the tables, and the log.
 
 Threading: changes under the store's lock; get() needs none.
 """
@@ -33,23 +33,23 @@ from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_k
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
 GONE = Entry(b"", 0, TOMBSTONE)
-"""What a deleted key holds in a memtable."""
+"""The tombstone: the entry of a deleted key in a memtable."""
 
 KEY_OVERHEAD = 200
-"""Estimated bytes a key costs beyond its own: a slot in a dict, its place in order, objects, 150 to
-175 in all; and where somebody asks for counts, one in a set of those that were looked up."""
+"""The estimated bytes that a key costs beyond its own. A slot in the dict, a place in the index and
+the objects take 150 to 175. If keys are counted, there is also a slot in the tally's set."""
 
 MAX_RANGES = 1024
-"""Range deletions after which a memtable is to be flushed: each one costs look-ups time."""
+"""A memtable with more range deletions than this is flushed, because each one slows lookups."""
 
 _BYTES = {bytes}
 
-# A short scan that wants more of a memtable than it took at first takes that part of it, and then
-# ever more; keys, at least.
+# A short scan that needs more keys than it read at first reads this fraction of that number, but at
+# least _MORE_MIN keys. From then on the number doubles.
 _MORE_SHARE = 4
 _MORE_MIN = 8
 
-# Of range deletions up to this many are looked at one after the other.
+# Up to this many range deletions are searched linearly.
 _FEW_RANGES = 4
 
 
@@ -68,7 +68,7 @@ class RangeSet:
 
     @property
     def coverage(self) -> Coverage:
-        """These range deletions laid side by side; made when somebody first asks."""
+        """These range deletions as disjoint segments; built on first use."""
         if self._coverage is None:
             self._coverage = Coverage(self.deletions)
         return self._coverage
@@ -90,7 +90,7 @@ class RangeSet:
         return [RangeDeletion(keyspace, *part) for part in parts]
 
     def cover_since(self, keyspace: int, start: bytes, stop: bytes | None, position: int) -> bool:
-        """Whether any that came after `position` meets [start, stop)."""
+        """Whether any that came after `position` overlaps [start, stop)."""
         return any(
             sequence > position
             and place == keyspace
@@ -100,7 +100,7 @@ class RangeSet:
         )
 
     def with_range(self, added: RangeDeletion) -> RangeSet:
-        """These and one more, which makes those it covers whole superfluous."""
+        """Return a set with one more range deletion, and without those that it contains."""
         kept = [
             deletion
             for deletion in self.deletions
@@ -112,13 +112,15 @@ class RangeSet:
 
 
 class Tally:
-    """What a memtable changes in the counts of one physical keyspace (counts.py).
+    """How a memtable changes the key counts of one physical keyspace (counts.py).
 
-    keys, volatile: to be added to what is behind. cleared: what is behind counts for nothing.
-    vague: what is to be added is not known. gone, gone_bytes: keys that it says were deleted.
+    keys, volatile: what to add to the older data's count of keys, and of keys with a deadline.
+    cleared: the keyspace was cleared, so the older data counts for nothing.
+    vague: what to add is unknown, because a range deletion hides an unknown number of older keys.
+    tombstones, tombstone_bytes: how many keys of the map are DELETED, and the size of those keys.
 
-    Keys that were counted as if nothing behind the memtable held them are *unsure*. Nearly always
-    these are all it has, so the others are noted, in `_sure`: a new key costs nothing then.
+    A key that was counted as new without a lookup in the older data is *unsure*. Usually all keys
+    are, so the tally records the others, in `_sure`. A new key then costs no extra memory.
     """
 
     __slots__ = (
@@ -126,7 +128,7 @@ class Tally:
     )  # fmt: skip
 
     def __init__(self, held: dict[bytes, Stored], *, cleared: bool = False) -> None:
-        """held: the space's map, which changes before note() and forget() are told."""
+        """entries: the keyspace's map. It is changed before note() or forget() is called."""
         self.keys: int = 0
         self.volatile: int = 0
         self.gone: int = 0
@@ -134,7 +136,7 @@ class Tally:
         self.cleared: bool = cleared
         self.vague: bool = False
         self._map = held
-        self._sure: set[bytes] = set()  # keys of the map; none where it is cleared: all are sure
+        self._sure: set[bytes] = set()  # keys of the map; empty if cleared, when all are sure
 
     @property
     def unsure_count(self) -> int:
@@ -142,12 +144,12 @@ class Tally:
         return 0 if self.cleared else len(self._map) - len(self._sure)
 
     def unsure(self) -> list[bytes]:
-        """The keys that are unsure, the newest first; O(1) for each key that is newer or unsure."""
+        """Return the unsure keys, newest first. It walks the map back to the oldest of them."""
         found: list[bytes] = []
         missing = self.unsure_count
         if not missing:
             return found
-        # From the end: what came since all were looked up is there, where somebody asks often.
+        # From the end: if the count is asked for often, only the newest keys are unsure.
         for key in reversed(self._map):
             if key not in self._sure:
                 found.append(key)
@@ -156,11 +158,11 @@ class Tally:
         return found
 
     def is_unsure(self, key: bytes) -> bool:
-        """Whether a key is."""
+        """Whether a key is unsure."""
         return not self.cleared and key in self._map and key not in self._sure
 
     def make_sure(self, key: bytes) -> None:
-        """What is behind the memtable was looked up, or is to be counted otherwise."""
+        """Note that the key was looked up in the older data, or is counted in another way."""
         if key in self._map:
             if not self.cleared:
                 self._sure.add(key)
@@ -173,7 +175,7 @@ class Tally:
             self._sure.update(self._map)
 
     def note(self, key: bytes, before: Stored | None, after: Stored) -> None:
-        """Count a change of what the memtable says of a key; before None: nothing."""
+        """Count a change of a key's entry; `before` is None if the memtable had none."""
         if before is GONE:
             self.gone -= 1
             self.gone_bytes -= len(key)
@@ -190,7 +192,7 @@ class Tally:
             self.volatile += deadline_of(after) != 0
 
     def forget(self, key: bytes, before: Stored) -> None:
-        """Count that the memtable says nothing of a key any more; a range deletion hides it."""
+        """Count that a range deletion has removed a key's entry from the map."""
         self._sure.discard(key)
         if before is GONE:
             self.gone -= 1
@@ -201,7 +203,11 @@ class Tally:
 
 
 class Memtable:
-    """One memtable. base: the last batch before it; last: its last batch, once it is frozen."""
+    """One memtable.
+
+    spaces, tallies: by physical keyspace. last: its last batch, once it is frozen.
+    needed_until_ms: the earliest deadline of the older rows that its changes depend on.
+    """
 
     __slots__ = ("base", "last", "leaned_ms", "pins", "ranges", "spaces", "tallies")
 
@@ -219,24 +225,28 @@ class Memtable:
         return bool(self.ranges) or any(space.map for space in self.spaces)
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
-        """What it says of a key: a value, GONE, or None for nothing (B1)."""
+        """Return a key's entry: a value, DELETED, or None if the memtable knows nothing of it."""
         held = self.spaces[keyspace].map.get(key)
         if held is None and self.ranges and self.ranges.cover(keyspace, key):
             return GONE
         return held
 
     def lean_on(self, held: Stored) -> None:
-        """A change of a key comes to be whose value is in what is held behind it (B5)."""
+        """Note that a change of this memtable took its value from an older row.
+
+        The change is logged without the value. A replay needs that row, so compactions must keep it
+        even after it has expired (rule keep-rows-for-replay).
+        """
         deadline_ms = deadline_of(held)
         if deadline_ms:
             self.leaned_ms = min(self.leaned_ms, deadline_ms)
 
     def cleared(self) -> set[int]:
-        """Physical keyspaces of which it hides all that is behind it."""
+        """Return the physical keyspaces that it has cleared."""
         return {keyspace for keyspace, tally in enumerate(self.tallies) if tally.cleared}
 
     def memory_bytes(self) -> int:
-        """About what it takes, bytes."""
+        """Estimate the memory that it takes."""
         return sum(space.data_bytes + KEY_OVERHEAD * len(space.map) for space in self.spaces)
 
     def windows(self, lock: Lock) -> Iterator[Window]:
@@ -254,11 +264,12 @@ class Memtable:
 
 
 class SpaceColumns:
-    """What a memtable's space says of [start, stop) at a position, None for the newest.
+    """An iterator over [start, stop) of a memtable's keyspace at a position; None: the newest.
 
-    In columns: (keys, what they hold), each ascending, also in reverse, where the later ones come
-    first. lock: taken for each column. first: keys looked at for the first one; if not
-    SLICE_KEYS, it is what the reader is likely to want, and so fewer are for the next.
+    It yields columns: (keys, entries). A column always ascends; in reverse, the columns with the
+    higher keys come first. lock: taken for each column. first: how many keys to read for the first
+    column. A number other than SLICE_KEYS is what the reader probably needs in all, so the second
+    column is shorter.
     """
 
     __slots__ = (
@@ -308,7 +319,7 @@ class SpaceColumns:
                 else:
                     self._start = keys[-1] + b"\0"
                 self._limit = min(self._following, SLICE_KEYS)
-                self._following = 2 * self._limit  # doubled alone, it would outgrow a number of C's
+                self._following = 2 * self._limit  # from the capped limit, or it would overflow
             if column[0]:
                 return (column[0][::-1], column[1][::-1]) if self._reverse else column
         return None
@@ -326,10 +337,10 @@ def space_rows(
     reverse: bool = False,
     first: int = SLICE_KEYS,
 ) -> Iterator[list[VersionRow]]:
-    """The rows that a memtable's space says at a position, as a merge takes them.
+    """Yield the rows of a memtable's keyspace at a position, as a source for merge.py.
 
-    position: None for the newest. sequence: what the rows are given. lock: taken for each list.
-    first: keys looked at for the first list; a scan that ends early should not pay for more.
+    position: None for the newest. sequence: the rows' sequence number. lock: taken for each list.
+    first: how many keys to read for the first list, so that a short scan doesn't pay for more.
     """
     limit = first
     while True:
@@ -352,7 +363,7 @@ def space_rows(
 
 
 def stored_of(row: VersionRow) -> Stored:
-    """What a table's row holds, as a memtable would: a value, or GONE."""
+    """Convert a table's row to a memtable's entry: a value, or DELETED."""
     if row[4] == TOMBSTONE:
         return GONE
     if row[3] or row[4]:
@@ -361,7 +372,7 @@ def stored_of(row: VersionRow) -> Stored:
 
 
 def window_of(keyspace: int, keys: list[bytes], held: list[Stored], sequence: int) -> Window:
-    """Rows of a memtable, as a flush takes them; >= 1."""
+    """Convert at least one key and entry of a memtable to a window for a flush."""
     if {*map(type, held)} == _BYTES:
         return Window(keyspace, keys, held, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
     values: list[bytes] = []
@@ -387,14 +398,14 @@ def window_of(keyspace: int, keys: list[bytes], held: list[Stored], sequence: in
 
 
 def is_seen(held: Stored, now_ms: int) -> bool:
-    """Whether a reader sees what is held: it is there, and its deadline has not come by now_ms."""
+    """Whether a reader sees an entry: it is not DELETED, and has not expired at now_ms."""
     if isinstance(held, bytes):
         return True
     return held is not GONE and not 0 < held.deadline_ms <= now_ms
 
 
 def row_of(keyspace: int, key: bytes, held: Stored, sequence: int) -> VersionRow:
-    """What a memtable holds of a key, as a table's row."""
+    """Convert a memtable's entry to a table's row."""
     if isinstance(held, bytes):
         return keyspace, key, held, 0, 0, sequence
     value, deadline_ms, type_ = flat(entry_of(held))

@@ -1,46 +1,41 @@
-"""Several sorted sources as one: for a reader, and for a compaction. Pure.
+"""Merges sorted sources into one: the rows that a reader sees, or that a compaction keeps.
 
-Owns which rows a reader sees and which a compaction keeps; not where sources come from and not
-what becomes of the rows.
+A *source* is one table, the tables of one ordered level, or what a reader sees of one memtable. It
+yields lists as Table.versions() does: of VersionRow, not empty, of one keyspace, in table order.
+Keys ascend and never repeat; a reverse source yields exactly the opposite order. The results here
+are in the same order, in lists of some hundred rows.
 
-A source yields lists as Table.versions() does: of VersionRow, not empty, of one keyspace, in table
-order. Keys ascend, and none comes twice: a source is one table, the tables of one ordered level
-one after the other, or what a reader sees of one memtable. A reverse source yields the exact
-opposite. What is yielded here is in the same order, in lists of some hundred rows.
+Sources are given newest first. So of the rows for one key, the first source's is the newest, and
+sequence numbers are not compared to find it.
 
-M1  sources come newest first: of one key, the row of a source is newer than those of all after it.
-    So sequence numbers are never compared to find the newest.
+A reader sees the newest row of each key, unless that is a tombstone, has expired, or is hidden by a
+range deletion. A range deletion of any source hides the rows with a lower sequence number. A flush
+gives everything one number, so its range deletions hide none of its own rows. Likewise, the number
+of a memtable's rows is not below those of its range deletions, and all of these are above the
+numbers in older memtables and in tables.
 
-A reader sees of each key
-M2  the newest row, and no other;
-M3  nothing, where that is a tombstone, past its deadline, or hidden by a range deletion over the
-    key, of whatever source: one with a higher sequence number than the row's. A flush gives all
-    it writes one number, so its range deletions hide nothing of its own. Rows of a memtable come
-    with a number that is not below those of its range deletions, and all of these are above what
-    is in older memtables and in tables.
+A compaction:
 
-A compaction
-M4  keeps of each key the newest row, and drops the others;
-M5  drops a row that a range deletion hides;
-M6  turns a row past its deadline, by a time no reader is behind, into a tombstone: what is older,
-    maybe on a deeper level, stays hidden. It reports the key, so that whoever counts keys can
-    count one less; what it cannot report it keeps as it is;
-M7  drops the tombstones that have nothing left to hide: nothing may be below;
-M8  keeps of the range deletions the newest over each key, but for those that have nothing below
-    them: all they hide was dropped (M5).
+* keeps the newest row of each key, unless a range deletion hides it;
+* turns a row that has expired for every reader into a tombstone, so that older rows on deeper
+  levels stay hidden. It reports the key, so that the count of keys can be lowered. A row that it
+  can't report stays as it is;
+* drops a tombstone if no deeper level may have its key;
+* keeps the newest range deletion over each key, unless nothing is below it. In that case all the
+  rows that it hides have just been dropped.
 
-M7 and M8 leave what is newer than Retention.kept_after: snapshots go by it (engine.py X7).
+Deletions that are newer than Retention.kept_after always stay (rule keep-deletions-for-snapshots).
+The treatment of range deletions requires that the job takes every table that overlaps one of them:
+on its output level and, if it takes from level 0, among the older tables there.
 
-M5 and M8 ask that a compaction takes every table that meets one of its range deletions, on its
-output level and, where it takes from level 0, the older ones there.
+Hot: interpreted, each step takes the rows of all sources up to the lowest of their last keys, and
+sort() merges these runs, so only C code runs for each row. With four sources of 250000 rows of
+16 + 100 bytes, a row takes 0.11 us from lists in memory (heapq.merge takes 0.24), 0.45 us from
+tables, and 0.9 to 1.4 us from tables into a table with a filter. Compiled, a compaction takes the
+rows one by one from their blocks (chain.py).
 
-Hot, interpreted: all sources hand over their rows up to the least of their last keys at a time, in
-lists that sort() merges, since it finds the runs: nothing runs once a row but C. Four sources of
-250000 rows of 16 + 100 bytes: 0.11 us a row from lists in memory, where heapq.merge takes 0.24;
-0.45 us from tables; 0.9 to 1.4 us from tables into a table with a filter. Compiled, a compaction
-takes the rows one by one from the blocks they are in (chain.py).
-
-Threading: pure generators; one is one thread's.
+Not here: where the sources come from, and what is done with the rows.
+Threading: pure generators; each belongs to one thread.
 """
 
 from __future__ import annotations
@@ -72,10 +67,10 @@ _DEADLINE = itemgetter(3)
 _TYPE = itemgetter(4)
 _STOP = itemgetter(1)
 
-# Rows that a source has at hand, where it has them: fewer cost up to 20 ns more a row. What a
-# reader wants may be less, so its first lists are short.
+# How many rows a cursor loads from its source. With fewer, a row costs up to 20 ns more. A reader
+# may need only a few, so its first lists are shorter.
 _WINDOW_ROWS = 256
-# Compiled: rows that go from sources to a table at once, between which others may run.
+# Compiled: how many rows go from the sources to a table before other threads may run.
 _CHAIN_ROWS = 512
 
 NOTHING = Coverage()
@@ -84,12 +79,12 @@ NOTHING = Coverage()
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """What a compaction has to keep for others. Raises InvalidArgument: out of order.
+    """What a compaction has to keep. Raises InvalidArgument if `below` is out of order.
 
-    expired_ms: a time that no reader is behind, ms since 1970: deadlines at or before it have come
-        for everyone; 0 to let none come.
-    below: ranges [start, stop) of stored keys, ascending and disjoint, of which a level deeper
-        than the output may hold rows (Job.below); () at the bottom, None where it may hold any.
+    expired_ms: deadlines up to this time have passed for every reader, in ms since 1970; with 0,
+        nothing has expired.
+    below: the ranges [start, stop) of stored keys that deeper levels may hold, ascending and
+        disjoint (Job.below). It is () at the bottom, and None if they may hold any key.
     kept_after: deletions with a higher sequence number stay, whatever is below (Job.kept_after).
     """
 
@@ -120,10 +115,10 @@ def merge_versions(
     coverage: Coverage = NOTHING,
     reverse: bool = False,
 ) -> Iterator[list[VersionRow]]:
-    """What a reader sees of the sources (M1 to M3), in lists that are not empty.
+    """Yield the rows of the sources that a reader sees, in lists that are not empty.
 
-    now_ms: by which deadlines are judged. coverage: the range deletions of all sources. reverse:
-    the sources are.
+    now_ms: the time by which deadlines are judged. coverage: the range deletions of all sources.
+    reverse: whether the sources are reverse ones.
     """
     for window in _windows(sources, reverse, 1):
         rows = _uncovered(window, coverage)
@@ -139,17 +134,16 @@ def compact(
     gone: list[bytes] | None = None,
     gone_limit: int = GONE_LIMIT,
 ) -> Iterator[Window | CopiedWindow]:
-    """The rows that a compaction of the sources keeps (M4 to M7).
+    """Yield the rows that a compaction of the sources keeps.
 
-    sources: of lists of rows; compiled, of any parts that chain.py knows but columns.
-
-    ranges: those of all sources; kept_ranges() says which of them the outputs need.
-    gone: where the stored keys of rows that expired go, ascending, as those are passed (M6); None
-        where nobody counts. Not the keys whose newest row here a range deletion hides: those
-        were counted out when the range was deleted. A newer row, or range deletion, may be in
-        tables that take no part; the caller looks.
-    gone_limit: how many keys `gone` may hold, >= 1. Further expired rows are kept as they are, for
-        a later compaction: dropped without report, they would be counted for ever.
+    sources: they yield lists of rows; compiled, any of chain.py's parts except columns.
+    ranges: the range deletions of all sources. kept_ranges() says which ones the outputs need.
+    expired_keys: receives the stored keys of the expired rows as they pass, ascending; None if
+        keys are not counted. A key whose newest row here is hidden by a range deletion is not
+        reported: it was subtracted when the range was deleted. A table outside the job may have a
+        newer row or range deletion for a reported key; the caller has to check that.
+    expired_limit: the most keys that expired_keys may hold, >= 1. Further expired rows are kept
+        for a later compaction. If they were dropped unreported, they would be counted for ever.
     """
     coverage = Coverage(ranges)
     windows = by_chain(sources) if cython.compiled else by_lists(sources)  # type: ignore[arg-type]
@@ -167,7 +161,7 @@ def compact(
 
 
 def kept_ranges(ranges: Iterable[RangeDeletion], retention: Retention) -> list[RangeDeletion]:
-    """The range deletions that the outputs of a compaction need (M8), by their starts; disjoint.
+    """Return the range deletions that a compaction's outputs need, ascending and disjoint.
 
     coverage.clip() cuts them to an output.
     """
@@ -185,23 +179,23 @@ def kept_ranges(ranges: Iterable[RangeDeletion], retention: Retention) -> list[R
 
 
 def by_chain(sources: Iterable[Iterator[Part]]) -> Iterator[Window | CopiedWindow]:
-    """The newest rows of all sources (M4), fast compiled."""
+    """Yield the newest row of each key, in the way that is fast when compiled."""
     chained = Chain(list(sources), False, True)
     while (window := chained.window(_CHAIN_ROWS)) is not None:
         yield window
 
 
 def by_lists(sources: Iterable[Source]) -> Iterator[Window]:
-    """by_chain() of lists of rows, fast interpreted."""
+    """Like by_chain(), for lists of rows, in the way that is fast when interpreted."""
     return map(Window.of, _windows(sources, False, _WINDOW_ROWS))
 
 
 def _windows(
     sources: Iterable[Source], reverse: bool, first_rows: int
 ) -> Iterator[list[VersionRow]]:
-    """The newest rows of all sources (M2, M4), merged: a stretch of keys at a time, none empty.
+    """Yield the newest row of each key, one stretch of keys at a time, none of them empty.
 
-    Always ascending, also where the stretches descend. first_rows: see _Cursor.load().
+    Each list ascends, even if the stretches descend. first_rows: how many rows to load at first.
     """
     cursors = [_Cursor(source, reverse) for source in sources]
     choose = max if reverse else min
@@ -212,14 +206,14 @@ def _windows(
             return
         keyspace = choose(cursor.keyspace for cursor in cursors)
         active = [cursor for cursor in cursors if cursor.keyspace == keyspace]
-        # Beyond this key a source may yield anything yet.
+        # Stop at this key: beyond it, some source has rows that are not loaded yet.
         bounds = [cursor.farthest() for cursor in active if cursor.more]
         bound = choose(bounds) if bounds else None
         if len(active) == 1:
             yield active[0].take(bound)
         else:
             window = list(chain.from_iterable([cursor.take(bound) for cursor in active]))
-            # Stable: rows of a key stay in the order of their sources, newest first (M1).
+            # The sort is stable, so the rows of a key stay in the order of sources, newest first.
             window.sort(key=_KEY)
             keys = list(map(_KEY, window))
             yield _compress(window, [True, *map(ne, keys[1:], keys)])
@@ -227,7 +221,7 @@ def _windows(
 
 
 class _Cursor:
-    """What a source has yielded and nobody has taken yet, of one keyspace; always ascending."""
+    """A source's rows that are loaded but not merged yet: of one keyspace, always ascending."""
 
     __slots__ = (
         "_following",
@@ -250,7 +244,7 @@ class _Cursor:
         self.more = False  # whether more rows of the keyspace may come
 
     def load(self, wanted: int) -> bool:
-        """Have `wanted` rows at hand, >= 1, or all of the keyspace; False at the end."""
+        """Load at least `wanted` rows, >= 1, or the rest of the keyspace; False at the end."""
         while True:
             while self.more and self._stop - self._start < wanted:
                 rows = next(self._source, None)
@@ -270,7 +264,7 @@ class _Cursor:
             self._append(rows)
 
     def farthest(self) -> bytes:
-        """The key at hand that is last in the order of the source."""
+        """Return the loaded key that comes last in the source's order."""
         return self._rows[self._start if self._reverse else self._stop - 1][1]
 
     def take(self, bound: bytes | None) -> list[VersionRow]:
@@ -294,7 +288,7 @@ class _Cursor:
 
 
 def _uncovered(rows: list[VersionRow], coverage: Coverage) -> list[VersionRow]:
-    """What is not older than the range deletion over it (M3, M5)."""
+    """Return the rows that no range deletion hides."""
     if not coverage:
         return rows
     flags: list[bool] = []
@@ -309,7 +303,7 @@ def _uncovered(rows: list[VersionRow], coverage: Coverage) -> list[VersionRow]:
 def _expired_as_tombstones(
     rows: list[VersionRow], expired_ms: int, gone: list[bytes] | None, gone_limit: int
 ) -> list[VersionRow]:
-    """Tombstones in place of what is past its deadline, as far as it can be reported (M6)."""
+    """Replace expired rows by tombstones, as long as their keys can be reported."""
     if not expired_ms or not any(map(_DEADLINE, rows)):
         return rows
     expired = [at for at, row in enumerate(rows) if 0 < row[3] <= expired_ms]
@@ -326,7 +320,7 @@ def _expired_as_tombstones(
 
 
 def _without_tombstones(rows: list[VersionRow], retention: Retention) -> list[VersionRow]:
-    """All but the tombstones with nothing to hide (M7)."""
+    """Return the rows without the tombstones that have nothing to hide."""
     if retention.below is None or TOMBSTONE not in map(_TYPE, rows):
         return rows
     first, last = (stored_key(rows[end][0], rows[end][1]) for end in (0, -1))
@@ -344,5 +338,5 @@ def _hides(row: VersionRow, retention: Retention) -> bool:
 
 
 def _compress(rows: list[VersionRow], flags: list[bool]) -> list[VersionRow]:
-    """The rows whose flags are set; `rows` itself where all are. A flag too many does no harm."""
+    """Return the rows whose flags are set; `rows` itself if all are. Extra flags are ignored."""
     return rows if all(flags) else list(compress(rows, flags))

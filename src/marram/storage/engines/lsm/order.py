@@ -1,13 +1,16 @@
-"""An ordered set of keys, in blocks: the index that gives a dict its order.
+"""A sorted set of keys: the index that gives a memtable's dict its order.
 
-Owns the order of one keyspace's keys, nothing else. A sorted list of short sorted lists: adding
-or removing costs one bisection over the blocks and one short memmove, and no step is ever longer
-than a block, so nothing holds the interpreter lock for the size of the set.
+It is a sorted list of short sorted lists, the *blocks*. Adding or removing a key costs a binary
+search over the blocks and one short memmove. No step is longer than a block, so the time for which
+the interpreter lock is held doesn't grow with the set.
 
-O1  the blocks hold each key once, ascending, and no block is empty.
-O2  _lasts.keys[i] is the last key of _blocks[i].
-O3  where a run has heads, _heads[i] is the eight bytes of keys[i] that follow `_common`, which all
-    its keys begin with. So heads ascend, and only keys with equal heads have to be compared.
+The blocks hold each key once, ascending, and no block is empty. _lasts.keys[i] is the last key of
+_blocks[i].
+
+Compiled, a block also has an array of *heads*. All keys of the block begin with `_common`, and
+_heads[i] is the next eight bytes of keys[i], as a number. For the keys b"user:0017:name" and
+b"user:0042:name", `_common` is b"user:0", and the heads are b"017:name" and b"042:name". Heads
+ascend like the keys, so a search compares whole keys only if their heads are equal.
 
 Threading: the caller serializes everything (store/store.py's lock).
 """
@@ -36,25 +39,25 @@ if not cython.compiled:  # else they are inlined
 # Swept 128..4096 with 1 M random 16-byte keys: flat from 512 to 1500.
 BLOCK_KEYS = 512
 
-# A bisection compares twenty keys, wherever they lie in memory: twenty cache misses. Heads lie side
-# by side. With eight bytes they nearly always differ: four are only four decimal digits.
-# Interpreted, the loops over them would cost more than the misses.
+# A binary search compares twenty keys that are scattered in memory: twenty cache misses. Heads lie
+# side by side. Eight bytes nearly always differ; four would be only four decimal digits.
+# Interpreted, the loops over the heads would cost more than the misses.
 _HAS_HEADS = cython.compiled
 
 
 class Run:
-    """Keys in ascending order, few enough to be moved at every change."""
+    """Keys in ascending order, few enough to be shifted at every change."""
 
     __slots__ = ("_common", "_heads", "_room", "keys")
 
     def __init__(self, keys: list[bytes]) -> None:
-        """keys: distinct and ascending; the list is the run's from now on."""
+        """keys: distinct and ascending. The block takes the list over."""
         self.keys: list[bytes] = keys
         if _HAS_HEADS:
             self._index()
 
     def __dealloc__(self) -> None:
-        """Only ever compiled: the interpreter calls no method of this name."""
+        """Free the heads. Only compiled code calls a method of this name."""
         let_go(self._heads)
 
     def find(self, key: bytes) -> int:
@@ -74,7 +77,7 @@ class Run:
                 low = middle + 1
             else:
                 high = middle
-        # Nearly always no key has this head; else those that have it are compared.
+        # Usually no key has this head. Otherwise, compare the keys that have it.
         high = len(keys)
         if low == high or heads[low] != mine:
             return low
@@ -106,19 +109,19 @@ class Run:
         self._heads[at] = head(key, len(key), len(self._common))
 
     def extend(self, keys: list[bytes]) -> None:
-        """Add keys behind all others."""
+        """Add keys that are greater than all others."""
         self.keys += keys
         if _HAS_HEADS:
             self._index()
 
     def remove(self, at: int) -> None:
-        """Take a key out. The common beginning stays as short as it is."""
+        """Remove a key. The common prefix is not made longer."""
         del self.keys[at]
         if _HAS_HEADS:
             close_gap(self._heads, at, len(self.keys))
 
     def replace(self, at: int, key: bytes) -> None:
-        """Put another key in the place of one; the order stays."""
+        """Replace a key by one that sorts into the same place."""
         self.keys[at] = key
         if _HAS_HEADS:
             if _compare(key, self._common):
@@ -127,15 +130,15 @@ class Run:
                 self._heads[at] = head(key, len(key), len(self._common))
 
     def split(self, at: int) -> Run:
-        """Take out the keys from `at` on, as a run of their own."""
+        """Remove the keys from `at` on, and return them as a new block."""
         rest = Run(self.keys[at:])
-        self.keys = self.keys[:at]  # del would keep the room
+        self.keys = self.keys[:at]  # `del` would not give the memory back
         if _HAS_HEADS:
             self._index()
         return rest
 
     def _index(self) -> None:
-        """Set up the heads (O3)."""
+        """Compute the common prefix and the heads."""
         keys = self.keys
         size = len(keys)
         self._common = common = _shared(keys[0], keys[size - 1]) if size else b""
@@ -146,32 +149,32 @@ class Run:
             heads[at] = head(key, len(key), len(common))
 
     def _make_room(self, size: int) -> None:
-        """Have room for more heads than `size`, or for four; those that are there stay."""
+        """Resize the heads to hold more than `size`, and at least four. Existing heads stay."""
         room = size + size // 4 + 4
         self._heads = resized(self._heads, room)  # type: ignore[has-type]
         self._room = room
 
     def _check(self) -> None:
-        """Verify O3."""
+        """Verify the common prefix and the heads."""
         if _HAS_HEADS:
             skip = len(self._common)
-            assert all(key.startswith(self._common) for key in self.keys), "O3: common"
-            assert len(self.keys) <= self._room, "O3: room"
+            assert all(key.startswith(self._common) for key in self.keys), "common prefix"
+            assert len(self.keys) <= self._room, "room for the heads"
             for at, key in enumerate(self.keys):
                 mine = int.from_bytes(key[skip:][:8].ljust(8, b"\0"), "big")
-                assert self._heads[at] == mine, "O3: heads"
+                assert self._heads[at] == mine, "heads"
 
 
 def _compare(key: bytes, common: bytes) -> int:
-    """How `key` sorts beside all that begins with `common`: < 0 before, > 0 after, 0 it does, too.
+    """Return 0 if `key` begins with `common`; else < 0 or > 0 as it sorts before or after that.
 
-    Only ever compiled: see _HAS_HEADS.
+    Only compiled code calls it: see _HAS_HEADS.
     """
     return order(key, min(len(key), len(common)), common, len(common))
 
 
 def _shared(first: bytes, last: bytes) -> bytes:
-    """What two keys, and so all between them, begin with, but for the last bytes a head takes."""
+    """Return the common prefix of two keys and all between them, leaving eight bytes for a head."""
     size = min(len(first), len(last)) - 8
     at = 0
     while at < size and first[at] == last[at]:
@@ -195,7 +198,7 @@ class KeyOrder:
     def __init__(self, ascending: Iterable[bytes] = (), block_keys: int = BLOCK_KEYS) -> None:
         """Take keys that are already distinct and ascending; O(n).
 
-        block_keys: the most a block has.
+        block_keys: the most keys in a block. Tests lower it, to get many blocks from few keys.
         """
         self._block_keys = block_keys
         self._blocks: list[Run] = []
@@ -207,7 +210,7 @@ class KeyOrder:
         return self._size
 
     def append_many(self, ascending: list[bytes]) -> None:
-        """Add keys that are all greater than every key held; O(len(ascending))."""
+        """Add keys that are all greater than every key in the set; O(len(ascending))."""
         if not ascending:
             return
         # Room is left for keys that come in between.
@@ -228,7 +231,7 @@ class KeyOrder:
         self._size += len(ascending)
 
     def refill(self, ascending: list[bytes]) -> None:
-        """Hold these keys, distinct and ascending, instead of those so far; O(n)."""
+        """Replace all keys by these, which are distinct and ascending; O(n)."""
         self._blocks = []
         self._lasts = Run([])
         self._size = 0
@@ -252,7 +255,7 @@ class KeyOrder:
             lasts.insert(at, block.keys[half - 1])
 
     def _add_last(self, key: bytes) -> None:
-        """Add a key that is greater than all: keys that come in order fill their blocks."""
+        """Add a key that is greater than all others. So ascending keys fill their blocks."""
         at = len(self._blocks) - 1
         if at < 0 or len(self._blocks[at].keys) >= self._block_keys:
             self._blocks.append(Run([key]))
@@ -303,7 +306,7 @@ class KeyOrder:
         return found
 
     def _spans(self, start: bytes, stop: bytes | None, limit: int) -> list[tuple[Run, int, int]]:
-        """Where up to `limit` keys of [start, stop) are, from start on: blocks and places in them.
+        """Locate up to `limit` keys of [start, stop), from start on: (block, first, end) each.
 
         limit > 0.
         """
@@ -360,11 +363,11 @@ class KeyOrder:
         raise IndexError(index)
 
     def _check(self) -> None:
-        """Verify O1 .. O3; tests call it after every step."""
+        """Verify the blocks and their index; tests call it after every step."""
         flat = [key for block in self._blocks for key in block.keys]
-        assert flat == sorted(set(flat)), "O1: order"
-        assert all(block.keys for block in self._blocks), "O1: no empty block"
-        assert self._lasts.keys == [block.keys[-1] for block in self._blocks], "O2"
+        assert flat == sorted(set(flat)), "order"
+        assert all(block.keys for block in self._blocks), "no empty block"
+        assert self._lasts.keys == [block.keys[-1] for block in self._blocks], "last keys"
         assert self._size == len(flat)
         for run in (self._lasts, *self._blocks):
             run._check()

@@ -1,17 +1,15 @@
-"""Memtables and tables laid over each other for a reader, where no range deletion is in the way.
+"""Merges memtables and tables for a scan that meets no range deletion, which is the usual case.
 
-Owns that merge; the one that range deletions and compactions need, which looks at sequence numbers,
-is merge.py's. What sources yield is in chain.py; what is deleted holds GONE.
+Sources are given newest first, and yield the parts that chain.py describes. If several have a key,
+the first one wins. An entry that is DELETED or has expired is left out.
 
-O1  sources come newest first: of a key in several, the first one counts.
-O2  what is GONE, or past its deadline, is not shown.
+There are two implementations with the same result. Compiled, rows are compared one by one in their
+blocks, and objects are made only for the rows that are returned. Interpreted, whole columns are
+merged, so Python code runs for each row only if there is a deadline or a deletion among some
+hundred rows. A stretch of keys that only one source has is passed on as it is.
 
-There are two ways, which show the same. Compiled, rows are compared where they are, one by one, and
-only those that are shown are made. Interpreted, whole columns are merged: no interpreted code runs
-once a row but where a deadline or a deletion is among some hundred rows; where one source has rows
-for a stretch of keys, they are passed on as they are.
-
-Threading: pure generators; one is one thread's.
+Not here: the merge for range deletions and compactions, which needs sequence numbers (merge.py).
+Threading: pure generators; each belongs to one thread.
 """
 
 from __future__ import annotations
@@ -36,9 +34,9 @@ _BYTES = {bytes}
 def overlay(
     sources: list[Iterator[Part]], now_ms: int, reverse: bool, most: int = SLICE_KEYS
 ) -> Iterator[Rows]:
-    """The rows that are seen (O1, O2), in the order of the sources, in lists of 1 to `most`.
+    """Yield the visible rows in the sources' order of keys, in lists of 1 to `most`.
 
-    now_ms: by which deadlines are judged, 0 to let none come.
+    now_ms: the time by which deadlines are judged; with 0, nothing has expired.
     """
     if cython.compiled:
         return by_rows(sources, now_ms, reverse, most)
@@ -46,7 +44,7 @@ def overlay(
 
 
 def in_lists(found: Iterable[Rows], most: int) -> Iterator[Rows]:
-    """Rows in lists of `most`, the last one of 1 or more."""
+    """Regroup rows into lists of `most`. The last list may be shorter, but is not empty."""
     left: Rows = []
     for rows in found:
         left = left + rows if left else rows
@@ -61,7 +59,7 @@ def in_lists(found: Iterable[Rows], most: int) -> Iterator[Rows]:
 
 
 def by_rows(sources: list[Iterator[Part]], now_ms: int, reverse: bool, most: int) -> Iterator[Rows]:
-    """overlay(), fast compiled.
+    """overlay(), in the way that is fast when compiled.
 
     Hot: 0.1 us a row from one source, 0.2 us from four; interpreted ten times that.
     """
@@ -72,11 +70,11 @@ def by_rows(sources: list[Iterator[Part]], now_ms: int, reverse: bool, most: int
 
 
 def by_columns(sources: list[Iterator[Column]], now_ms: int, reverse: bool) -> Iterator[Rows]:
-    """overlay() of columns, fast interpreted."""
+    """overlay() for columns, in the way that is fast when interpreted."""
     columns = sources[0] if len(sources) == 1 else _merged(sources, reverse)
     for keys, held in columns:
         rows = list(zip(keys, held, strict=True))
-        # All plain strings: told by C, without a look at each.
+        # Find out in C whether all are plain strings, without a Python step for each row.
         if {*map(type, held)} != _BYTES:
             rows = [row for row in rows if row[1].__class__ is bytes or is_seen(row[1], now_ms)]
         if rows:
@@ -84,7 +82,7 @@ def by_columns(sources: list[Iterator[Column]], now_ms: int, reverse: bool) -> I
 
 
 class _Cursor:
-    """What a source has yielded and nobody has taken yet: places [start, stop) of its column."""
+    """A source's rows that are loaded but not merged yet: indexes [start, stop) of its column."""
 
     __slots__ = ("held", "keys", "source", "start", "stop")
 
@@ -95,7 +93,7 @@ class _Cursor:
         self.start = self.stop = 0
 
     def load(self) -> bool:
-        """Have a row at hand; False at the end."""
+        """Make sure that a row is loaded; return False at the end."""
         if self.start == self.stop:
             column = next(self.source, None)
             if column is None:
@@ -105,7 +103,7 @@ class _Cursor:
         return True
 
     def farthest(self, reverse: bool) -> bytes:
-        """The key at hand that is last in the order of the source."""
+        """Return the loaded key that comes last in the source's order."""
         return self.keys[self.start if reverse else self.stop - 1]
 
     def take(self, bound: bytes, reverse: bool) -> Column:
@@ -121,7 +119,7 @@ class _Cursor:
 
 
 def _merged(sources: list[Iterator[Column]], reverse: bool) -> Iterator[Column]:
-    """The newest of each key (O1): a stretch of keys at a time, that no source adds to later."""
+    """Yield the newest entry of each key, in stretches of keys that no source adds to later."""
     cursors = [_Cursor(source) for source in sources]
     choose = max if reverse else min
     while True:
@@ -136,7 +134,7 @@ def _merged(sources: list[Iterator[Column]], reverse: bool) -> Iterator[Column]:
         newest: dict[bytes, Stored] = {}
         for keys, held in reversed(taken):
             newest.update(zip(keys, held, strict=True))
-        # The dict has the keys in runs, which sort() merges.
+        # The dict has the keys in sorted runs, so sorting them is a merge.
         order = sorted(newest)
         yield order, [newest[key] for key in order]
     for cursor in cursors:

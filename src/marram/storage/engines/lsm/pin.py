@@ -1,15 +1,15 @@
-"""Reading a range of the lsm engine: at a pinned position, or the newest.
+"""Snapshots of the lsm engine, and range scans at a snapshot or at the newest state.
 
-Owns laying memtables and tables over each other for scans, and the snapshot's view; not look-ups in
-tables (tables.py) and not the merge (merge.py).
+A pin holds on to the Tree of its time. Later flushes and compactions change nothing that it reads,
+and the files of its tables stay. The price is memory and disk space for as long as it lives. The
+memtable that was active goes on changing, so there the pin reads the values as of its position.
 
-N1  a pin holds the memtables and the version there were: flushes and compactions that come later
-    change nothing it reads, and its tables' files stay. The price is memory and disk for as long
-    as it lives.
-N2  of the memtable that was active then, it reads the versions of its position.
+A scan gathers one sorted source for each memtable and each sorted run of tables. overlay.py merges
+them, or merge.py if range deletions are involved.
 
-Threading: a scan takes the lock it is given for each list of a memtable; without a lock only on the
-one thread that writes, or under the store's lock.
+Not here: lookups in tables (tables.py).
+Threading: a scan takes the lock that it is given for each slice that it reads from a memtable. A
+scan without a lock must run on the writing thread, or under the store's lock.
 """
 
 from __future__ import annotations
@@ -39,13 +39,14 @@ if TYPE_CHECKING:
 _NO_LOCK = contextlib.nullcontext()
 _EMPTY = Version()
 
-# What rows of an active memtable are given: it has no last batch yet, and hides none of its own.
+# The sequence number for the rows of the active memtable. It has no last batch yet, and its range
+# deletions hide none of its own rows.
 _NEWEST = SEQUENCE_LIMIT - 1
 
-# Scans of fewer rows at a time than that are taken for short ones.
+# A scan that asks for fewer rows at a time than this is treated as a short scan.
 _SHORT = SLICE_KEYS
 
-# What a short scan takes of a memtable at first, keys, at least.
+# The fewest keys that a short scan reads from a memtable at first.
 _SHARE_MIN = 8
 
 _DEADLINE = itemgetter(3)
@@ -53,10 +54,10 @@ _TYPE = itemgetter(4)
 
 
 class LsmPin:
-    """The state at one position; an engine.Pin. Release it with LsmEngine.release().
+    """A snapshot: the state at one position; a contract.Pin. Release it with LsmEngine.release().
 
-    numbers: which physical keyspace each logical one was; memtable: the one that was active;
-    spaces: its spaces then; course: the engine's.
+    numbers: the physical keyspace of each logical one. memtable: the one that was active.
+    spaces: that memtable's keyspaces. incarnation: the engine's. All are as of the position.
     """
 
     __slots__ = (
@@ -85,18 +86,18 @@ class LsmPin:
         self.position: int = position
 
     def let_go(self) -> None:
-        """It was released: let files and memtables go, even where somebody keeps the pin."""
+        """Drop the references to tables and memtables, in case a caller keeps the released pin."""
         self._frozen = ()
         self._version = _EMPTY
 
     def __len__(self) -> int:
-        """About how many keys it shows: a key that was replaced counts again."""
+        """Estimate the number of keys. A key that was overwritten may count more than once."""
         memtables = [self.spaces, *(memtable.spaces for memtable in self._frozen)]
         rows = sum(len(space.map) for spaces in memtables for space in spaces)
         return rows + sum(level.rows - level.tombstones for level in self._version.levels)
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
-        """What the key held at the position, expired or not. Raises Corruption, OSError."""
+        """Return a key's entry at the position, expired or not. Raises Corruption, OSError."""
         physical = self.numbers[keyspace]
         held = self.spaces[physical].get_at(key, self.position)
         if held is None and self._ranges and self._ranges.cover(physical, key):
@@ -107,7 +108,7 @@ class LsmPin:
         return None if held is GONE else held
 
     def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
-        """get() of each, in their order; each block of a table is read once."""
+        """get() for each key, in their order. Each block of a table is read once."""
         physical = self.numbers[keyspace]
         space, position = self.spaces[physical], self.position
         if space.map or space.history:
@@ -130,7 +131,7 @@ class LsmPin:
         *,
         reverse: bool = False,
     ) -> tuple[Rows, bytes | None]:
-        """One slice of a range: (at most `limit` rows not expired, where the next one goes on)."""
+        """Return up to `limit` unexpired rows of a range, and the key to go on from, or None."""
         scan = self.scan(keyspace, start, stop, now_ms, reverse=reverse, chunk=limit, lock=_NO_LOCK)
         found: Rows = []
         for rows in scan:
@@ -151,7 +152,7 @@ class LsmPin:
         chunk: int,
         lock: Lock,
     ) -> Iterator[Rows]:
-        """All rows of a range not expired at now_ms, in lists of 1 to `chunk`."""
+        """Yield the rows of a range that have not expired at now_ms, in lists of 1 to `chunk`."""
         physical = self.numbers[keyspace]
         tables, version = self._tables, self._version
         found = seen(
@@ -163,7 +164,7 @@ class LsmPin:
     # -- what was written since --------------------------------------------------------------------
 
     def key_changed(self, tree: Tree, keyspace: int, key: bytes) -> bool:
-        """Whether a key was written after the pin; tree: as it is now."""
+        """Whether a key was written after the pin. tree: the engine's current one."""
         physical = self.numbers[keyspace]
         if self._changed_there(physical, key):
             return True
@@ -172,15 +173,16 @@ class LsmPin:
                 return False
             if memtable.get(physical, key) is not None:
                 return True
-        # The pin's memtable was flushed, maybe others since; deletions stay (engine.py X7).
+        # The pin's memtable has been flushed. The tables still show every later write
+        # (rule keep-deletions-for-snapshots).
         return self._tables.newest_sequence(tree.version, physical, key) > self.memtable.last
 
     def changed_keys(
         self, tree: Tree, keyspace: int, start: bytes, stop: bytes | None
     ) -> Iterator[bytes | None]:
-        """The keys of [start, stop) that were written after the pin; None for a whole range.
+        """Yield the keys of [start, stop) that were written after the pin; None for a whole range.
 
-        In no order, and some may come twice.
+        They come in no order, and some may come twice.
         """
         physical = self.numbers[keyspace]
         pinned = self.memtable
@@ -202,7 +204,7 @@ class LsmPin:
         yield from self._tables.written_since(tree.version, low, high, pinned.last)
 
     def _changed_there(self, physical: int, key: bytes) -> bool:
-        """Whether the memtable that was active had a change of a key after the pin."""
+        """Whether the key was changed after the pin in the memtable that was active then."""
         pinned, space = self.memtable, self.spaces[physical]
         return (
             pinned.spaces[physical] is not space
@@ -211,7 +213,7 @@ class LsmPin:
         )
 
     def _check_held(self) -> None:
-        """What was read is good only if the pin still held all of it. Raises InvalidArgument."""
+        """Raise InvalidArgument if the pin was released: what was just read may be incomplete."""
         if self._version is _EMPTY:
             raise InvalidArgument("the snapshot is closed")
 
@@ -405,19 +407,19 @@ def merged(
 
 
 def _valued(tables: Tables, version: Version, found: Iterator[Rows], chunk: int) -> Iterator[Rows]:
-    """Rows with their values in place of pointers, in lists of 1 to `chunk`."""
+    """Replace the pointers in rows by their values; yield lists of 1 to `chunk`."""
     for rows in found:
         yield from tables.with_values(version, rows, chunk)
 
 
 def bounds(physical: int, start: bytes, stop: bytes | None) -> tuple[bytes, bytes]:
-    """[start, stop) of a keyspace, as stored keys."""
+    """Return [start, stop) of a keyspace as stored keys."""
     low = stored_key(physical, start)
     return low, bytes((physical + 1,)) if stop is None else stored_key(physical, stop)
 
 
 def _rows(rows: list[VersionRow]) -> Rows:
-    """What readers get of rows that are seen."""
+    """Convert the rows of a merge to the (key, entry) pairs that readers get."""
     if any(map(_DEADLINE, rows)) or any(map(_TYPE, rows)):
         return [
             (row[1], Entry(row[2], row[3], row[4]) if row[3] or row[4] else row[2]) for row in rows

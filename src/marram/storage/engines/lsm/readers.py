@@ -1,14 +1,13 @@
-"""Readers first: a merge waits a little for those who read.
+"""Decides when a merge should pause briefly, to give reads priority.
 
-Owns whether a merge should wait; not the waiting (worker.py).
+Beside a merge, a scan takes half as long again, and one in a hundred waits some milliseconds for
+the disk. Reads often come in a burst right after their data was written, and the merges of those
+writes can wait that long.
 
-Beside a merge a scan takes half as long again, and one in a hundred waits some milliseconds for the
-disk. Many reads come in bursts, right after what they read was written: then the merges of those
-writes can wait.
+A merge pauses only while tables are being read. Merges pause for a tenth of the time at most, and
+for no more than MOST_S at once. So they keep up with the writers, however much is read.
 
-W1  a merge waits only while tables are read. Whether writers need it is for the caller to know.
-W2  merges wait for a tenth of the time at most, and no longer than MOST_S at once: so they keep up
-    with those who write, however much is read.
+Not here: whether writers are waiting for the merge (compactor.py), and the pausing (worker.py).
 
 Threading: one thread at a time.
 """
@@ -20,34 +19,34 @@ from collections.abc import Callable
 from marram.foundation.env.api import Env
 
 STEP_S = 0.02
-"""For how long a merge waits before it is asked again."""
+"""How long a merge pauses before the next check."""
 
 MOST_S = 1.0
-"""How long merges wait at once, at most."""
+"""The longest that a merge pauses at once."""
 
 FEW = 32
-"""If no more blocks than that were read since the last question, nobody reads."""
+"""If at most this many blocks were read since the last check, there is no reason to pause."""
 
 _SHARE = 0.1  # of the time, in which merges may wait
 
 
 class Readers:
-    """Who reads the tables while others merge them."""
+    """Watches the block reads, and keeps the budget of time for which merges may pause."""
 
     def __init__(self, env: Env, reads: Callable[[], int]) -> None:
-        """reads: how many blocks were asked for so far."""
+        """reads: returns how many blocks were requested so far."""
         self._env = env
         self._reads = reads
-        self._seen = 0  # of the reads
+        self._seen = 0  # reads() at the last check
         self._left_s = MOST_S
         self._asked_ns = env.monotonic_ns()
-        self._waits = False  # a merge, since then
+        self._waits = False  # whether a merge has been pausing since the last check
 
     def come_first(self) -> bool:
-        """Whether a merge should wait for STEP_S, and ask again then (W1, W2)."""
+        """Whether a merge should pause for STEP_S, and then check again."""
         now_ns, reads = self._env.monotonic_ns(), self._reads()
         passed_s = (now_ns - self._asked_ns) / 1e9
-        if self._waits:  # no longer than MOST_S, even where nobody asked for hours
+        if self._waits:  # it paused for MOST_S at most, even if the last check was hours ago
             self._left_s -= min(passed_s, MOST_S)
         else:
             self._left_s = min(MOST_S, self._left_s + _SHARE * passed_s)

@@ -1,14 +1,14 @@
-"""One keyspace of a memtable: a dict for points, an order for ranges, older versions while read.
+"""One keyspace of a memtable: a dict for lookups, and a sorted index of its keys for ranges.
 
-Owns what a memtable says of each key, the keys' order, and which are due; not older versions
-(memory/keyspace.py). The values are the objects that writers gave, in the order in which
-their keys came: the tallies (memtable.py) and flushes (sstable/frozen.py) go by both.
+`map` has the memtable's entry for each key. The entries are the very objects that writers passed,
+and the dict keeps the order in which keys first came. The tallies (memtable.py) and the flush
+(sstable/frozen.py) rely on both.
 
-S6  `map` holds what the memtable says of every key; a missing key is absent.
-S7  `order` holds exactly the keys of `map` and `ghosts`; a ghost is a key that was taken out, and
-    that a live snapshot may still see.
+`order` has exactly the keys of `map` and `ghosts`. A ghost is a key that was removed from `map`,
+but that a live snapshot may still see.
 
-Threading: changes under the store's lock; `get` and `get_at` need none (keyspace.py S4).
+Not here: the older values that snapshots read (memory/keyspace.py).
+Threading: changes under the store's lock; get() and get_at() need none (memory/keyspace.py).
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from marram.storage.engines.lsm.order import KeyOrder
 from marram.storage.engines.memory.keyspace import Keyspace
 from marram.storage.engines.sstable.sorting import sort_keys
 
-# So many keys at once are put without their places, and sorted in afterwards.
+# From this many keys on, put_many() fills the dict first and sorts the new keys in afterwards.
 _MANY = 256
 
-# Where the order has so many keys for each new one, adding them one by one is quicker than merging.
+# If the index has this many keys for each new one, adding them one by one is faster than merging.
 _ONE_BY_ONE = 16
 
 
 class Recent(Keyspace):
-    """One keyspace. data_bytes: keys and values."""
+    """One keyspace of a memtable. data_bytes: the size of its keys and values."""
 
     __slots__ = ("_due", "data_bytes", "map", "order")
 
@@ -36,25 +36,25 @@ class Recent(Keyspace):
         self.map: dict[bytes, Stored] = {}
         self.order: KeyOrder = KeyOrder()
         self.data_bytes: int = 0
-        self._due: Packed | None = None  # keys with deadlines, once there was any; they hold b""
+        self._due: Packed | None = None  # the keys with deadlines, mapped to b""; made on first use
 
     def __len__(self) -> int:
         return len(self.map)
 
     @property
     def volatile(self) -> int:
-        """Keys that have a deadline."""
+        """How many keys have a deadline."""
         return 0 if self._due is None else self._due.count
 
     def get(self, key: bytes) -> Stored | None:
-        """What it says of a key, expired or not."""
+        """Return a key's entry, expired or not; None if the memtable has none."""
         return self.map.get(key)
 
     def columns(self, keys: list[bytes], position: int | None) -> tuple[list[bytes], list[Stored]]:
-        """Keys of the order and what was said of them at a position, None for now; without those
-        that it said nothing of.
+        """Return keys from `order` and their entries at a position; None means the newest.
 
-        Hot: 0.5 us a key, which is waiting for memory: so the loop does nothing else.
+        Keys without an entry at that position are left out.
+        Hot: 0.5 us a key, all of it cache misses, so the loop does nothing else.
         """
         map_ = self.map
         asked = self.kept_at if position is None else position
@@ -78,7 +78,7 @@ class Recent(Keyspace):
         return 0 if self._due is None else self._due.due_count(now_ms)
 
     def put(self, key: bytes, held: Stored, sequence: int, pinned: int) -> Stored | None:
-        """Store a value; returns what was held before.
+        """Store an entry, and return the previous one.
 
         sequence: of the batch; pinned: the newest live snapshot's position, or -1.
         """
@@ -100,9 +100,9 @@ class Recent(Keyspace):
     def put_many(
         self, keys: list[bytes], values: list[Stored], sequence: int, pinned: int
     ) -> list[Stored | None]:
-        """put() of each key with the value at its place; returns what was held before.
+        """put() for each key and the value with the same index; returns the previous entries.
 
-        Hot: many new keys find their places in the order by one sort, all together.
+        Hot: many new keys are added to `order` by a single sort.
         """
         before: list[Stored | None] = []
         if pinned >= 0 or len(keys) < _MANY:
@@ -127,7 +127,7 @@ class Recent(Keyspace):
         return before
 
     def delete(self, key: bytes, sequence: int, pinned: int) -> Stored | None:
-        """Take a key out; returns what was held before, or None where it was missing."""
+        """Remove a key; return its previous entry, or None if it had none."""
         before = self.map.get(key)
         if before is None:
             return None
@@ -144,7 +144,7 @@ class Recent(Keyspace):
     # -- private ---------------------------------------------------------------------------------
 
     def _order(self, added: list[bytes]) -> None:
-        """Bring keys that are new in the map into the order."""
+        """Add keys that are new in `map` to `order`."""
         if not added:
             return
         sort_keys(added)
@@ -158,14 +158,14 @@ class Recent(Keyspace):
         else:
             merged = order.chunk(b"", None, count)
             merged += added
-            merged.sort()  # two runs: it merges them
+            merged.sort()  # of two sorted runs, so this is a merge
             order.refill(merged)
 
     def _vanish(self, ghost: bytes) -> None:
         self.order.remove(ghost)
 
     def _account(self, key: bytes, held: Stored) -> None:
-        """Count a value that comes."""
+        """Account for the size and the deadline of an entry that is added."""
         if type(held) is bytes:
             self.data_bytes += len(held)
             return
@@ -177,7 +177,7 @@ class Recent(Keyspace):
             self._due.put(key, b"", deadline_ms)
 
     def _forget(self, key: bytes, held: Stored) -> None:
-        """Count a value that goes."""
+        """Account for the size and the deadline of an entry that is removed."""
         if type(held) is bytes:
             self.data_bytes -= len(held)
             return
@@ -187,11 +187,11 @@ class Recent(Keyspace):
             self._due.remove(key)
 
     def _check(self) -> None:
-        """Verify S3, S7 and the counters; tests call it after every step."""
+        """Verify the history, the index and the counters; tests call it after every step."""
         self.order._check()
         in_order = set(self.order.chunk(b"", None, len(self.order)))
-        assert in_order == set(self.map) | self.ghosts, "S7"
-        assert not self.ghosts & set(self.map), "S7: a ghost was taken out"
+        assert in_order == set(self.map) | self.ghosts, "the index has the keys and the ghosts"
+        assert not self.ghosts & set(self.map), "a ghost is not in the map"
         self._check_history()
         assert self.volatile == sum(deadline_of(held) > 0 for held in self.map.values())
         size = sum(

@@ -1,11 +1,11 @@
-"""Another store's rows taking the place of a tree's: an engine.Replacement.
+"""Replaces all data of a running store by another store's rows, as a replica's full sync does.
 
-Owns the order of it; not the tables' bytes (flush.py), nor what hangs on the change (engine.py).
+The rows are loaded into new tables. Their numbers come from the engine's own counter, so they don't
+collide with flushes and compactions that go on meanwhile. No manifest names them before the switch.
+From the time the new manifest is written until the Tree is replaced, no compaction runs and the
+version doesn't change.
 
-R1  the tables get numbers from the engine's own count, so nothing that goes on beside it collides
-    with them; until the switch no manifest names them.
-R2  from when the manifest is written until the map has changed, no compaction runs and nothing is
-    edited.
+Not here: writing the tables (loading.py), and replacing the Tree (editor.py).
 
 Threading: one thread; beside readers, compactions and flushes until switching().
 """
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class LsmReplacement:
-    """An engine.Replacement."""
+    """A contract.Replacement."""
 
     def __init__(
         self, engine: LsmEngine, context: EngineContext, number: int, origin: Origin
@@ -61,7 +61,7 @@ class LsmReplacement:
 
     @contextlib.contextmanager
     def switching(self) -> Iterator[Callable[[], None]]:
-        """Write the manifest; what is given changes the tree."""
+        """Write the manifest, and yield the function that replaces the Tree."""
         engine, context = self._engine, self._context
         with engine.held():
             listing = Listing(
@@ -78,14 +78,14 @@ class LsmReplacement:
                 self._is_attempted = True
                 try:
                     yield take_over
-                except OSError:  # `version` is as it was
+                except OSError:  # `version` is unchanged
                     self._is_attempted = False
                     raise
             if old is not None:
                 old.close()
 
     def files(self) -> frozenset[str]:
-        """Names of the files begun."""
+        """Return the names of the files that were begun."""
         numbers = list(self._loader.numbers)
         return frozenset(
             path(self._context.directory, number).rpartition("/")[2]
@@ -94,7 +94,7 @@ class LsmReplacement:
         )
 
     def end(self) -> None:
-        """Remove what did not become a generation."""
+        """Remove the files, unless they may have become part of a generation."""
         with contextlib.suppress(OSError):
             self._loader.close()
         if not self._is_attempted:

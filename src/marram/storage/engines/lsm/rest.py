@@ -1,13 +1,13 @@
-"""Rest: when nobody writes, there is time to bring a tree in shape for those who read it.
+"""Detects when a store is idle, which leaves time to compact more than is due.
 
-Owns when a store is at rest, and when it is over; not what is done then (picker.py), nor doing it
-(compactor.py).
+A store is idle once less than QUIET_BYTES were written during a whole pause. It stays idle until
+BURST_BYTES were written since that pause began. An idle compaction is then cancelled, so that it
+takes nothing from the writers. Its work is lost, so the next pause is twice as long, until an idle
+compaction completes.
 
-Y1  a store is at rest once less than QUIET_BYTES were written during a whole pause.
-Y2  a job that was begun at rest is given up once BURST_BYTES were written since the pause began:
-    it takes nothing from those who write again.
-Y3  what a job did that was given up is lost, so the next pause is twice as long, until one is done.
-Y4  nothing waits for rest unless there is something to do then; closing does not wait for it.
+The timer runs only while there is something to do when idle, and closing does not wait for it.
+
+Not here: what is done when idle (picker.py), and doing it (compactor.py).
 
 Threading: any thread.
 """
@@ -23,29 +23,29 @@ from marram.foundation.env.api import Timer
 from marram.storage.engines.contract import EngineContext
 
 PAUSE_S = 2
-"""How long nobody has to write before the store is taken to be at rest."""
+"""How long writes have to pause before the store counts as idle."""
 
 LONGEST_PAUSE_S = 128
-"""The longest pause, where jobs are given up again and again."""
+"""The longest pause, reached when idle compactions are cancelled again and again."""
 
 QUIET_BYTES = 64 * 1024
-"""What may be written during a pause that counts all the same: some heartbeats, say."""
+"""A pause still counts if less than this was written during it: a few heartbeats, say."""
 
 BURST_BYTES = 256 * 1024
-"""What has to be written for a job to be given up."""
+"""Writing this much ends the idle state, and cancels an idle compaction."""
 
 _logger = logging.getLogger("marram.lsm")
 
 
 class Rest:
-    """Tells when a store is at rest."""
+    """Watches the bytes written to the log, and calls back when the store has become idle."""
 
     def __init__(self, context: EngineContext, come: Callable[[], None]) -> None:
-        """come: called in the background when the rest that await_it() asked for has come."""
+        """on_idle: called in the background when the store is idle after a call of watch()."""
         self._env = context.env
         self._written_bytes = context.written_bytes
         self._come = come
-        self._lock = threading.RLock()  # a finalizer may come in between
+        self._lock = threading.RLock()  # reentrant, because a finalizer may interrupt its holder
         self._timer: Timer | None = None  # guarded by _lock
         self._closed = False  # guarded by _lock
         self._pause_s = PAUSE_S
@@ -53,13 +53,13 @@ class Rest:
         self._since_bytes = 0  # what was written before the pause began
 
     def await_it(self) -> None:
-        """There is something to do at rest: begin a pause, unless one has begun or it is here."""
+        """Start timing a pause, unless one is being timed or the store is idle already."""
         with self._lock:
             if self._timer is not None or self._closed or self.is_here():
                 return
             self._is_here = False
             self._since_bytes = self._written_bytes()
-            look = WeakMethod(self._look)  # a store that nobody closed may go
+            look = WeakMethod(self._look)  # so that a store that was never closed can be freed
 
             def looking() -> None:
                 if (found := look()) is not None:
@@ -68,28 +68,28 @@ class Rest:
             try:
                 self._timer = self._env.later(self._pause_s, "marram-rest", looking)
             except RuntimeError as error:  # no more threads; the next flush asks again
-                _logger.warning("nothing is done at rest: %s", error)
+                _logger.warning("no timer for idle compactions, so they are put off: %s", error)
 
     def is_here(self) -> bool:
-        """Whether the rest that was waited for has come, and is not over (Y1, Y2)."""
+        """Whether a quiet pause has passed, and no burst of writes has come since."""
         return self._is_here and self._written_bytes() - self._since_bytes < BURST_BYTES
 
     def note_done(self) -> None:
-        """A job that was begun at rest was done."""
+        """An idle compaction has completed: go back to the shortest pause."""
         self._pause_s = PAUSE_S
 
     def give_up(self) -> None:
-        """A job that was begun at rest was given up: wait for a longer one (Y3)."""
+        """An idle compaction was cancelled: wait for a pause that is twice as long."""
         self._pause_s = min(2 * self._pause_s, LONGEST_PAUSE_S)
         with self._lock:
             self._is_here = False
-            timer, self._timer = self._timer, None  # a writer's, which is shorter
+            timer, self._timer = self._timer, None  # a writer may have started a shorter one
         if timer is not None:
             timer.cancel()
         self.await_it()
 
     def close(self) -> None:
-        """Wait for no rest any more (Y4); idempotent."""
+        """Cancel the timer, and start no other; idempotent."""
         with self._lock:
             self._closed = True
             timer, self._timer = self._timer, None
@@ -97,7 +97,7 @@ class Rest:
             timer.cancel()
 
     def _look(self) -> None:
-        """The pause is over: it was quiet, or another one begins."""
+        """The timer has fired: call back if the pause was quiet, else time another one."""
         with self._lock:
             self._timer = None
             if self._closed:

@@ -1,12 +1,13 @@
-"""How much a tree holds, about, and keys drawn from it by chance: what evictions need to know.
+"""What eviction needs from the lsm engine: an estimate of the live bytes, and random keys.
 
-Owns these estimates; whose turn it is store/eviction.py says.
+The size of the memtables is known. For the tables, the estimate is their number of live keys
+(counts.py) times the average size of a row. So garbage that compactions have yet to remove doesn't
+count, and the result is as good as that average.
 
-    bytes    of memtables as they are. Of the tables alone it is known how many keys they hold that
-             are not replaced (counts.py), and what a row takes on average: garbage that compactions
-             have still to take away counts for nothing. So sums are as good as the average is.
-    draws    a place among the rows of all memtables and tables, each as likely; what is replaced or
-             deleted is passed over. So a key with older versions in the tables is drawn more often.
+A sample picks among the rows of all memtables and tables with equal probability, and skips keys
+that are deleted. So a key that has older rows in the tables is picked more often.
+
+Not here: choosing which key to evict (store/eviction.py).
 
 Threading: under the store's lock, or on the one thread that writes.
 """
@@ -26,11 +27,11 @@ from marram.storage.engines.lsm.version import TableMeta, Version
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine, Tree
 
-_DRAWS = 8  # places looked at for each key that is wanted
+_DRAWS = 8  # how many rows are tried for each key that is wanted
 
 
 def held_bytes(engine: LsmEngine) -> int:
-    """Keys and values that are not replaced, about, bytes."""
+    """Estimate the size of the keys and values that are neither overwritten nor deleted."""
     engine.count_asked = True  # so that flushes keep the counts known
     tree = engine.tree
     found = 0
@@ -50,7 +51,7 @@ def held_bytes(engine: LsmEngine) -> int:
 
 
 def row_bytes(version: Version) -> int:
-    """What a row of the tables takes on average, with its value; at least 1."""
+    """Return the average size of a row in the tables, with its value; at least 1."""
     rows = version.rows - sum([level.tombstones for level in version.occupied])
     if rows <= 0:
         return 1
@@ -72,7 +73,7 @@ def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | Non
 def some(
     engine: LsmEngine, physical: int, count: int, random_below: Callable[[int], int], among: int
 ) -> list[tuple[bytes, int]]:
-    """See contract.Space.some(); where few keys have a deadline, it may find none of them."""
+    """See contract.Space.some(). If few keys have a deadline, it may find none of them."""
     tree = engine.tree
     places = _places(tree, physical)
     total = sum([size for size, _ in places])
@@ -89,7 +90,7 @@ def some(
 
 
 def pick_key(tree: Tree, tables: Tables, physical: int, index: int) -> bytes:
-    """A key in about the place `index` among all rows, counted one source after the other."""
+    """Return the key of row `index`, counting through one memtable or table after the other."""
     places = _places(tree, physical)
     total = sum([size for size, _ in places])
     return _key_at(places, tables, index % total) if total else b""
@@ -100,7 +101,7 @@ def _drawn(total: int, count: int, random_below: Callable[[int], int]) -> Sequen
 
 
 def _places(tree: Tree, physical: int) -> list[tuple[int, Recent | TableMeta]]:
-    """The memtables' and tables' parts of a keyspace, with how many rows each has."""
+    """Return the memtables' and tables' parts of a keyspace, each with its number of rows."""
     places: list[tuple[int, Recent | TableMeta]] = []
     for memtable in tree.memtables:
         space: Recent = memtable.spaces[physical]
@@ -121,7 +122,7 @@ def _key_at(places: list[tuple[int, Recent | TableMeta]], tables: Tables, at: in
 
 
 def _held(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored | None:
-    """What a key holds, maybe without its value; None: nothing."""
+    """Return a key's entry, or None. A value in a blob is not read."""
     held = tree.active.get(physical, key)
     if held is None:
         held = engine.behind(tree, 0, physical, key, False)

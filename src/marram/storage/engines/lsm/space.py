@@ -1,7 +1,8 @@
 """One keyspace of the lsm engine, as the layers above see it.
 
-Owns nothing but which physical keyspace it is: SWAPDB exchanges the places of two of these, and
-the keys in tables stay where they are.
+An LsmSpace holds only the number of a *physical* keyspace, the one that is stored with the keys.
+Its index in LsmEngine.spaces is the *logical* keyspace that clients name. SWAPDB exchanges two
+LsmSpaces in that list, and no key has to move.
 
 Threading: get() any thread; the others under the store's lock, or on the one thread that writes.
 """
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class LsmSpace:
-    """A keyspace at its newest state; an engine.Space. number: the physical one's."""
+    """A keyspace at its newest state; a contract.Space. number: the physical keyspace."""
 
     __slots__ = ("_engine", "number")
 
@@ -31,16 +32,16 @@ class LsmSpace:
         self.number: int = number
 
     def __len__(self) -> int:
-        """Keys held, expired ones included, exactly: unsure ones are looked up first."""
+        """Count the keys exactly, expired ones included. This may read from disk (counts.py)."""
         return self._engine.count(self.number)[0]
 
     def about(self) -> int:
-        """Keys held, about; quick."""
+        """Estimate the number of keys, without reading from disk."""
         return self._engine.about(self.number)[0]
 
     @property
     def volatile(self) -> int:
-        """Keys that have a deadline, about; 0 only where there are none."""
+        """About how many keys have a deadline; 0 only if none has."""
         tree = self._engine.tree
         some = any(memtable.spaces[self.number].volatile for memtable in tree.memtables) or any(
             level.expirable_rows for level in tree.version.levels
@@ -54,7 +55,7 @@ class LsmSpace:
 
     @property
     def data_bytes(self) -> int:
-        """Keys and values held, about, bytes: tables count whole."""
+        """About the size of the keys and values. Tables count with their garbage."""
         tree = self._engine.tree
         return sum(memtable.spaces[self.number].data_bytes for memtable in tree.memtables) + sum(
             table.size_bytes + table.blob_bytes
@@ -64,7 +65,7 @@ class LsmSpace:
         )
 
     def get(self, key: bytes) -> Stored | None:
-        """The newest value, expired or not. Raises Corruption, OSError: it cannot be read."""
+        """Return a key's newest entry, expired or not. Raises Corruption, OSError."""
         engine = self._engine
         tree = engine.tree
         active = tree.active
@@ -74,12 +75,12 @@ class LsmSpace:
                 return None
             if tree.frozen:
                 held = engine.behind(tree, 0, self.number, key)
-            else:  # nearly always, so without the call
+            else:  # the usual case, so it saves a call
                 held = engine.tables.newest(tree.version, self.number, key)
         return None if held is GONE else held
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
-        """get() of each, in their order; each block of a table is read once."""
+        """get() for each key, in their order. Each block of a table is read once."""
         engine = self._engine
         tree = engine.tree
         active = tree.active
@@ -100,7 +101,7 @@ class LsmSpace:
         return [key for key, _ in rows]
 
     def rows(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> Rows:
-        """keys(), with what they hold."""
+        """Like keys(), with their entries."""
         return self._newest(start, stop, limit, reverse)
 
     def _newest(
@@ -114,7 +115,7 @@ class LsmSpace:
         )  # fmt: skip
 
     def key_at(self, index: int) -> bytes:
-        """A key about at `index` in key order, in [0, len)."""
+        """Return a key near the rank `index`, which is in [0, len)."""
         near = pick_key(self._engine.tree, self._engine.tables, self.number, index)
         following = self.keys(near, None, 1, False) or self.keys(b"", None, 1, False)
         return following[0]
@@ -126,7 +127,7 @@ class LsmSpace:
         return some(self._engine, self.number, count, random_below, among)
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
-        """See contract.Space: only a scan of all tables would tell."""
+        """See contract.Space. Returns nothing, because it would take a scan of all tables."""
         return []
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
@@ -136,20 +137,20 @@ class LsmSpace:
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """Up to `limit` keys of the active memtable past their deadlines.
 
-        Those in tables are taken away by compactions, or when they are read.
+        Expired keys in tables are removed by compactions, or when they are read.
         """
         return self._engine.tree.active.spaces[self.number].due(now_ms, limit)
 
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
         """Up to `limit` fields that are due, of hashes written since the store was opened.
 
-        Nobody looks into tables for others: they are hidden, and go once somebody reads their hash.
+        Tables are not searched for others. Those are hidden, and deleted when their hash is read.
         """
         hashes = self._engine.hashes.get(self.number)
         return [] if hashes is None else hashes.due_fields(now_ms, limit)
 
     def expired_count(self, now_ms: int) -> int:
-        """How many keys are held past their deadline: a scan, where any can be."""
+        """Count the expired keys that are still stored. If there can be any, this takes a scan."""
         tree, tables = self._engine.tree, self._engine.tables
         possible = any(
             memtable.spaces[self.number].expired_count(now_ms) for memtable in tree.memtables

@@ -1,8 +1,7 @@
-"""The lsm engine's figures, as stats() gives them.
+"""The lsm engine's part of stats(): its names and units.
 
-Owns names and units; the numbers are their owners'.
-
-Threading: any thread; figures may be a moment old.
+Not here: the numbers themselves, which each part of the engine keeps.
+Threading: any thread; the numbers may be slightly out of date.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def describe(engine: LsmEngine) -> dict[str, Any]:
-    """Levels, amplification, caches, memory, compaction; nested, plain values."""
+    """Return levels, amplification, caches, memory and compactions as nested plain values."""
     tree, budget = engine.tree, engine.budget
     blocks, tables = engine.tables.stats()
     rows = engine.tables.row_stats()

@@ -1,15 +1,17 @@
-"""The tables of a tree, for reading: look-ups, scans, and when a file may go.
+"""Reading the tables of a version, and removing their files when no version needs them.
 
-Owns opening tables (through cache.py) and checking that each is the one the manifest means, the
-order in which they are asked, and which files no version names any more; not which tables make a
-version (version.py) nor what is in front of them (memtable.py).
+A lookup asks the tables newest first, so the first row that it finds is the newest. Tables are
+opened through cache.py. One that doesn't match its description in the manifest raises Corruption,
+and never gives an answer.
 
-G1  a look-up asks tables newest first, so what it finds first is the newest row.
-G2  a file is removed only when no live version names it: who reads holds the version.
-G3  a table that is not what its description says is Corruption, never an answer.
-G4  the blocks of a table that was just written are kept before anybody asks, while the cache has
-    room: else those who read next what was written last would be the slowest. Those of the last
-    level only if all tables fit: a scan needs a block of each level, and the others are small.
+Rule files-outlive-versions: a file is removed only when no live Version object names it. So a
+reader keeps its files simply by holding a reference to the version.
+
+New tables are loaded into the block cache ahead of time, while it has room. Otherwise reads of the
+latest writes would be the slowest. Tables of the last level are loaded only if all tables fit: a
+scan needs a block of each level, and the other levels are small.
+
+Not here: which tables make up a version (version.py), and the memtables (memtable.py).
 
 Threading: any thread.
 """
@@ -48,21 +50,21 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-# One part in so many of the block cache's memory is for single rows.
+# The row cache gets this fraction of the block cache's memory.
 _ROW_CACHE_SHARE = 4
-# Blocks that are read ahead before other threads have their turn: that takes half as long as the
-# interpreter lets any thread run.
+# How many blocks warm() loads before it lets other threads run. That takes half of the
+# interpreter's switch interval.
 _KEPT_AT_ONCE = 256
-# What blocks that are read take in memory, times their size on disk.
+# The size of a decoded block in memory, relative to its size on disk.
 _KEPT_SIZE = 1.5
-# The rows that each of several sources has for the first list of a short scan, at least.
+# The fewest rows that a short scan reads at first from each of several sources.
 _SHARE_MIN = 4
 
 _logger = logging.getLogger("marram.lsm")
 
 
 class Tables:
-    """All tables that live versions name, and those that are to be removed."""
+    """All tables that live versions name, and the obsolete ones that are yet to be removed."""
 
     __slots__ = (
         "_blocks", "_cache", "_directory", "_env", "_lock", "_metas", "_obsolete", "_open_blobs",
@@ -79,7 +81,7 @@ class Tables:
         table_cache_bytes: int,
         max_open_tables: int,
     ) -> None:
-        """max_open_tables: files held open at most of tables, and as many of blobs."""
+        """max_open_tables: the most table files to keep open; as many blobs may be open too."""
         self._env = env
         self._directory = directory
         row_cache_bytes = block_cache_bytes // _ROW_CACHE_SHARE
@@ -95,20 +97,20 @@ class Tables:
             max_tables=max_open_tables,
         )
         self._open_blobs = OpenBlobs(env, directory, store_id, max_open_tables)
-        self._removing = threading.Lock()  # collect() by one at a time
+        self._removing = threading.Lock()  # one collect() at a time
         self._lock = threading.Lock()
-        self._metas: dict[int, TableMeta] = {}  # of all files that are there
+        self._metas: dict[int, TableMeta] = {}  # of all table files that exist
         self._versions: WeakSet[Version] = WeakSet()  # guarded by _lock
         self._obsolete: set[int] = set()  # guarded by _lock
-        # What warm() has not read yet: from which block on. Guarded by _lock.
+        # For each table that warm() has yet to load: the next block. Guarded by _lock.
         self._written: dict[int, int] = {}
 
-    # -- which there are -------------------------------------------------------------------------
+    # -- adding and removing ---------------------------------------------------------------------
 
     def add(self, version: Version, tables: Iterable[TableMeta], is_new: bool = False) -> None:
-        """Know a version, and the tables that it has and none before had.
+        """Register a version, and the tables that it adds.
 
-        is_new: they were written just now.
+        is_new: they were just written, so warm() should load them.
         """
         with self._lock:
             for table in tables:
@@ -118,10 +120,10 @@ class Tables:
             self._versions.add(version)
 
     def warm(self, version: Version, is_over: Callable[[], bool]) -> None:
-        """Read what was written since the last time, as far as a version has it (G4).
+        """Load the new tables of a version into the block cache.
 
-        is_over: whether to leave the rest to the next time. Never raises: it only spares others a
-        wait.
+        is_over: whether to leave the rest for the next call. Never raises, since it only saves
+        readers a wait.
         """
         if not self._written:
             return
@@ -129,11 +131,11 @@ class Tables:
         levels = version.levels if fits else version.levels[:-1]
         for number in [table.number for level in levels for table in level.tables]:
             while not is_over():
-                with self._lock:  # another thread may be at it
+                with self._lock:  # another thread may be warming too
                     at = self._written.pop(number, -1)
                 if at < 0:
                     break
-                with suppress(Exception):  # who asks for the table is told
+                with suppress(Exception):  # a read of the table will raise it
                     at = self._cache.get(number).keep_blocks(at, _KEPT_AT_ONCE)
                     with self._lock:
                         if at >= 0 and number in self._metas:
@@ -141,21 +143,21 @@ class Tables:
                 self._env.pause()
 
     def retire(self, numbers: Iterable[int]) -> None:
-        """These tables and blobs are in no version that is to come; collect() removes them."""
+        """Mark tables and blobs as obsolete: no later version has them. collect() removes them."""
         with self._lock:
             self._obsolete.update(numbers)
 
     def collect(self, is_over: Callable[[], bool] = lambda: False) -> None:
-        """Remove the files that no live version names (G2). Never raises.
+        """Remove the obsolete files that no live version names. Never raises.
 
-        is_over: whether to leave the rest to the next time. A large file takes up to 60 ms.
+        is_over: whether to leave the rest for the next call. A large file takes up to 60 ms.
         """
         with self._removing:
             for number in self._removable():
                 if is_over():
                     break
                 self._remove(number)
-                with self._lock:  # only now: until then the file is there, and known
+                with self._lock:  # only after the removal: a file that exists has to be known
                     self._obsolete.discard(number)
                     self._written.pop(number, None)
                     self._metas.pop(number, None)
@@ -181,17 +183,17 @@ class Tables:
             _logger.warning("%s could not be removed: %s", path, error)
 
     def obsolete(self) -> frozenset[int]:
-        """Files kept for those who still read an older version."""
+        """Return the numbers of the files that are kept for readers of an older version."""
         with self._lock:
             return frozenset(self._obsolete)
 
     def obsolete_names(self) -> frozenset[str]:
-        """Their names."""
+        """Return the names of the obsolete files."""
         with self._lock:
             return frozenset(self._path(number).rpartition("/")[2] for number in self._obsolete)
 
     def has_obsolete(self) -> bool:
-        """Whether there are any."""
+        """Whether there are obsolete files."""
         return bool(self._obsolete)
 
     def close(self) -> None:
@@ -201,32 +203,32 @@ class Tables:
 
     @property
     def blob_memory_bytes(self) -> int:
-        """About what open blobs take."""
+        """About how much memory the open blobs take."""
         return self._open_blobs.memory_bytes
 
     def row_stats(self) -> CacheStats:
-        """What the cache of rows holds and did, since the version is current."""
+        """Return the row cache's statistics. They restart with each version."""
         return self._row_cache.stats()
 
     def stats(self) -> tuple[CacheStats, CacheStats]:
-        """What the caches of blocks and of tables hold and did."""
+        """Return the statistics of the block cache and the table cache."""
         return self._blocks.stats(), self._cache.stats()
 
     def block_reads(self) -> int:
-        """How many blocks look-ups and short scans have asked for."""
+        """Return how many blocks lookups and short scans have requested."""
         stats = self._blocks.stats()
         return stats.hits + stats.misses
 
     # -- reading ---------------------------------------------------------------------------------
 
     def get(self, meta: TableMeta) -> Table:
-        """An open table. Raises Corruption, UnsupportedFormat, OSError, Closed."""
+        """Return an open table. Raises Corruption, UnsupportedFormat, OSError, Closed."""
         return self._cache.get(meta.number)
 
     def newest(self, version: Version, keyspace: int, key: bytes) -> Stored | None:
-        """find() in the version that is current, whose rows are kept for the next look-up.
+        """find() for the current version, through the row cache.
 
-        Hot: 0.3 us where the row is kept.
+        Hot: 0.3 us if the row is cached.
         """
         wanted = stored_key(keyspace, key)
         rows = self._row_cache
@@ -249,7 +251,7 @@ class Tables:
     def newest_many(
         self, version: Version, keyspace: int, keys: Sequence[bytes]
     ) -> dict[bytes, Stored]:
-        """find_many() in the version that is current, likewise."""
+        """find_many() for the current version, through the row cache."""
         prefix = stored_key(keyspace, b"")
         rows = self._row_cache
         if rows.levels is not version.levels:
@@ -276,12 +278,12 @@ class Tables:
     def find(
         self, version: Version, keyspace: int, key: bytes, with_value: bool = True
     ) -> Stored | None:
-        """The newest the tables say of a key: a value, GONE, or None for nothing (G1).
+        """Return a key's newest entry in the tables: a value, DELETED, or None if there is none.
 
-        with_value: False where it is enough that there is one, and its deadline: a value in a blob
-        is not read then, and an Entry that points to it is the answer.
-        Hot: interpreted 2 us from one table with its block kept, and 0.4 us for each that has to be
-        asked before.
+        with_value: False if only existence and deadline matter. A value in a blob is not read then,
+        and the result is an Entry with the pointer to it.
+        Hot: interpreted, 2 us from one table whose block is cached, and 0.4 us for each table that
+        is asked before it.
         """
         held = self._find(version, stored_key(keyspace, key), keyspace, key)
         if held is None or type(held) is bytes or not with_value:
@@ -289,7 +291,7 @@ class Tables:
         return self._valued(version, held)
 
     def _find(self, version: Version, wanted: bytes, keyspace: int, key: bytes) -> Stored | None:
-        """find() without values in blobs; wanted: the stored key."""
+        """find(), without reading a value from a blob. wanted: the stored key."""
         probe = probe_of(keyspace, key)
         open_tables = self._cache.open_tables
         for level in version.occupied:
@@ -313,9 +315,9 @@ class Tables:
         keys: Iterable[bytes],
         with_values: bool = True,
     ) -> dict[bytes, Stored]:
-        """find() for many keys, each block used once; those that nothing is known of are left out.
+        """find() for many keys, reading each block once. Keys without an entry are left out.
 
-        A level is asked after the other, for the keys that those above it said nothing of.
+        It goes level by level, with the keys that the levels above had no entry for.
         """
         prefix = stored_key(keyspace, b"")
         rows = [prefix + key for key in sorted(set(keys))]
@@ -336,23 +338,25 @@ class Tables:
         return self._all_valued(version, found) if with_values and version.blobs else found
 
     def with_values(self, version: Version, rows: Rows, limit: int) -> Iterator[Rows]:
-        """Rows of a version as a reader gets them, in lists of 1 to `limit`: values in blobs are
-        read, about blob.READ_BYTES of them for each list."""
+        """Replace the pointers in rows by their values, and yield lists of 1 to `limit` rows.
+
+        About blob.READ_BYTES of values are read for each list.
+        """
         return self._open_blobs.portions(version.blobs, rows, limit)
 
     def _valued(self, version: Version, held: Stored) -> Stored:
-        """What a row holds, its value read where it is in a blob."""
+        """Return the entry, with its value read from a blob if it is a pointer."""
         return self._open_blobs.stored(version.blobs, held) if is_pointed(held) else held
 
     def _all_valued(self, version: Version, found: dict[bytes, Stored]) -> dict[bytes, Stored]:
-        """What rows hold, by their keys, with values in place of pointers; changes `found`."""
+        """Replace the pointers in `found` by their values, in place."""
         pointed = [(key, held) for key, held in found.items() if is_pointed(held)]
         for rows in self._open_blobs.portions(version.blobs, pointed, len(pointed) or 1):
             found.update(rows)
         return found
 
     def _new_rows(self, version: Version) -> RowCache:
-        """An empty cache of rows, of a version. Threads may race: no more than rows are lost."""
+        """Start an empty row cache for a version. If threads race, only cached rows are lost."""
         self._row_cache = rows = RowCache(self._row_cache.capacity_bytes, version.levels)
         return rows
 
@@ -364,7 +368,7 @@ class Tables:
         probes: list[Probe],
         found: dict[bytes, Stored],
     ) -> None:
-        """Add what a table says of stored keys that ascend."""
+        """Add a table's entries for ascending stored keys to `found`."""
         table = self._cache.get(meta.number)
         for row, said in zip(rows, table.look_many(rows, probes), strict=True):
             if said is not None:
@@ -373,7 +377,7 @@ class Tables:
                 found[row[1:]] = GONE
 
     def newest_sequence(self, version: Version, keyspace: int, key: bytes) -> int:
-        """The sequence number of the newest row or range deletion of a key; -1 for none."""
+        """Return the sequence number of a key's newest row or range deletion; -1 for none."""
         wanted = stored_key(keyspace, key)
         probe = probe_of(keyspace, key)
         for meta in version.holding(wanted):
@@ -387,8 +391,9 @@ class Tables:
     def written_since(
         self, version: Version, start: bytes, stop: bytes, sequence: int
     ) -> Iterator[bytes | None]:
-        """The keys of rows in [start, stop), stored keys, that are newer than a sequence number,
-        tombstones included; None for a range deletion that is.
+        """Yield the keys in a range of stored keys whose rows are newer than `sequence`.
+
+        Tombstones are included. For a newer range deletion, it yields None.
         """
         for level in version.levels:
             for meta in level.overlapping(start, stop):
@@ -414,7 +419,7 @@ class Tables:
     def sources(
         self, version: Version, start: bytes, stop: bytes, *, reverse: bool, short: bool
     ) -> list[Source]:
-        """The rows of stored keys [start, stop), for a merge: newest source first."""
+        """Return the sources of stored keys [start, stop) for merge.py, newest first."""
         return [
             chain.from_iterable(
                 table.versions(start, stop, reverse=reverse, short=short)
@@ -426,10 +431,10 @@ class Tables:
     def parts(
         self, version: Version, start: bytes, stop: bytes, reverse: bool, first: int
     ) -> list[Iterator[Part]]:
-        """The rows of stored keys [start, stop), for an overlay: newest source first.
+        """Return the sources of stored keys [start, stop) for overlay.py, newest first.
 
-        first: how many rows the reader may want in all, if not many; 0 for many. The disk is asked
-        for what these need of all sources at once: so a scan of what is not in memory waits once.
+        first: how many rows a short scan probably needs in all; 0 for a long scan. The blocks for
+        them are requested from the disk for all sources at once, so an uncached scan waits once.
         """
         runs = version.runs(start, stop)
         whole = sum([rows for _, rows in runs]) or 1
@@ -448,7 +453,7 @@ class Tables:
         return found
 
     def ranges(self, version: Version, start: bytes, stop: bytes) -> list[RangeDeletion]:
-        """The range deletions of all tables that meet stored keys [start, stop)."""
+        """Return the range deletions of all tables that overlap stored keys [start, stop)."""
         if not version.has_ranges:
             return []
         return [
@@ -464,11 +469,11 @@ class Tables:
 
     def _opened(
         self,
-        version: Version,  # held, so that the files stay (G2)
+        version: Version,  # only referenced, so that the files stay (rule files-outlive-versions)
         run: Sequence[TableMeta],
         reverse: bool,
     ) -> Iterator[Table]:
-        """The tables of a run, each opened in its turn."""
+        """Yield the tables of a run, opening each when it is reached."""
         for meta in reversed(run) if reverse else run:
             yield self._cache.get(meta.number)
 
@@ -481,12 +486,12 @@ class Tables:
         reverse: bool,
         first: int,
     ) -> Iterator[Part]:
-        """RunRows, in the shape that is the quickest to merge interpreted."""
+        """Like RunRows, but in columns, which merge fastest when interpreted."""
         for table in self._opened(version, run, reverse):
             yield from map(_column, table.columns(start, stop, reverse=reverse, first=first))
 
     def _path(self, number: int) -> str:
-        """Of a table, or of a blob: only of tables is anything kept in _metas."""
+        """Return the path of a table or a blob. Only tables are in _metas."""
         path_of = layout.table_path if number in self._metas else layout.blob_path
         return path_of(self._directory, number)
 
@@ -497,10 +502,10 @@ class Tables:
 
 
 class RunRows:
-    """The rows of a run with stored keys in [start, stop): stretches, as a chain takes them.
+    """An iterator over the rows of a sorted run in [start, stop), as stretches for chain.py.
 
-    Fast compiled: an iterator, where generators over tables, blocks and reads would cost a short
-    scan more than its rows do.
+    It is a class because that is fast when compiled. Nested generators over tables, blocks and
+    reads would cost a short scan more than its rows do.
     """
 
     __slots__ = ("_blocks", "_cache", "_left", "_reverse", "_run", "_start", "_stop", "_version",
@@ -516,7 +521,7 @@ class RunRows:
         reverse: bool,
         wanted: int,
     ) -> None:
-        """version: held, so that the files stay (G2). wanted: as for Blocks."""
+        """version: only referenced, so that the files stay. wanted: as for Blocks."""
         self._cache = cache
         self._version = version
         self._run = run
@@ -544,11 +549,11 @@ class RunRows:
         return blocks.stretch()
 
     def expect(self) -> None:
-        """Have the first rows at hand, or on their way from the disk."""
+        """Start reading the first rows from the disk, unless they are cached."""
         self._go_on().expect()
 
     def _go_on(self) -> Blocks:
-        """The blocks of the next table."""
+        """Open the next table, and return its blocks."""
         self._left -= 1
         run = self._run
         meta = run[self._left if self._reverse else len(run) - 1 - self._left]
@@ -558,7 +563,7 @@ class RunRows:
 
 
 def _column(columns: Columns) -> Part:
-    """Keys and what they hold, GONE included, of a table's columns."""
+    """Convert a table's columns to (keys, entries); a tombstone becomes DELETED."""
     keys, values, deadlines, types = columns
     if deadlines is None and types is None:
         return keys, values  # type: ignore[return-value]
@@ -576,7 +581,7 @@ def _column(columns: Columns) -> Part:
 def _unfound(
     rows: list[bytes], probes: list[Probe], found: dict[bytes, Stored]
 ) -> tuple[list[bytes], list[Probe]]:
-    """The stored keys that nothing was found of, and their probes."""
+    """Return the stored keys that are not in `found`, and their probes."""
     left = [at for at, row in enumerate(rows) if row[1:] not in found]
     return [rows[at] for at in left], [probes[at] for at in left]
 
@@ -596,7 +601,7 @@ def _covering(ranges: Iterable[RangeDeletion], keyspace: int, key: bytes) -> int
 
 
 def check_files(env: Env, directory: str, version: Version) -> None:
-    """Check that tables and blobs of a version are there. Raises Corruption; changes nothing."""
+    """Check that a version's tables and blobs exist, with the right sizes. Raises Corruption."""
     expected = [
         (layout.table_path(directory, table.number), table.size_bytes)
         for level in version.levels
@@ -619,7 +624,7 @@ def check_files(env: Env, directory: str, version: Version) -> None:
 
 
 def remove_orphans(env: Env, directory: str, version: Version) -> list[str]:
-    """Remove the tables and blobs that a crash left without a listing; returns their names."""
+    """Remove the tables and blobs that the version doesn't list, and return their names."""
     folder = layout.tables_path(directory)
     removed = []
     for name in env.list_dir(folder):

@@ -1,8 +1,8 @@
-"""Verify a tree: its manifest, and every block of the tables and blobs that the manifest lists.
+"""Verifies a tree: its manifest, and every block of the tables and blobs that it lists.
 
-Owns what is asked of both; the checks are the formats' own, the walk is tools/verify.py's.
-
-Threading: pure reading; the caller keeps the files there.
+Not here: the checks of each format, which its reader makes, and the walk over a store's files
+(tools/verify.py).
+Threading: it only reads; the caller keeps the files from being removed.
 """
 
 from __future__ import annotations
@@ -21,8 +21,10 @@ from marram.storage.engines.sstable.reader import Table
 def listed(
     env: Env, directory: str, generation: int, store_id: bytes
 ) -> tuple[Origin, list[TableMeta], list[BlobRef]]:
-    """The state, tables and blobs of a manifest. Raises Corruption; overlaps are one (version.py,
-    V1 to V3)."""
+    """Return the origin, the tables and the blobs of a manifest.
+
+    Raises Corruption, also for tables that overlap where version.py forbids it.
+    """
     loaded = manifest.load(env, directory, generation, store_id)
     version = loaded.version
     return (

@@ -1,13 +1,11 @@
-"""A window: some rows of one keyspace; how rows go from sources to a table.
+"""A window: some rows of one keyspace, on their way from a merge or a memtable into a table.
 
-Owns its two shapes, and nothing of what becomes of the rows.
+There are two shapes. A Window has the rows in columns, as a table is written: a row is a key and a
+value in two lists, and not an object of its own. A CopiedWindow, which compiled code uses, has them
+copied into buffers (frozen.py), so keys and values are not objects either. If merge.py has to look
+at the rows one by one, versions() makes them.
 
-In columns, since that is how a table is written: a row on its way from one table to another is a
-key and a value in two lists, and no object of its own. Or, compiled, copied (frozen.py): then keys
-and values are no objects either. Where the rules of merge.py have to look at rows one by one,
-versions() makes them.
-
-Threading: a window is one thread's.
+Threading: a window belongs to one thread.
 """
 
 from __future__ import annotations
@@ -27,8 +25,8 @@ if TYPE_CHECKING:
 class Window:
     """Rows of one keyspace in table order, at least one.
 
-    keyspace, and the columns, of one length: keys, values; sequences; deadlines, types: None where
-    all of them are 0. They are not to be changed.
+    The columns keys, values, sequences, deadlines and types have the same length, and must not be
+    changed. deadlines and types are None if all of them would be 0.
     """
 
     __slots__ = ("_rows", "deadlines", "keys", "keyspace", "sequences", "types", "values")
@@ -43,7 +41,7 @@ class Window:
         sequences: Sequence[int],
         rows: list[VersionRow] | None = None,
     ) -> None:
-        """rows: the same, where they are at hand."""
+        """rows: the same rows as tuples, if the caller has them."""
         self.keyspace: int = keyspace
         self.keys: list[bytes] = keys
         self.values: list[bytes] = values
@@ -54,7 +52,7 @@ class Window:
 
     @classmethod
     def of(cls, rows: list[VersionRow]) -> Window:
-        """The window with these rows, which are not to be changed any more."""
+        """Return a window with these rows, which must not be changed any more."""
         _, keys, values, deadlines, types, sequences = zip(*rows, strict=True)
         return cls(
             rows[0][0],
@@ -78,7 +76,7 @@ class Window:
         return bisect_left(self.keys, key, start, stop)
 
     def reach(self, start: int, size: int) -> int:
-        """Up to where the rows from `start` on come to a size in blocks, bytes; > start."""
+        """Return the index, > start, at which the rows from `start` on fill `size` block bytes."""
         total = 0
         for row in range(start, len(self.keys)):
             total += len(self.keys[row]) + len(self.values[row]) + NUMBERED_SIZE
@@ -87,7 +85,7 @@ class Window:
         return len(self.keys)
 
     def outlasts(self, time_ms: int) -> bool:
-        """Whether all rows are strings, and no deadline comes by then, ms since 1970."""
+        """Whether all rows are strings, and none has expired at time_ms, in ms since 1970."""
         if self.types is not None:
             return False
         return self.deadlines is None or not any(0 < ms <= time_ms for ms in self.deadlines)
@@ -120,7 +118,7 @@ class Window:
         )
 
     def without_tombstones(self) -> Window | None:
-        """The rows that are none; None where all are."""
+        """Return the rows that are not tombstones, or None if there are none."""
         if self.types is None or TOMBSTONE not in self.types:
             return self
         rows = [row for row in self.versions() if row[4] != TOMBSTONE]
@@ -128,7 +126,7 @@ class Window:
 
 
 class CopiedWindow:
-    """Strings of one keyspace in table order, at least one, without an object each."""
+    """Strings of one keyspace in table order, at least one, without an object for each."""
 
     __slots__ = ("_rows", "keyspace")
 
@@ -140,19 +138,19 @@ class CopiedWindow:
         return self._rows.count
 
     def key(self, row: int) -> bytes:
-        """As Window has it."""
+        """See Window."""
         return self._rows.key(row)
 
     def find(self, key: bytes, start: int, stop: int) -> int:
-        """As Window has it."""
+        """See Window."""
         return self._rows.find(key, start, stop)
 
     def reach(self, start: int, size: int) -> int:
-        """As Window has it."""
+        """See Window."""
         return self._rows.reach(start, size)
 
     def outlasts(self, time_ms: int) -> bool:
-        """As Window has it."""
+        """See Window."""
         return self._rows.outlast(time_ms)
 
     def versions(self) -> list[VersionRow]:
@@ -162,6 +160,6 @@ class CopiedWindow:
         return list(zip(repeat(self.keyspace), *columns, strict=False))
 
     def write(self, table: TableWriter, start: int, stop: int) -> None:
-        """As Window has it."""
+        """See Window."""
         while start < stop:
             start = table.add_frozen(self.keyspace, self._rows, start, stop)

@@ -1,31 +1,30 @@
-"""Runs merges in a helper process, so that they do not take the interpreter from those it serves.
+"""Runs merges in a helper process, so that they don't compete with requests for the interpreter.
 
-Owns both ends: the Runner, which starts the helper at first need and keeps it, and main(), the
-helper's loop; and the messages between them. Not what a merge does (compaction.py).
+Both ends are here. MergeRunner starts the helper when it is first needed, and keeps it. main() is
+the helper's loop. A merge gives the same result, apart from the tables' random stamps, or raises
+the same error, whether it runs in the helper or inline.
 
-W1  a merge gives the same Outcome, but for the tables' stamps, or raises the same error, in the
-    helper and inline.
-W2  where run() raises, no file of the merge is left, even where the helper was killed: it is waited
-    for first, then whatever has one of the task's numbers is removed.
-W3  nobody waits for a helper that does not answer but the thread in run(), which asks a few times a
-    second whether the merge is still wanted: if not, or after close(), the helper is killed. If it
-    is silent for SILENT_S, as a stopped process is, the log says so.
-W4  the helper ends with its parent, in the middle of a merge, too (env/posix.py, P2): it tells
-    how far it is every TELL_MS, which fails then.
+If run() raises, no file of the merge is left, even if the helper was killed: the runner waits for
+the helper to exit, then removes every file that has one of the task's numbers.
 
-Where the env starts no processes merges run inline, in the thread that called run(). So they do
-where the helper is of another version, because marram was replaced on disk meanwhile, and once it
-died twice in a row: whatever it was, a third time is not better.
+Only the thread in run() ever waits for the helper. A few times a second it checks whether the merge
+is still wanted, and kills the helper if not, or after close(). If the helper is silent for
+SILENT_S, as a stopped process is, a warning is logged. The helper exits when its parent does, even
+in the middle of a merge, because the progress message that it sends every PROGRESS_MS then fails.
 
-The helper takes 45 to 70 ms to start, 16 MB at rest (12 of its own), and 27 MB in merges of tables
-of 32 MB. Beside it a loop in the parent that reads a dict keeps its p99 (5.0 us, 4.8 us alone), and
-the merge its 3.5 s; inline they share the interpreter, and the same merge takes 33 s.
+Merges run inline, in the thread that called run(), if the env starts no processes. They also do if
+the helper has another version, because marram was upgraded on disk, or if it died twice in a row.
 
-A message is a frame: its length, u32 little-endian, and JSON; bytes in it are strings of as many
-characters below 256, tables are version edits (edit.py). The helper begins with a *hello*, and then
-answers each task with *progress* messages, and one *outcome* or *error*. Between *hold* and *go_on*
-it waits, to make way for others (readers.py). Both ends are of the same version, so the messages
-are no format.
+The helper takes 45 to 70 ms to start. It uses 16 MB when idle (12 of its own), and 27 MB when it
+merges tables of 32 MB. Beside it, a loop in the parent that reads a dict keeps its p99 (5.0 us,
+4.8 us alone), and the merge keeps its 3.5 s. Inline, beside that loop, the same merge takes 33 s.
+
+A message is its length (u32, little-endian) followed by JSON. Bytes are sent as Latin-1 strings,
+and tables as version edits (edit.py). The helper begins with *hello*, then answers each task with
+*progress* messages and one *outcome* or *error*. Between *hold* and *go_on* it pauses for reads
+(read_priority.py). Both ends have the same version, so the messages need not stay compatible.
+
+Not here: the merge itself (compaction.py).
 
 Threading: run() by one thread at a time; close() by any.
 """
@@ -57,20 +56,20 @@ from marram.storage.engines.sstable.writer import TableOptions
 from marram.version import __version__
 
 TELL_MS = 50
-"""How often the helper tells its progress; so also how soon a cancelled merge ends."""
+"""How often the helper reports its progress, and so how soon a cancelled merge ends."""
 
 SILENT_S = 10
-"""A helper that tells nothing for so long is worth a warning. It may wait for the disk."""
+"""A helper that is silent for this long causes a warning. It may be waiting for the disk."""
 
 MAX_MESSAGE_BYTES = 1 << 30
-"""No message is longer. A task has some bytes a table, an outcome some for each expired key."""
+"""The size limit of a message. A task has some bytes per table, a result some per expired key."""
 
 _MODULE = "marram.storage.engines.lsm.worker"
 _DEATHS = 2
 _LENGTH = struct.Struct("<I")
 _BYTES = "latin-1"
 
-# Errors of ours that are made of nothing but their text.
+# Our errors that can be rebuilt from their text alone.
 _ERRORS: dict[str, type[Error]] = {
     kind.__name__: kind
     for kind in (
@@ -87,7 +86,7 @@ _logger = logging.getLogger("marram.store")
 
 
 class Runner:
-    """Runs merges, one at a time, in a helper process where there can be one."""
+    """Runs merges one at a time, in a helper process if possible."""
 
     def __init__(self, env: Env) -> None:
         self._env = env
@@ -95,10 +94,10 @@ class Runner:
         self._child: Child | None = None  # guarded by _lock
         self._closed = False  # guarded by _lock
         self._inline = False  # guarded by _lock
-        self._deaths = 0  # in a row; of the thread in run()
-        self._greeted = False  # whether the child said hello; of the thread in run()
-        self._heard_ns = 0  # when the child was heard of last; 0 where it has nothing to do
-        self._warned = False  # of its silence
+        self._deaths = 0  # of helpers in a row; belongs to the thread in run()
+        self._greeted = False  # whether the child said hello; belongs to the thread in run()
+        self._heard_ns = 0  # when the child's last message came; 0 while it has no task
+        self._warned = False  # whether its silence was logged
 
     def run(
         self,
@@ -108,13 +107,13 @@ class Runner:
         meanwhile: Callable[[], None] = lambda: None,
         makes_way: Callable[[], bool] = lambda: False,
     ) -> Outcome:
-        """As compaction.run(), but in the helper progress and cancelled are used every TELL_MS.
+        """Like compaction.run(). With a helper, the callbacks are called every PROGRESS_MS.
 
-        meanwhile: what to do beside it, again and again; without a helper, once before it.
-        makes_way: whether a merge in a helper should wait for readers.STEP_S, asked again then.
+        meanwhile: called again and again during the merge; without a helper, once before it.
+        should_yield: whether the helper should pause for read_priority.STEP_S; then called again.
 
-        Raises Closed: it was, before; Cancelled: by cancelled() or close(); besides what
-        compaction.run() raises.
+        Raises Closed if the runner was closed before, Cancelled after cancelled() or close(), and
+        what compaction.run() raises.
         """
         is_second = False
         while (child := self._get_child()) is not None:
@@ -130,7 +129,7 @@ class Runner:
             finally:
                 self._heard_ns = 0
             if isinstance(answer, FileExistsError) and not is_second:
-                # The helper of an owner that was killed went on for a moment, with these numbers.
+                # The helper of a killed owner ran on briefly, and used these numbers.
                 is_second = True
                 remove_tables(self._env, task.directory, task.outputs)
                 continue
@@ -143,7 +142,7 @@ class Runner:
         )
 
     def close(self) -> None:
-        """End the helper, and a merge that is under way: its run() raises Cancelled. Idempotent."""
+        """End the helper. The run() of a merge in flight raises Cancelled. Idempotent."""
         with self._lock:
             self._closed = True
             child, self._child = self._child, None
@@ -152,7 +151,7 @@ class Runner:
 
     @property
     def silent_s(self) -> int:
-        """For how many seconds the helper has told nothing of the merge that it runs."""
+        """For how many seconds the helper has reported nothing about its merge."""
         heard_ns = self._heard_ns
         return (self._env.monotonic_ns() - heard_ns) // 10**9 if heard_ns else 0
 
@@ -163,7 +162,7 @@ class Runner:
         return child.pid if child is not None else None
 
     def _get_child(self) -> Child | None:
-        """The helper, started where it is not; None: run inline. Raises Closed."""
+        """Return the helper, starting it if needed; None to run inline. Raises Closed."""
         with self._lock:
             if self._closed:
                 raise Closed("compactions have ended")
@@ -187,7 +186,7 @@ class Runner:
         meanwhile: Callable[[], None],
         makes_way: Callable[[], bool],
     ) -> Outcome | Exception:
-        """Run a task in the helper; returns what it raised there. Raises _Died, Cancelled."""
+        """Run a task in the helper; return its result or its error. Raises _Died, Cancelled."""
 
         def wait() -> None:
             if self._closed or cancelled():
@@ -195,8 +194,8 @@ class Runner:
             if self.silent_s >= SILENT_S and not self._warned:
                 self._warned = True
                 _logger.warning(
-                    "the compaction process, pid %d, has told nothing for %d s: it may have been "
-                    "stopped, or wait for the disk", child.pid, self.silent_s,
+                    "the compaction process, pid %d, has reported nothing for %d s: it may have "
+                    "been stopped, or be waiting for the disk", child.pid, self.silent_s,
                 )  # fmt: skip
 
         def receive() -> dict[str, Any]:
@@ -236,12 +235,12 @@ class Runner:
 
     def _greet(self, hello: dict[str, Any]) -> None:
         if hello.get("hello") != __version__:
-            self._deaths = _DEATHS  # it would be no other the next time
+            self._deaths = _DEATHS  # another helper would have the same version
             raise _Died(f"it is {hello.get('hello')}, this is {__version__}")
         self._greeted = True
 
     def _after_death(self, child: Child, task: Task, death: _Died) -> None:
-        """Clean up after a helper that died. Raises Cancelled where close() did it."""
+        """Clean up after a helper that died. Raises Cancelled if close() killed it."""
         self._drop(child)
         remove_tables(self._env, task.directory, task.outputs)
         with self._lock:
@@ -271,11 +270,11 @@ def main() -> None:
 
 
 def serve(env: Env, channel: ParentChannel) -> None:
-    """Answer tasks. Raises _Died when the other end is gone; what was begun stays then."""
+    """Answer tasks. Raises _Died when the parent has exited; unfinished files then stay."""
     _send(channel, {"hello": __version__})
     while True:
         while "task" not in (message := _receive(channel)):
-            pass  # a hold or a go on that came when the merge before was done
+            pass  # a hold or go_on that arrived after the previous merge had ended
         task = _unpack_task(message["task"])
         told_ns = env.monotonic_ns()
 
@@ -306,7 +305,7 @@ def serve(env: Env, channel: ParentChannel) -> None:
 
 
 def _make_way(env: Env, channel: ParentChannel) -> None:
-    """Wait from a *hold* to a *go on*; no longer than MOST_S, if the parent is slow to say so."""
+    """Pause from a *hold* to the next *go_on*; for MOST_S at most, in case the parent is slow."""
     until_ns = env.monotonic_ns() + int(MOST_S * 1e9)
     left_s = 0.0
     while channel.is_ready(left_s):
@@ -315,7 +314,7 @@ def _make_way(env: Env, channel: ParentChannel) -> None:
 
 
 class _Died(Exception):
-    """The process at the other end is gone, or does not make sense."""
+    """The process at the other end has exited, or has sent something invalid."""
 
 
 # -- messages -------------------------------------------------------------------------------------
@@ -324,9 +323,9 @@ class _Died(Exception):
 def _send(
     channel: Channel, message: dict[str, Any], wait: Callable[[], None] = lambda: None
 ) -> None:
-    """wait: called while the other end takes nothing. Raises _Died, and whatever wait() does."""
+    """wait: called while the other end is not reading. Raises _Died, and what wait() raises."""
     text = json.dumps(message, ensure_ascii=False, separators=(",", ":"))
-    data = text.encode(errors="surrogatepass")  # of paths that are no UTF-8
+    data = text.encode(errors="surrogatepass")  # for paths that are not UTF-8
     try:
         channel.send(_LENGTH.pack(len(data)) + data, wait)
     except (EOFError, OSError) as error:
@@ -428,7 +427,7 @@ def _pack_error(error: Exception) -> dict[str, Any]:
 
 
 def _unpack_error(packed: dict[str, Any]) -> Exception:
-    """The error that was packed; RuntimeError for a kind that only a bug raises."""
+    """Rebuild a packed error. A kind that only a bug raises becomes a RuntimeError."""
     kind, text = packed["kind"], packed["text"]
     error: Exception
     if kind == "Corruption":
