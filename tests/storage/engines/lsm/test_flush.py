@@ -15,7 +15,13 @@ from marram.foundation.env import layout
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm import manifest
-from marram.storage.engines.lsm.flush import Separation, flush, remove_tables, table_options
+from marram.storage.engines.lsm.flush import (
+    Separation,
+    TableFile,
+    flush,
+    remove_tables,
+    table_options,
+)
 from marram.storage.engines.lsm.loading import write_store
 from marram.storage.engines.lsm.memtable import GONE, Memtable, RangeSet
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta
@@ -54,12 +60,10 @@ def flushed(
     bottom: bool = False,
     lock: threading.Lock | None = None,
     check: Callable[[], None] = lambda: None,
-    told: Callable[[int], None] = lambda rows: None,
+    on_rows: Callable[[int], None] = lambda rows: None,
 ) -> TableMeta | None:
-    return flush(
-        env, DIRECTORY, STORE_ID, 7, memtable, table_options(OPTIONS), lock or nullcontext(),
-        check, told, bottom=bottom,
-    )  # fmt: skip
+    file = TableFile(env, DIRECTORY, STORE_ID, 7, table_options(OPTIONS), None)
+    return flush(memtable, file, lock or nullcontext(), check, on_rows, bottom=bottom)
 
 
 def table_of(env: MemoryEnv) -> Table:
@@ -124,14 +128,12 @@ def test_a_table_is_the_same_whichever_way_its_rows_went(
     files: list[dict[str, bytes]] = []
     for way in ("compiled", "interpreted"):
         monkeypatch.setattr("marram.storage.engines.lsm.flush.state", lambda way=way: way)
-        env, told = env_with_folder(), list[int]()
+        env, counted = env_with_folder(), list[int]()
         blob = Separation(lambda: 8, blob_bytes) if blob_bytes else None
         memtable = varied()
-        flush(
-            env, DIRECTORY, STORE_ID, 7, memtable, table_options(OPTIONS), nullcontext(),
-            lambda: None, told.append, bottom=bottom, blob=blob,
-        )  # fmt: skip
-        assert sum(told) == sum(len(space.map) for space in memtable.spaces)
+        table = TableFile(env, DIRECTORY, STORE_ID, 7, table_options(OPTIONS), blob)
+        flush(memtable, table, nullcontext(), lambda: None, counted.append, bottom=bottom)
+        assert sum(counted) == sum(len(space.map) for space in memtable.spaces)
         folder = layout.tables_path(DIRECTORY)
         opened = {name: env.open(f"{folder}/{name}") for name in env.list_dir(folder)}
         files.append({name: file.read(file.size(), 0) for name, file in opened.items()})
@@ -178,11 +180,11 @@ def test_check_ends_it_between_slices() -> None:
 
 
 def test_it_tells_how_many_rows_it_wrote() -> None:
-    told: list[int] = []
+    counted: list[int] = []
 
-    flushed(env_with_folder(), frozen(), told=told.append)
+    flushed(env_with_folder(), frozen(), on_rows=counted.append)
 
-    assert sum(told) == 3
+    assert sum(counted) == 3
 
 
 def test_what_a_failed_flush_left_is_replaced_and_can_be_removed() -> None:

@@ -3,21 +3,15 @@
 cimport cython
 from libc.stdint cimport int64_t
 
-from marram.storage.engines.lsm.memtable cimport Memtable, Tally
+from marram.storage.engines.lsm.memtable cimport Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
 from marram.storage.engines.lsm.tables cimport Tables
-from marram.storage.engines.lsm.version cimport Version
 from marram.storage.engines.lsm.recent cimport Recent
 from marram.foundation.coding.batch cimport held_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of
 from marram.storage.engines.engine cimport EngineBase
-
-cdef class Tree:
-    cdef readonly Memtable active
-    cdef readonly tuple frozen
-    cdef readonly Version version
 
 cdef class LsmEngine(EngineBase):
     cdef public object base, budget, compactor, count_asked, counting, incarnation, directory, env

@@ -64,7 +64,7 @@ from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.generation import LsmGeneration
 from marram.storage.engines.lsm.manifest import Listing, Loaded, Manifest, Record
-from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally
+from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
 from marram.storage.engines.lsm.recent import Recent
 from marram.storage.engines.lsm.replacement import LsmReplacement
@@ -82,25 +82,6 @@ from marram.storage.log.writer import GROW_MAX, GROW_MIN
 
 _RESERVE_MIN = 256 * 1024
 _ROW_BYTES = 100  # what a dict allocates at once for each of its keys when it grows
-
-
-class Tree:
-    """What there is to read (X1): active, frozen, version; as a tuple would have it."""
-
-    __slots__ = ("active", "frozen", "version")
-
-    def __init__(self, active: Memtable, frozen: tuple[Memtable, ...], version: Version) -> None:
-        self.active: Memtable = active
-        self.frozen: tuple[Memtable, ...] = frozen
-        self.version: Version = version
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter((self.active, self.frozen, self.version))
-
-    @property
-    def memtables(self) -> tuple[Memtable, ...]:
-        """All of them, newest first."""
-        return (self.active, *self.frozen)
 
 
 class LsmEngine(EngineBase):
@@ -332,15 +313,7 @@ class LsmEngine(EngineBase):
         tree.active.pins.add(position)
         if not self._numbers:
             self._numbers = tuple([space.number for space in self.spaces])
-        return LsmPin(
-            self.tables,
-            tree.active,
-            tree.frozen,
-            tree.version,
-            self._numbers,
-            position,
-            self.incarnation,
-        )
+        return LsmPin(self.tables, tree, self._numbers, position, self.incarnation)
 
     def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
         """Unpin a snapshot. Returns old values that it kept alive; the caller frees them later."""

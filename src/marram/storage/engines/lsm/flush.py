@@ -59,25 +59,20 @@ class Separation(NamedTuple):
 
 
 def flush(
-    env: Env,
-    directory: str,
-    store_id: bytes,
-    number: int,
     memtable: Memtable,
-    options: TableOptions,
+    table: TableFile,
     lock: Lock,
     check: Callable[[], None],
-    told: Callable[[int], None],
-    hidden: Set[int] = frozenset(),
+    on_rows: Callable[[int], None],
     *,
     bottom: bool,
-    blob: Separation | None = None,
+    hidden: Set[int] = frozenset(),
 ) -> TableMeta | None:
-    """Write a frozen memtable to table `number`, durable when this returns; None: nothing to write.
+    """Write a frozen memtable to a new table, make that durable, and close it.
 
-    bottom: nothing is behind it (F2). blob: None for all values to stay with their keys (F4).
-    check: raises to end it; told: how many rows were written. hidden: keyspaces to leave out (F5).
-    Raises OSError; the file is left for the caller to remove.
+    check: raises to cancel the flush. on_rows: called with each number of rows that were written.
+    bottom: there is no older data. hidden: the keyspaces to leave out.
+    Returns None if there was nothing to write. Raises OSError; the caller then removes the file.
     """
     ranges: Sequence[RangeDeletion] = ()
     if not bottom:
@@ -85,22 +80,21 @@ def flush(
             deletion._replace(sequence=memtable.last) for deletion in memtable.ranges.deletions
         ]
 
-    def take(table: TableFile, window: Window) -> None:
-        told(len(window))
+    def take(window: Window) -> None:
+        on_rows(len(window))
         kept = window.without_tombstones() if bottom else window
         if kept is not None:
             table.add(kept)
-        env.pause()
+        table.env.pause()
 
-    table = TableFile(env, directory, store_id, number, options, blob)
     try:
         if state() == "compiled":
-            _add_frozen(env, table, memtable, hidden, check, told, take)
+            _add_frozen(table, memtable, hidden, check, on_rows, take)
         else:
             for window in memtable.windows(lock):
                 check()
                 if window.keyspace not in hidden:
-                    take(table, window)
+                    take(window)
         return table.finish(ranges)
     finally:
         table.close()
@@ -124,13 +118,12 @@ def remove_tables(env: Env, directory: str, numbers: Iterable[int]) -> None:
 
 
 def _add_frozen(
-    env: Env,
     table: TableFile,
     memtable: Memtable,
     hidden: Set[int],
     check: Callable[[], None],
-    told: Callable[[int], None],
-    take: Callable[[TableFile, Window], None],
+    on_rows: Callable[[int], None],
+    take: Callable[[Window], None],
 ) -> None:
     """Add the rows of a frozen memtable. Long stretches of plain rows are copied from its dicts.
 
@@ -139,7 +132,7 @@ def _add_frozen(
     for keyspace, space in enumerate(memtable.spaces):
         if not space.map or keyspace in hidden:
             continue
-        rows = FrozenRows(space.map, table.least_apart, env.pause, memtable.last)
+        rows = FrozenRows(space.map, table.least_apart, table.env.pause, memtable.last)
         at = 0
         while at < rows.count:
             check()
@@ -147,11 +140,11 @@ def _add_frozen(
             if stop - at >= _LONG_STRETCH:
                 while at < stop:
                     before, at = at, table.add_frozen(keyspace, rows, at, stop)
-                    told(at - before)
+                    on_rows(at - before)
                     check()
             else:
                 before, at = at, min(at + SLICE_KEYS, rows.count)
-                take(table, window_of(keyspace, *rows.columns(before, at), memtable.last))
+                take(window_of(keyspace, *rows.columns(before, at), memtable.last))
 
 
 class TableFile:
@@ -167,7 +160,7 @@ class TableFile:
         blob: Separation | None,
     ) -> None:
         """blob: None to keep all values in the table. Raises OSError."""
-        self._env = env
+        self.env: Env = env
         self._directory = directory
         self._number = number
         self._path = layout.table_path(directory, number)
@@ -188,7 +181,7 @@ class TableFile:
         """Allocate the blob's number, and remove any leftover file that has it."""
         assert self._blob is not None
         number = self._blob.allot()
-        remove_tables(self._env, self._directory, [number])
+        remove_tables(self.env, self._directory, [number])
         return number
 
     def add(self, window: Window) -> None:
@@ -211,9 +204,9 @@ class TableFile:
 
     def finish(self, ranges: Sequence[RangeDeletion]) -> TableMeta | None:
         """Make the table durable and describe it; None if it is empty. Raises OSError."""
-        table = finish_table(self._env, self._writer, self._number, ranges)
+        table = finish_table(self.env, self._writer, self._number, ranges)
         if table is None:
-            self._env.remove(self._path)
+            self.env.remove(self._path)
             self.close()
             return None
         made = None if self._values is None else self._values.finish()
@@ -221,7 +214,7 @@ class TableFile:
             table = replace(table, blobs=self._references.refs({made.number: made}))
         self._file.sync()
         self.close()
-        self._env.sync_dir(layout.tables_path(self._directory))
+        self.env.sync_dir(layout.tables_path(self._directory))
         return table
 
     def close(self) -> None:

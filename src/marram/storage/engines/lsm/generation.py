@@ -22,7 +22,13 @@ from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.flush import flush, remove_tables, separation, table_options
+from marram.storage.engines.lsm.flush import (
+    TableFile,
+    flush,
+    remove_tables,
+    separation,
+    table_options,
+)
 from marram.storage.engines.lsm.manifest import Listing, new_manifest
 from marram.storage.engines.lsm.memtable import Memtable
 from marram.storage.engines.lsm.version import TableMeta, VersionEdit
@@ -63,12 +69,12 @@ class LsmGeneration:
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Flush the memtables, oldest first. Raises OSError."""
-        engine = self._engine
+        engine, context = self._engine, self._context
         self._origin = origin
         total = sum(len(space.map) for memtable in self._memtables for space in memtable.spaces)
         done = 0
 
-        def told(rows: int) -> None:
+        def on_rows(rows: int) -> None:
             nonlocal done
             done += rows
             if progress is not None:
@@ -77,15 +83,15 @@ class LsmGeneration:
         for at in range(len(self._memtables) - 1, -1, -1):
             memtable = self._memtables[at]
             hidden = set[int]().union(*(newer.cleared() for newer in self._memtables[:at]))
-            with engine.editing():
-                number = engine.allot(1)
-            self._numbers.append(number)
+            number = self._allocate()
             bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
-            table = flush(
-                self._context.env, self._context.directory, engine.store_id, number, memtable,
-                table_options(engine.options), self._context.lock, check, told, hidden,
-                bottom=bottom, blob=separation(engine.options, self._allot_blob),
+            file = TableFile(
+                context.env, context.directory, engine.store_id, number,
+                table_options(engine.options), separation(engine.options, self._allocate),
             )  # fmt: skip
+            table = flush(
+                memtable, file, context.lock, check, on_rows, bottom=bottom, hidden=hidden
+            )
             if table is not None:
                 self._tables.append(table)
         try:
@@ -121,8 +127,8 @@ class LsmGeneration:
         if not self._attempted:
             remove_tables(self._context.env, self._context.directory, self._numbers)
 
-    def _allot_blob(self) -> int:
-        """Allocate a number for the blob of the table that is being written."""
+    def _allocate(self) -> int:
+        """Allocate the number for a table or a blob, and remember it for end()."""
         with self._engine.editing():
             number = self._engine.allot(1)
         self._numbers.append(number)

@@ -3,6 +3,7 @@
 cimport cython
 
 from marram.storage.engines.lsm.recent cimport Recent
+from marram.storage.engines.lsm.version cimport Version
 from marram.storage.engines.memory.pins cimport Pins
 
 cdef class RangeSet:
@@ -29,6 +30,11 @@ cdef class Memtable:
     cdef public RangeSet ranges
 
     cpdef get(self, Py_ssize_t keyspace, bytes key)
+
+cdef class Tree:
+    cdef readonly Memtable active
+    cdef readonly tuple frozen
+    cdef readonly Version version
 
 cdef class SpaceColumns:
     cdef Recent _space

@@ -21,12 +21,14 @@ Threading: changes under the store's lock; get() needs none.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, deadline_of, entry_of, flat
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.version import Version
 from marram.storage.engines.lsm.window import Window
 from marram.storage.engines.memory.pins import Pins
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
@@ -261,6 +263,29 @@ class Memtable:
         """The rows of [start, stop) of a frozen memtable, in order, tombstones included."""
         space = self.spaces[keyspace]
         return space_rows(space, keyspace, start, stop, None, self.last, lock, reverse=reverse)
+
+
+class Tree:
+    """All that there is to read, newest first. Of one key, each part is newer than the next.
+
+    active: the memtable that takes writes. frozen: those that wait for their flush, newest first.
+    version: the tables. A Tree is never changed, only replaced; it unpacks like a tuple.
+    """
+
+    __slots__ = ("active", "frozen", "version")
+
+    def __init__(self, active: Memtable, frozen: tuple[Memtable, ...], version: Version) -> None:
+        self.active: Memtable = active
+        self.frozen: tuple[Memtable, ...] = frozen
+        self.version: Version = version
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter((self.active, self.frozen, self.version))
+
+    @property
+    def memtables(self) -> tuple[Memtable, ...]:
+        """All memtables, newest first."""
+        return (self.active, *self.frozen)
 
 
 class SpaceColumns:

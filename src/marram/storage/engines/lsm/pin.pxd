@@ -2,32 +2,34 @@
 
 cimport cython
 
-from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, SpaceColumns
+from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, SpaceColumns, Tree
 from marram.storage.engines.lsm.recent cimport Recent
 from marram.storage.engines.lsm.tables cimport Tables
 from marram.storage.engines.lsm.version cimport Version
 from marram.storage.engines.sstable.block cimport stored_key
 
+cdef Tree _RELEASED
+
 cdef class LsmPin:
-    cdef readonly tuple _frozen  # tests look whether it was let go
-    cdef RangeSet _ranges
+    cdef readonly Tree _tree  # tests look whether it was let go
+    cdef RangeSet ranges
     cdef Tables _tables
-    cdef Version _version
     cdef readonly Memtable memtable
     cdef readonly tuple numbers, spaces
     cdef readonly object position, incarnation
 
     cpdef let_go(self)
     cpdef get(self, Py_ssize_t keyspace, bytes key)
+    @cython.locals(tree=Tree)
     cdef _behind(self, Py_ssize_t physical, bytes key)
 
 @cython.locals(
     low=bytes, high=bytes, first=Py_ssize_t, is_short=bint, is_plain=bint, memtable=Memtable,
-    spaces=list, held=Recent, largest=Py_ssize_t, share=Py_ssize_t, sources=list
+    spaces=list, space=Recent, older=Recent, ranges=RangeSet, version=Version, largest=Py_ssize_t,
+    share=Py_ssize_t, sources=list
 )
 cpdef seen(
-    Tables tables, Recent space, RangeSet ranges, tuple frozen, Version version,
-    Py_ssize_t physical, bytes start, bytes stop, position, now_ms, lock, Py_ssize_t wanted,
-    bint reverse
+    Tables tables, Tree tree, LsmPin pin, Py_ssize_t physical, bytes start, bytes stop, now_ms,
+    lock, Py_ssize_t wanted, bint reverse
 )
 cpdef tuple bounds(Py_ssize_t physical, bytes start, bytes stop)

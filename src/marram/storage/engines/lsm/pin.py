@@ -17,14 +17,20 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.coverage import Coverage
-from marram.storage.engines.lsm.memtable import GONE, Memtable, RangeSet, SpaceColumns, space_rows
+from marram.storage.engines.lsm.memtable import (
+    GONE,
+    Memtable,
+    RangeSet,
+    SpaceColumns,
+    Tree,
+    space_rows,
+)
 from marram.storage.engines.lsm.merge import NOTHING, Source, merge_versions
 from marram.storage.engines.lsm.overlay import in_lists, overlay
 from marram.storage.engines.lsm.recent import Recent
@@ -33,11 +39,8 @@ from marram.storage.engines.lsm.version import Version
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import Tree
-
 _NO_LOCK = contextlib.nullcontext()
-_EMPTY = Version()
+_RELEASED = Tree(Memtable(0), (), Version())  # what a released pin refers to
 
 # The sequence number for the rows of the active memtable. It has no last batch yet, and its range
 # deletions hide none of its own rows.
@@ -57,29 +60,29 @@ class LsmPin:
     """A snapshot: the state at one position; a contract.Pin. Release it with LsmEngine.release().
 
     numbers: the physical keyspace of each logical one. memtable: the one that was active.
-    spaces: that memtable's keyspaces. incarnation: the engine's. All are as of the position.
+    spaces, ranges: that memtable's keyspaces and range deletions. incarnation: the engine's.
+    All of these are as they were at the position.
     """
 
     __slots__ = (
-        "_frozen", "_ranges", "_tables", "_version", "incarnation", "memtable", "numbers",
-        "position", "spaces",
+        "_tables",
+        "_tree",
+        "incarnation",
+        "memtable",
+        "numbers",
+        "position",
+        "ranges",
+        "spaces",
     )  # fmt: skip
 
     def __init__(
-        self,
-        tables: Tables,
-        active: Memtable,
-        frozen: tuple[Memtable, ...],
-        version: Version,
-        numbers: tuple[int, ...],
-        position: int,
-        incarnation: int = 0,
+        self, tables: Tables, tree: Tree, numbers: tuple[int, ...], position: int, incarnation: int
     ) -> None:
+        active = tree.active
         self.incarnation: int = incarnation
         self._tables = tables
-        self._frozen = frozen
-        self._version = version
-        self._ranges = active.ranges
+        self._tree = tree
+        self.ranges: RangeSet = active.ranges
         self.memtable: Memtable = active
         self.spaces: tuple[Recent, ...] = tuple(active.spaces)
         self.numbers: tuple[int, ...] = numbers
@@ -87,20 +90,19 @@ class LsmPin:
 
     def let_go(self) -> None:
         """Drop the references to tables and memtables, in case a caller keeps the released pin."""
-        self._frozen = ()
-        self._version = _EMPTY
+        self._tree = _RELEASED
 
     def __len__(self) -> int:
         """Estimate the number of keys. A key that was overwritten may count more than once."""
-        memtables = [self.spaces, *(memtable.spaces for memtable in self._frozen)]
+        memtables = [self.spaces, *(memtable.spaces for memtable in self._tree.frozen)]
         rows = sum(len(space.map) for spaces in memtables for space in spaces)
-        return rows + sum(level.rows - level.tombstones for level in self._version.levels)
+        return rows + sum(level.rows - level.tombstones for level in self._tree.version.levels)
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
         """Return a key's entry at the position, expired or not. Raises Corruption, OSError."""
         physical = self.numbers[keyspace]
         held = self.spaces[physical].get_at(key, self.position)
-        if held is None and self._ranges and self._ranges.cover(physical, key):
+        if held is None and self.ranges and self.ranges.cover(physical, key):
             return None
         if held is None:
             held = self._behind(physical, key)
@@ -115,9 +117,7 @@ class LsmPin:
             first = [space.get_at(key, position) for key in keys]
         else:
             first = [None] * len(keys)
-        found = lay_under(
-            self._tables.find_many, keys, first, self._ranges, self._frozen, self._version, physical
-        )
+        found = lay_under(self._tables.find_many, keys, first, self.ranges, self._tree, physical)
         self._check_held()
         return found
 
@@ -154,12 +154,9 @@ class LsmPin:
     ) -> Iterator[Rows]:
         """Yield the rows of a range that have not expired at now_ms, in lists of 1 to `chunk`."""
         physical = self.numbers[keyspace]
-        tables, version = self._tables, self._version
-        found = seen(
-            tables, self.spaces[physical], self._ranges, self._frozen, version,
-            physical, start, stop, self.position, now_ms, lock, chunk, reverse,
-        )  # fmt: skip
-        return _valued(tables, version, found, chunk) if version.blobs else found
+        tables, tree = self._tables, self._tree
+        found = seen(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
+        return _valued(tables, tree.version, found, chunk) if tree.version.blobs else found
 
     # -- what was written since --------------------------------------------------------------------
 
@@ -214,15 +211,16 @@ class LsmPin:
 
     def _check_held(self) -> None:
         """Raise InvalidArgument if the pin was released: what was just read may be incomplete."""
-        if self._version is _EMPTY:
+        if self._tree is _RELEASED:
             raise InvalidArgument("the snapshot is closed")
 
     def _behind(self, physical: int, key: bytes) -> Stored | None:
-        for memtable in self._frozen:
+        tree = self._tree
+        for memtable in tree.frozen:
             held = memtable.get(physical, key)
             if held is not None:
                 return held
-        return self._tables.find(self._version, physical, key)
+        return self._tables.find(tree.version, physical, key)
 
 
 def lay_under(
@@ -230,53 +228,47 @@ def lay_under(
     keys: Sequence[bytes],
     found: list[Stored | None],
     ranges: RangeSet,
-    frozen: tuple[Memtable, ...],
-    version: Version,
+    tree: Tree,
     physical: int,
 ) -> list[Stored | None]:
-    """`found` with what is behind a memtable for the keys that it says nothing of.
+    """Look up in the frozen memtables and the tables the keys that the active memtable lacks.
 
-    find_many: the tables'. found: what the memtable says of each of `keys`, GONE included; changed
-    and returned, with None for what is gone. ranges: the memtable's.
+    found: the active memtable's entry for each key, or None. It is filled in and returned, with
+    None for deleted keys. ranges: that memtable's range deletions. find_many: the tables' lookup.
     """
     left = [at for at, held in enumerate(found) if held is None]
     if left and ranges.deletions:
         left = [at for at in left if not ranges.cover(physical, keys[at])]
-    for memtable in frozen:
+    for memtable in tree.frozen:
         for at in left:
             found[at] = memtable.get(physical, keys[at])
         left = [at for at in left if found[at] is None]
     if left:
-        behind = find_many(version, physical, [keys[at] for at in left])
+        older = find_many(tree.version, physical, [keys[at] for at in left])
         for at in left:
-            found[at] = behind.get(keys[at])
+            found[at] = older.get(keys[at])
     return [None if held is GONE else held for held in found] if GONE in found else found
 
 
 def newest_rows(
     tables: Tables,
-    active: Memtable,
-    frozen: tuple[Memtable, ...],
-    version: Version,
+    tree: Tree,
     physical: int,
     start: bytes,
     stop: bytes | None,
     limit: int,
     reverse: bool,
-    *,
-    keys_only: bool = False,
+    keys_only: bool,
 ) -> Rows:
-    """Up to `limit` rows of [start, stop) at the newest state, expired ones included.
+    """Return up to `limit` rows of [start, stop) at the newest state, expired ones included.
 
-    keys_only: what the keys hold is not asked for, and may be a pointer (blob.py).
+    keys_only: the values are not needed, so pointers into blobs are left as they are (blob.py).
     """
     if limit <= 0:
         return []
     found: Rows = []
-    for rows in seen(
-        tables, active.spaces[physical], active.ranges, frozen, version, physical, start, stop,
-        None, 0, _NO_LOCK, limit, reverse,
-    ):  # fmt: skip
+    version = tree.version
+    for rows in seen(tables, tree, None, physical, start, stop, 0, _NO_LOCK, limit, reverse):
         if version.blobs and not keys_only:
             for portion in tables.with_values(version, rows[: limit - len(found)], limit):
                 found += portion
@@ -290,55 +282,57 @@ def newest_rows(
 
 def seen(
     tables: Tables,
-    space: Recent,
-    ranges: RangeSet,
-    frozen: tuple[Memtable, ...],
-    version: Version,
+    tree: Tree,
+    pin: LsmPin | None,
     physical: int,
     start: bytes,
     stop: bytes | None,
-    position: int | None,
     now_ms: int,
     lock: Lock,
     wanted: int,
     reverse: bool,
 ) -> Iterator[Rows]:
-    """The rows of [start, stop) that are seen, in lists of 1 to `wanted`; with pointers to values
-    in blobs.
+    """Yield the visible rows of [start, stop), in lists of 1 to `wanted`. Blobs are not read.
 
-    space, ranges: of the memtable in front of `frozen`, read at a position, None for the newest.
-    A reader who wants few rows does not pay for many.
+    pin: the snapshot that `tree` belongs to, or None to read the newest state.
+    A reader that wants few rows does not pay for many.
     """
     if stop is not None and start >= stop:
         return iter(())
+    position: int | None
+    if pin is None:
+        space, ranges, position = tree.active.spaces[physical], tree.active.ranges, None
+    else:
+        space, ranges, position = pin.spaces[physical], pin.ranges, pin.position
+    version = tree.version
     low, high = bounds(physical, start, stop)
     first = min(wanted, SLICE_KEYS)
     is_short = wanted < _SHORT
     spaces, largest = [space], max(1, version.rows, len(space))
     is_plain = not ranges.deletions
-    for memtable in frozen:
-        held = memtable.spaces[physical]
-        spaces.append(held)
-        largest = max(largest, len(held))
+    for memtable in tree.frozen:
+        older = memtable.spaces[physical]
+        spaces.append(older)
+        largest = max(largest, len(older))
         is_plain = is_plain and not memtable.ranges.deletions
     if not is_plain or tables.ranges(version, low, high):
         newest = space_rows(
             space, physical, start, stop, position, _NEWEST, lock, reverse=reverse, first=first
         )
         merge = merged(
-            tables, frozen, version, physical, start, stop, now_ms, lock,
+            tables, tree, physical, start, stop, now_ms, lock,
             first=newest, ranges=ranges.within(physical, start, stop), reverse=reverse,
             short=is_short,
         )  # fmt: skip
         return in_lists(map(_rows, merge), wanted)
-    # A short scan takes of each memtable as many rows as if the largest source had all keys: those
-    # that the others have are often the same ones.
+    # A short scan reads from each memtable in proportion to the largest source, not to the sum of
+    # all sources, because they often have the same keys.
     sources: list[Iterator[Part]] = []
-    for held in spaces:
-        share = max(_SHARE_MIN, wanted * len(held) // largest) if is_short else first
-        if held.order:
-            sources.append(SpaceColumns(held, start, stop, position, lock, reverse, share))
-        position = None  # the others do not change
+    for space in spaces:
+        share = max(_SHARE_MIN, wanted * len(space) // largest) if is_short else first
+        if space.order:
+            sources.append(SpaceColumns(space, start, stop, position, lock, reverse, share))
+        position = None  # the frozen memtables don't change
     sources += tables.parts(version, low, high, reverse, wanted if is_short else 0)
     return overlay(sources, now_ms, reverse, wanted)
 
@@ -350,20 +344,16 @@ def count_rows(
     physical: int,
     now_ms: int = 0,
 ) -> tuple[int, int]:
-    """(keys, keys with a deadline) that are seen from memtables, newest first, and a version.
+    """Count (keys, keys with a deadline) in some memtables, newest first, on top of a version.
 
-    now_ms: those past their deadline by then do not count; 0: all do. Reads everything.
+    This reads all rows. now_ms: keys that have expired by then don't count; with 0, all do.
     """
     keys = volatile = 0
-    first: Source = iter(())
-    ranges: tuple[RangeDeletion, ...] = ()
-    if memtables:
-        newest = memtables[0]
-        first = space_rows(newest.spaces[physical], physical, b"", None, None, _NEWEST, _NO_LOCK)
-        ranges = newest.ranges.deletions
+    newest = memtables[0] if memtables else Memtable(0)
+    first = space_rows(newest.spaces[physical], physical, b"", None, None, _NEWEST, _NO_LOCK)
     for rows in merged(
-        tables, tuple(memtables[1:]), version, physical, b"", None, now_ms, _NO_LOCK,
-        first=first, ranges=ranges, reverse=False, short=False,
+        tables, Tree(newest, tuple(memtables[1:]), version), physical, b"", None, now_ms, _NO_LOCK,
+        first=first, ranges=newest.ranges.deletions, reverse=False, short=False,
     ):  # fmt: skip
         keys += len(rows)
         volatile += sum(map(bool, map(_DEADLINE, rows)))
@@ -372,8 +362,7 @@ def count_rows(
 
 def merged(
     tables: Tables,
-    frozen: tuple[Memtable, ...],
-    version: Version,
+    tree: Tree,
     physical: int,
     start: bytes,
     stop: bytes | None,
@@ -385,14 +374,17 @@ def merged(
     reverse: bool,
     short: bool,
 ) -> Iterator[list[VersionRow]]:
-    """The rows of [start, stop) that are seen; first, ranges: of what is in front of `frozen`."""
-    if stop is not None and start >= stop:
-        return iter(())
+    """Yield the visible rows of [start, stop), which is not empty, honouring range deletions.
+
+    first, ranges: the rows and range deletions of the active memtable, as the caller sees it.
+    """
+    frozen, version = tree.frozen, tree.version
     low, high = bounds(physical, start, stop)
     sources = [first]
     sources += [memtable.rows(physical, start, stop, lock, reverse=reverse) for memtable in frozen]
     sources += tables.sources(version, low, high, reverse=reverse, short=short)
-    # What hides the rows of a frozen memtable is newer than all of it: see Memtable.last.
+    # The rows of a frozen memtable get the number of its last batch. Its range deletions get the
+    # same, so that they hide only what is older.
     deletions = [
         *ranges,
         *(

@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING
 
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
-from marram.storage.engines.lsm.memtable import GONE
+from marram.storage.engines.lsm.memtable import GONE, Tree
 from marram.storage.engines.lsm.recent import Recent
 from marram.storage.engines.lsm.tables import Tables
 from marram.storage.engines.lsm.version import TableMeta, Version
 
 if TYPE_CHECKING:
-    from marram.storage.engines.lsm.engine import LsmEngine, Tree
+    from marram.storage.engines.lsm.engine import LsmEngine
 
 _DRAWS = 8  # how many rows are tried for each key that is wanted
 

@@ -2,8 +2,8 @@
 
 cimport cython
 
-from marram.storage.engines.lsm.engine cimport LsmEngine, Tree
-from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet
+from marram.storage.engines.lsm.engine cimport LsmEngine
+from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, Tree
 
 cdef class LsmSpace:
     cdef LsmEngine _engine

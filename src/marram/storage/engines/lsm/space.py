@@ -85,15 +85,7 @@ class LsmSpace:
         tree = engine.tree
         active = tree.active
         first = list(map(active.spaces[self.number].map.get, keys))
-        return lay_under(
-            engine.tables.newest_many,
-            keys,
-            first,
-            active.ranges,
-            tree.frozen,
-            tree.version,
-            self.number,
-        )
+        return lay_under(engine.tables.newest_many, keys, first, active.ranges, tree, self.number)
 
     def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
         """Up to `limit` keys of [start, stop) in order, expired ones included."""
@@ -108,11 +100,9 @@ class LsmSpace:
         self, start: bytes, stop: bytes | None, limit: int, reverse: bool, keys_only: bool = False
     ) -> Rows:
         engine = self._engine
-        tree = engine.tree
         return newest_rows(
-            engine.tables, tree.active, tree.frozen, tree.version,
-            self.number, start, stop, limit, reverse, keys_only=keys_only,
-        )  # fmt: skip
+            engine.tables, engine.tree, self.number, start, stop, limit, reverse, keys_only
+        )
 
     def key_at(self, index: int) -> bytes:
         """Return a key near the rank `index`, which is in [0, len)."""
