@@ -250,7 +250,7 @@ def test_outputs_are_synced_where_no_thread_can_be_started(
 
 
 def check_outputs(env: MemoryEnv, job: Job, outcome: Outcome, inputs: list[str]) -> None:
-    """Durability, order and numbers of the outputs, the counts, and that descriptions and files agree."""
+    """Durability and order of the outputs, the counts, and that descriptions and files agree."""
     metas = outcome.tables
     assert [meta.number for meta in metas] == list(range(FIRST, FIRST + len(metas)))
     assert len(metas) < numbers_needed(job) or not job.target_bytes

@@ -365,7 +365,7 @@ def test_who_needs_the_files_stops_compactions_and_sets_them_going_again() -> No
     with engine_of(db).held():
         env.run_background()
         assert len(listed(db)) == TRIGGER
-        assert engine_of(db)._edits.locked()
+        assert engine_of(db).editor._lock.locked()
     env.run_background()
 
     assert engine_of(db).tree.version.levels[0].tables == ()

@@ -18,7 +18,7 @@ from marram.foundation.coding.batch import (
     swap,
 )
 from marram.foundation.coding.entry import entry_of
-from marram.storage.engines.lsm.engine import plausible
+from marram.storage.engines.lsm.counts import plausible
 from marram.storage.engines.lsm.generation import LsmGeneration
 from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES
 from marram.storage.engines.lsm.version import VersionEdit
@@ -200,9 +200,9 @@ def test_only_the_newest_row_of_a_key_counts_where_a_compaction_takes_it_away() 
     engine = engine_of(db)
     rows = [stored_key(0, key) for key in (b"covered", b"k", b"only")]
 
-    with engine.editing():
-        older = engine.counted(VersionEdit(removed=((0, 1),)), rows)
-        newer = engine.counted(VersionEdit(removed=((0, 2),)), rows[1:2])
+    with engine.editor.editing():
+        older = engine.editor.counted_keys(VersionEdit(removed=((0, 1),)), rows)
+        newer = engine.editor.counted_keys(VersionEdit(removed=((0, 2),)), rows[1:2])
 
     assert older == [stored_key(0, b"only")]
     assert newer == [stored_key(0, b"k")]

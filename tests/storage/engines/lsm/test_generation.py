@@ -161,7 +161,7 @@ def test_nothing_is_edited_between_the_manifest_and_the_switch() -> None:
     env = db.store.env
     assert isinstance(env, MemoryEnv)
     env.on_call = lambda operation, path: held.append(
-        operation != "rename" or engine_of(db)._edits.locked()
+        operation != "rename" or engine_of(db).editor._lock.locked()
     )
 
     db.checkpoint()
@@ -217,4 +217,4 @@ def test_a_generation_of_nothing_new_makes_no_table() -> None:
     db.checkpoint()
 
     assert listed(db) == ["1.sst"]
-    assert engine_of(db).generation == 2
+    assert engine_of(db).editor.generation == 2

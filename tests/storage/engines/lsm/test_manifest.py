@@ -249,7 +249,7 @@ def test_a_flipped_bit_in_a_record_that_was_not_acknowledged_is_a_torn_tail() ->
 
 
 def test_a_truncation_loses_whole_records_from_the_end_or_is_corruption() -> None:
-    # This is the gap that manifest.py describes: tables of the version that comes out are missing by then.
+    # The gap that manifest.py describes: tables of the version that comes out are missing by then.
     data = make(EDITS).contents(PATH)
     starts = [*frame_starts(data), len(data)]
     ends = [starts[1], starts[2], starts[4], starts[6]]  # of the listing and of each edit

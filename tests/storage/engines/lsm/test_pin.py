@@ -107,11 +107,11 @@ def test_a_released_pin_lets_a_flushed_memtable_go() -> None:
     with db.store.lock:
         work = engine.begin_generation(db.store.checkpointer.context, 1, db.store.last)
     pin = db.store.snapshot()
-    assert pin._frozen == (work._memtables[0],)
+    assert pin._tree.frozen == (work._memtables[0],)
 
     db.store.release(pin)
 
-    assert pin._frozen == ()
+    assert pin._tree.frozen == ()
 
 
 @pytest.mark.parametrize("reverse", [False, True])

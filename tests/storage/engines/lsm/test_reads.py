@@ -186,9 +186,9 @@ def test_get_many_sees_the_upper_of_two_ordered_levels(db: DB) -> None:
     engine = db.store.engine
     assert isinstance(engine, LsmEngine)
     (table,) = engine.tree.version.levels[0].tables
-    with engine.editing():
+    with engine.editor.editing():
         edit = VersionEdit(((3, table),), ((0, table.number),))
-        engine.install(edit, (), db.store.lock)
+        engine.editor.install_compaction(edit, (), db.store.lock)
 
     assert db.get_many(KEYS) == [b"old" if n % 3 else b"new" for n in range(len(KEYS))]
 

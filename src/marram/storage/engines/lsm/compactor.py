@@ -190,7 +190,7 @@ class Compactor:
         upto = max(
             (t.max_sequence for n in engine.tree.version.levels for t in n.tables), default=0
         )
-        blobs_below = engine.next_table
+        blobs_below = engine.editor.next_table
         total = sum(
             table.size_bytes
             for level in engine.tree.version.levels
@@ -347,14 +347,14 @@ class Compactor:
         self.running = job
         try:
             if job.kind != MERGE:
-                with engine.editing():
+                with engine.editor.editing():
                     self._install(job.edit(), (), expired_ms)
             else:
                 task = self._task_of(job, expired_ms)
                 outcome = self._merge(task, progress)
                 added = tuple(self._described(job, table) for table in outcome.tables)
                 try:
-                    with engine.editing():
+                    with engine.editor.editing():
                         self._install(job.edit(added), outcome.gone, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
                     # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
@@ -370,8 +370,8 @@ class Compactor:
 
     def _task_of(self, job: Job, expired_ms: int) -> Task:
         engine, count = self._engine, numbers_needed(job)
-        with engine.editing():
-            first = engine.allot(count)
+        with engine.editor.editing():
+            first = engine.editor.allocate(count)
         return Task(
             self._context.directory, engine.store_id, job, first, count, expired_ms,
             table_options(engine.options), engine.options.compaction_rate,
@@ -394,7 +394,7 @@ class Compactor:
         return self._engine.tables.block_reads()  # not bound once: a replacement may swap `tables`
 
     def _install(self, edit: VersionEdit, gone: tuple[bytes, ...], expired_ms: int) -> None:
-        newest = self._engine.counted(edit, gone)
+        newest = self._engine.editor.counted_keys(edit, gone)
         if newest:
             # A writer that read the clock before the job did, but took the lock after it, may have
             # come to depend on an expired row. This assumes that no writer is so late that it
@@ -403,7 +403,7 @@ class Compactor:
                 if self._engine.spare_ms(expired_ms) < expired_ms:
                     raise Cancelled
         try:
-            self._engine.install(edit, newest, self._context.lock)
+            self._engine.editor.install_compaction(edit, newest, self._context.lock)
         except OSError as error:
             # The edit may or may not survive a crash: no file may be removed, and no edit follow.
             self._fail(error)

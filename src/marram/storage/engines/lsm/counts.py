@@ -57,9 +57,12 @@ def provisional(
 def settled(memtables: Sequence[Memtable], base: Sequence[Counts], keyspace: int) -> Counts:
     """Return the count if no key is unsure and the numbers are plausible, else None."""
     counts, unsure = provisional(memtables, base, keyspace)
-    if unsure or counts is None or not 0 <= counts[1] <= counts[0]:
-        return None
-    return counts
+    return None if unsure else plausible(counts)
+
+
+def plausible(counts: Counts) -> Counts:
+    """Return the counts, or None if they are impossible."""
+    return counts if counts is not None and 0 <= counts[1] <= counts[0] else None
 
 
 def resolve(

@@ -14,15 +14,13 @@ from marram.foundation.coding.collections cimport first_due_of
 from marram.storage.engines.engine cimport EngineBase
 
 cdef class LsmEngine(EngineBase):
-    cdef public object base, budget, compactor, count_asked, counting, incarnation, directory, env
-    cdef public object flushed_bytes, generation, next_table, now_ms, options, store_id
+    cdef public object base, budget, compactor, count_asked, counting, directory, editor
+    cdef public object env, incarnation, now_ms, options, store_id
     cdef public list spaces
     cdef readonly dict hashes
     cdef public Tables tables
     cdef public Tree tree
-    cdef readonly object _edits  # tests look whether it is held
-    cdef object _kept_since_ms, _listed_spaces, _loaded, _manifest, _origin, _pinned
-    cdef object _prepared
+    cdef object _kept_since_ms, _pinned, _prepared
     cdef tuple _numbers
 
     cpdef int64_t prepare(self, Batch batch) except -1

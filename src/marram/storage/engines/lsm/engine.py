@@ -57,13 +57,14 @@ from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, ed
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
-from marram.storage.engines.contract import EngineContext, Lock, Origin, Progress, Range
+from marram.storage.engines.contract import EngineContext, Origin, Progress, Range
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
 from marram.storage.engines.lsm import counts, manifest
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
+from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.generation import LsmGeneration
-from marram.storage.engines.lsm.manifest import Listing, Loaded, Manifest, Record
+from marram.storage.engines.lsm.manifest import Listing, Loaded
 from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
 from marram.storage.engines.lsm.recent import Recent
@@ -72,7 +73,7 @@ from marram.storage.engines.lsm.sampling import held_bytes
 from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.lsm.stats import describe
 from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
-from marram.storage.engines.lsm.version import Counts, TableMeta, Version, VersionEdit
+from marram.storage.engines.lsm.version import Counts
 from marram.storage.engines.memory.hashes import Hashes
 from marram.storage.engines.memory.keyspace import Link
 from marram.storage.engines.memory.pins import Pins
@@ -88,33 +89,9 @@ class LsmEngine(EngineBase):
     """A contract.Engine: a tree of tables, and the memtables that were not flushed to it yet."""
 
     __slots__ = (
-        "_edits",
-        "_kept_since_ms",
-        "_listed_spaces",
-        "_loaded",
-        "_manifest",
-        "_numbers",
-        "_origin",
-        "_pinned",
-        "_prepared",
-        "base",
-        "budget",
-        "compactor",
-        "count_asked",
-        "counting",
-        "directory",
-        "env",
-        "flushed_bytes",
-        "generation",
-        "hashes",
-        "incarnation",
-        "next_table",
-        "now_ms",
-        "options",
-        "spaces",
-        "store_id",
-        "tables",
-        "tree",
+        "_kept_since_ms", "_numbers", "_pinned", "_prepared", "base", "budget", "compactor",
+        "count_asked", "counting", "directory", "editor", "env", "hashes", "incarnation", "now_ms",
+        "options", "spaces", "store_id", "tables", "tree",
     )  # fmt: skip
 
     name = "lsm"
@@ -122,34 +99,27 @@ class LsmEngine(EngineBase):
     replay_bytes = 2**26  # a replay sorts once for each portion, so large ones are faster
 
     def __init__(
-        self, env: Env, directory: str, store_id: bytes, options: Options, loaded: Loaded
+        self, env: Env, directory: str, generation: int, options: Options, loaded: Loaded
     ) -> None:
         """Use load()."""
         self.env: Env = env
         self.directory: str = directory
-        self.store_id: bytes = store_id
+        self.store_id: bytes = loaded.origin.store_id
         self.options: Options = options
         self.budget: Budget = Budget.of(options)
-        self.tables: Tables = self._no_tables(store_id)
+        self.tables: Tables = self._no_tables(self.store_id)
         self.tables.add(loaded.version, (t for n in loaded.version.levels for t in n.tables))
         self.tree: Tree = Tree(Memtable(loaded.origin.sequence), (), loaded.version)
         self.spaces: list[LsmSpace] = [LsmSpace(self, number) for number in loaded.spaces]
         self._numbers: tuple[int, ...] = loaded.spaces  # of `spaces`; () if to be recomputed
         self.base: list[Counts] = list(loaded.counts)  # by physical keyspace (counts.py)
         self.count_asked: bool = False  # whether the count was asked for since the last flush
-        self.next_table: int = loaded.next_table
-        self.generation: int = 0
         self.incarnation: int = 0  # how often the whole state was replaced or rolled back
-        self._origin = loaded.origin  # of the generation, as are:
-        self._listed_spaces = loaded.spaces
-        self.flushed_bytes: int = 0  # since it was opened
+        self.editor: TreeEditor = TreeEditor(self, generation, loaded)
         self.now_ms: Callable[[], int] = env.wall_ms
         self._kept_since_ms = NEVER_MS
         self.compactor: Compactor | None = None
-        self._loaded: Loaded | None = loaded
-        self._manifest: Manifest | None = None
         self.counting: threading.Lock = threading.Lock()
-        self._edits = threading.Lock()
         self._pinned: list[tuple[int, Pins]] = []  # (last batch, pins) of frozen memtables
         self._prepared: dict[tuple[int, bytes], Stored | None] = {}
         self.hashes: dict[int, Hashes] = {}  # those with field deadlines, by physical keyspace
@@ -166,17 +136,13 @@ class LsmEngine(EngineBase):
         """
         loaded = manifest.load(env, directory, generation, store_id)
         check_files(env, directory, loaded.version)
-        engine = cls(env, directory, store_id, options, loaded)
-        engine.generation = generation
-        return engine, loaded.origin
+        return cls(env, directory, generation, options, loaded), loaded.origin
 
     def resume(self) -> list[str]:
         """After a successful recovery, open the manifest; remove orphan files and return them."""
-        assert self._loaded is not None
         # A copy of a store without tables may lack the folder: some tools skip empty ones.
         self.env.make_dir(layout.tables_path(self.directory))
-        self._manifest = Manifest.resume(self.env, self.directory, self.generation, self._loaded)
-        self._loaded = None
+        self.editor.resume()
         return remove_orphans(self.env, self.directory, self.tree.version)
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
@@ -189,9 +155,8 @@ class LsmEngine(EngineBase):
         """End compactions and close all files; idempotent."""
         if self.compactor is not None:
             self.compactor.close()
-        with self._edits:
-            if self._manifest is not None:
-                self._manifest.close()
+        with self.editor.editing():
+            self.editor.close()
             self.tables.close()
 
     # -- changing ----------------------------------------------------------------------------------
@@ -476,14 +441,10 @@ class LsmEngine(EngineBase):
         """Make generation `number` from the rows of another store."""
         return LsmReplacement(self, context, number, origin)
 
-    def replace(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
-        """Go on in a generation of another store's rows; returns the old manifest, to be closed.
-
-        With held(), under the store's lock. Raises nothing: `version` was switched.
-        """
-        before, old = self.tree, self._manifest
+    def take_over(self, listing: Listing) -> None:
+        """Replace all data by the tables of a listing. For the editor, under the store's lock."""
         version = listing.version
-        if listing.origin.store_id != self.store_id:  # it held nothing, so it had no tables
+        if listing.origin.store_id != self.store_id:  # this store was empty, so it has no tables
             tables, self.tables = self.tables, self._no_tables(listing.origin.store_id)
             self.store_id = listing.origin.store_id
             tables.close()
@@ -496,66 +457,12 @@ class LsmEngine(EngineBase):
             self.incarnation += 1
             self._prepared = {}
             self.hashes = {}
-        self._manifest, self.generation = new, number
-        self._origin, self._listed_spaces = listing.origin, listing.spaces
-        self.tables.retire(t.number for level in before.version.levels for t in level.tables)
-        self.tables.retire(before.version.blobs)
-        return old
 
-    @contextlib.contextmanager
-    def editing(self) -> Iterator[None]:
-        """Keep the manifest and the version from changing but by the caller (X5)."""
-        with self._edits:
-            yield
+    def listing(self) -> contextlib.AbstractContextManager[Listing]:
+        """See TreeEditor.listing()."""
+        return self.editor.listing()
 
-    def allot(self, count: int) -> int:
-        """Set `count` table numbers aside; returns the first. With editing()."""
-        first = self.next_table
-        self.next_table += count
-        return first
-
-    @contextlib.contextmanager
-    def listing(self) -> Iterator[Listing]:
-        """What a manifest would list now: the state at the last generation's position.
-
-        The tables it names stay for as long as the context.
-        """
-        with self._edits:
-            known = tuple(map(plausible, self.base))
-            version = self.tree.version
-            found = Listing(self._origin, self._listed_spaces, version, self.next_table, known)
-        del version
-        try:
-            yield found
-        finally:
-            del found
-            if self.compactor is not None:
-                self.compactor.poke()  # what was obsolete meanwhile can go
-
-    def adopt(
-        self,
-        number: int,
-        new: Manifest,
-        listing: Listing,
-        added: Sequence[TableMeta],
-        lock: Lock,
-    ) -> None:
-        """Go on in a new generation: what was frozen when it began is in its tables (X3)."""
-        version = listing.version
-        self.tables.add(version, added, is_new=True)
-        self.flushed_bytes += sum(
-            table.size_bytes + sum(ref.size_bytes for ref in table.blobs) for table in added
-        )
-        with lock, self.counting:
-            active, frozen, _ = self.tree
-            for physical in range(KEYSPACES):
-                self.base[physical] = counts.settled(frozen, self.base, physical)
-            self.tree = Tree(active, (), version)
-        old, self._manifest = self._manifest, new
-        self.generation = number
-        self._origin, self._listed_spaces = listing.origin, listing.spaces
-        if old is not None:
-            old.close()
+    # -- compactions -------------------------------------------------------------------------------
 
     def keep_expired(self, since_ms: int) -> None:
         """See contract.Engine."""
@@ -574,37 +481,6 @@ class LsmEngine(EngineBase):
             self._kept_since_ms,
             *(memtable.leaned_ms - 1 for memtable in self.tree.memtables),
         )
-
-    def counted(self, edit: VersionEdit, gone: Sequence[bytes]) -> list[bytes]:
-        """Those of some rows in the tables that an edit removes which were the newest of their key.
-
-        With editing(). Raises Corruption, OSError: a table cannot be read.
-        """
-        inputs = {number for _, number in edit.removed}
-        return [row for row in gone if not self._is_hidden(self.tree.version, row, inputs)]
-
-    def install(self, edit: VersionEdit, newest: Sequence[bytes], lock: Lock) -> None:
-        """Make a compaction's edit durable, and read by it. With editing(). Raises OSError.
-
-        newest: counted() of those that had expired and are in its outputs no more.
-        """
-        assert self._manifest is not None
-        before = self.tree.version
-        version = before.apply(edit)
-        inputs = {number for _, number in edit.removed}
-        spaces = {row[0] for row in newest}
-        # What they come to is known when the version changes, and written down by the next flush.
-        known = tuple(None if n in spaces else held for n, held in enumerate(self.base))
-        self._manifest.append(Record(edit, self.next_table, tuple(map(plausible, known))))
-        added = [table for _, table in edit.added]
-        self.tables.add(version, added, is_new=True)
-        with lock, self.counting:
-            active, frozen, _ = self.tree
-            for row in newest:
-                counts.take_expired(self.tree.memtables, self.base, row)
-            self.tree = Tree(active, frozen, version)
-        self.tables.retire(inputs - {table.number for table in added})
-        self.tables.retire(before.blobs.keys() - version.blobs.keys())
 
     def compact(self, where: Range | None, progress: Progress | None) -> None:
         """Compact all rows, or those of a range, as deep as they go, and drop their garbage."""
@@ -662,7 +538,7 @@ class LsmEngine(EngineBase):
     def held(self) -> Iterator[None]:
         """Keep the tables and the manifest from changing during a `with` block."""
         turn = contextlib.nullcontext() if self.compactor is None else self.compactor.stopped()
-        with turn, self.editing():
+        with turn, self.editor.editing():
             yield
 
     def files(self) -> Set[str]:
@@ -770,17 +646,3 @@ class LsmEngine(EngineBase):
             start = keys[-1] + b"\0"
         # The range also hides an unknown number of older keys.
         tally.vague = tally.vague or not tally.cleared
-
-    def _is_hidden(self, version: Version, row: bytes, inputs: set[int]) -> bool:
-        """Whether a row of a compaction's inputs was not the newest in the tables."""
-        for meta in version.holding(row):
-            if meta.number in inputs:
-                return False
-            if self.tables.says(meta, row):
-                return True
-        return False
-
-
-def plausible(known: Counts) -> Counts:
-    """The numbers, or None where they cannot be."""
-    return known if known is not None and 0 <= known[1] <= known[0] else None

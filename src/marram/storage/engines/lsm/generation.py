@@ -105,12 +105,12 @@ class LsmGeneration:
         """Write the new manifest, and use it if the caller's switch of `version` succeeds."""
         engine, context = self._engine, self._context
         assert self._origin is not None
-        with engine.editing():
+        with engine.editor.editing():
             version = engine.tree.version.apply(
                 VersionEdit(tuple((0, table) for table in self._tables))
             )
             base = engine.settled_counts(self._memtables)
-            listing = Listing(self._origin, self._spaces, version, engine.next_table, base)
+            listing = Listing(self._origin, self._spaces, version, engine.editor.next_table, base)
             with new_manifest(context, self._number, listing) as new:
                 self._attempted = True
                 try:
@@ -118,7 +118,7 @@ class LsmGeneration:
                 except OSError:  # `version` is unchanged
                     self._attempted = False
                     raise
-            engine.adopt(self._number, new, listing, self._tables, context.lock)
+            engine.editor.install_flush(self._number, new, listing, self._tables, context.lock)
         if engine.compactor is not None:
             engine.compactor.retry()
 
@@ -129,8 +129,8 @@ class LsmGeneration:
 
     def _allocate(self) -> int:
         """Allocate the number for a table or a blob, and remember it for end()."""
-        with self._engine.editing():
-            number = self._engine.allot(1)
+        with self._engine.editor.editing():
+            number = self._engine.editor.allocate(1)
         self._numbers.append(number)
         return number
 
@@ -149,7 +149,7 @@ class LsmGeneration:
                 for at in range(0, len(keys), _SETTLE_KEYS):
                     check()
                     # Keep compactions out: one could remove a row that was just found.
-                    with engine.editing():
+                    with engine.editor.editing():
                         now = engine.tree
                         some = keys[at : at + _SETTLE_KEYS]
                         held = [engine.behind(now, number, keyspace, key, False) for key in some]

@@ -65,14 +65,14 @@ class LsmReplacement:
         engine, context = self._engine, self._context
         with engine.held():
             listing = Listing(
-                self._origin, tuple(range(KEYSPACES)), self._version, engine.next_table,
+                self._origin, tuple(range(KEYSPACES)), self._version, engine.editor.next_table,
                 tuple(self._loader.counts),
             )  # fmt: skip
             old: Manifest | None = None
 
             def take_over() -> None:
                 nonlocal old
-                old = engine.replace(self._number, new, listing)
+                old = engine.editor.install_replacement(self._number, new, listing)
 
             with new_manifest(context, self._number, listing) as new:
                 self._is_attempted = True
@@ -101,5 +101,5 @@ class LsmReplacement:
             remove_tables(self._context.env, self._context.directory, self._loader.numbers)
 
     def _allot(self) -> int:
-        with self._engine.editing():
-            return self._engine.allot(1)
+        with self._engine.editor.editing():
+            return self._engine.editor.allocate(1)

@@ -71,7 +71,7 @@ def describe(engine: LsmEngine) -> dict[str, Any]:
 
 
 def _compaction(engine: LsmEngine) -> dict[str, Any]:
-    flushed = engine.flushed_bytes
+    flushed = engine.editor.flushed_bytes
     compactor = engine.compactor
     if compactor is None:
         return {"flushed_bytes": flushed, "write_amplification": 0.0}
