@@ -88,9 +88,9 @@ def is_pointer(type_: int) -> bool:
     return type_ >= POINTER and type_ != TOMBSTONE
 
 
-def is_pointed(held: Stored) -> bool:
+def is_pointed(entry: Stored) -> bool:
     """Whether an entry that a lookup found is a pointer."""
-    return held.__class__ is not bytes and is_pointer(held.type)  # type: ignore[union-attr]
+    return entry.__class__ is not bytes and is_pointer(entry.type)  # type: ignore[union-attr]
 
 
 def pointer_of(data: bytes) -> Pointer:

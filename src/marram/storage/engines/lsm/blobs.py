@@ -105,18 +105,18 @@ class OpenBlobs:
         blob, pointer = self._find(refs, data)
         return blob.value(pointer)
 
-    def stored(self, refs: Mapping[int, BlobRef], held: Stored) -> Stored:
+    def stored(self, refs: Mapping[int, BlobRef], entry: Stored) -> Stored:
         """Return the entry with its value in place of its pointer. Raises like value()."""
-        assert isinstance(held, Entry)
-        value = self.value(refs, held.value)
-        return stored(value, held.deadline_ms, held.type ^ POINTER)
+        assert isinstance(entry, Entry)
+        value = self.value(refs, entry.value)
+        return stored(value, entry.deadline_ms, entry.type ^ POINTER)
 
     def portions(self, refs: Mapping[int, BlobRef], rows: Rows, limit: int) -> Iterator[Rows]:
         """Yield the rows with values in place of pointers, in lists of 1 to `limit`.
 
         About READ_BYTES of values are read for each list. Adjacent values take a single read.
         """
-        if not any(is_pointed(held) for _, held in rows):
+        if not any(is_pointed(entry) for _, entry in rows):
             for at in range(0, len(rows), limit):
                 yield rows[at : at + limit]
             return
@@ -140,16 +140,16 @@ class OpenBlobs:
 
         def take() -> None:
             for at, value in zip(places, blob.values(pointers) if blob else (), strict=True):
-                key, held = rows[at]
-                entry = entry_of(held)
+                key, pointed = rows[at]
+                entry = entry_of(pointed)
                 rows[at] = key, stored(value, entry.deadline_ms, entry.type ^ POINTER)
             places.clear()
             pointers.clear()
 
-        for at, (_, held) in enumerate(rows):
-            if not is_pointed(held):
+        for at, (_, entry) in enumerate(rows):
+            if not is_pointed(entry):
                 continue
-            found, pointer = self._find(refs, entry_of(held).value)
+            found, pointer = self._find(refs, entry_of(entry).value)
             last = pointers[-1] if pointers else None
             if last is None or found is not blob or pointer.offset != last.stop:
                 take()
@@ -213,18 +213,18 @@ def separated(rows: list[VersionRow], blob: BlobWriter, least_bytes: int) -> lis
 class References:
     """Counts the pointers in the rows of one table, by blob."""
 
-    __slots__ = ("_held",)
+    __slots__ = ("_sums",)
 
     def __init__(self) -> None:
-        self._held: dict[int, list[int]] = {}  # blob -> rows, bytes
+        self._sums: dict[int, list[int]] = {}  # blob -> rows, bytes
 
     def count(self, rows: Sequence[VersionRow]) -> None:
         """Count the pointers in rows that were written to the table."""
-        held = self._held
+        by_blob = self._sums
         for row in rows:
             if row[4] >= POINTER and row[4] != TOMBSTONE:
                 pointer = pointer_of(row[2])
-                sums = held.setdefault(pointer.blob, [0, 0])
+                sums = by_blob.setdefault(pointer.blob, [0, 0])
                 sums[0] += 1
                 sums[1] += pointer.stored_bytes
 
@@ -232,7 +232,7 @@ class References:
         """Return the value for TableMeta.blobs. blobs: describes each blob's file."""
         return tuple(
             blobs[number]._replace(rows=rows, live_bytes=live_bytes)
-            for number, (rows, live_bytes) in sorted(self._held.items())
+            for number, (rows, live_bytes) in sorted(self._sums.items())
         )
 
 

@@ -43,9 +43,9 @@ cdef class RowCache:
     cdef object _lock
     cdef Py_ssize_t _bytes, _old_bytes
 
-    cpdef offer(self, bytes row, held)
+    cpdef offer(self, bytes row, entry)
     @cython.locals(size=Py_ssize_t, half=Py_ssize_t)
-    cpdef put(self, bytes row, held)
+    cpdef put(self, bytes row, entry)
 
 cdef class TableCache:
     cdef readonly object capacity_bytes, max_tables

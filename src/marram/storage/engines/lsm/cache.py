@@ -184,15 +184,15 @@ class RowCache:
         self._bytes = 0  # of the young ones, guarded by _lock
         self._old_bytes = 0  # guarded by _lock
 
-    def offer(self, row: bytes, held: Stored) -> None:
+    def offer(self, row: bytes, entry: Stored) -> None:
         """Cache one in four of the rows that were missed. A hot row still gets in soon."""
         self.misses += 1
         if not self.misses & _OFFER_MASK:
-            self.put(row, held)
+            self.put(row, entry)
 
-    def put(self, row: bytes, held: Stored) -> None:
+    def put(self, row: bytes, entry: Stored) -> None:
         """Cache the entry of a stored key, unless it is too large."""
-        size = _row_cost(row, held)
+        size = _row_cost(row, entry)
         half = self.capacity_bytes // 2
         if size > half // 16:
             return
@@ -202,7 +202,7 @@ class RowCache:
             if self._bytes + size > half:
                 self.old, self.young = self.young, {}
                 self._old_bytes, self._bytes = self._bytes, 0
-            self.young[row] = held
+            self.young[row] = entry
             self._bytes += size
 
     def stats(self) -> CacheStats:
@@ -215,8 +215,8 @@ class RowCache:
     def _check(self) -> None:
         """Verify the capacity and the counters; tests call it after every step."""
         with self._lock:
-            young = sum(_row_cost(row, held) for row, held in self.young.items())
-            old = sum(_row_cost(row, held) for row, held in self.old.items())
+            young = sum(_row_cost(row, entry) for row, entry in self.young.items())
+            old = sum(_row_cost(row, entry) for row, entry in self.old.items())
             assert (young, old) == (self._bytes, self._old_bytes), "the sizes add up"
             assert young + old <= self.capacity_bytes, "within the capacity"
 
@@ -416,6 +416,6 @@ def _cost(entry: Kept) -> int:
     return entry.memory_bytes + _ENTRY_BYTES
 
 
-def _row_cost(row: bytes, held: Stored) -> int:
+def _row_cost(row: bytes, entry: Stored) -> int:
     """Return the bytes that a cached row takes."""
-    return len(row) + len(held if isinstance(held, bytes) else held.value) + _ROW_BYTES
+    return len(row) + len(entry if isinstance(entry, bytes) else entry.value) + _ROW_BYTES

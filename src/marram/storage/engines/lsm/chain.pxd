@@ -13,7 +13,7 @@ cdef class Row:
     cdef object _source
     cdef bint _reverse
     cdef DataBlock _block
-    cdef list _keys, _held, _rows
+    cdef list _keys, _entries, _rows
     cdef Py_ssize_t _row, _left
     cdef Py_ssize_t age, size
     cdef int keyspace
@@ -23,7 +23,7 @@ cdef class Row:
     @cython.locals(low=Py_ssize_t, high=Py_ssize_t)
     cdef bint load(self) except -1
     cdef bint advance(self) except -1
-    @cython.locals(block=DataBlock, keys=list, held_column=list)
+    @cython.locals(block=DataBlock, keys=list, entries=list)
     cdef show(self, list rows, now_ms)
     @cython.locals(left=Py_ssize_t)
     cdef bint show_rest(self, list rows, now_ms, Py_ssize_t most) except -1

@@ -53,7 +53,7 @@ class Row:
     """
 
     __slots__ = (
-        "_block", "_held", "_keys", "_left", "_reverse", "_row", "_rows", "_source", "age",
+        "_block", "_entries", "_keys", "_left", "_reverse", "_row", "_rows", "_source", "age",
         "following", "key", "keyspace", "size",
     )  # fmt: skip
 
@@ -70,7 +70,7 @@ class Row:
         # One of the three shapes of a part; the others are None.
         self._block: DataBlock | None = None
         self._keys: list[bytes] | None = None
-        self._held: list[Stored] | None = None
+        self._entries: list[Stored] | None = None
         self._rows: list[VersionRow] | None = None
         self._row = 0
         self._left = 0  # rows left in the part, the current one included
@@ -80,13 +80,13 @@ class Row:
         part = next(self._source, None)
         if part is None:
             return False
-        self._block = self._keys = self._held = self._rows = None
+        self._block = self._keys = self._entries = self._rows = None
         if isinstance(part, list):
             self._rows = part
             self.keyspace = part[0][0]
             low, high = 0, len(part)
         elif len(part) == 2:
-            self._keys, self._held = part
+            self._keys, self._entries = part
             low, high = 0, len(part[0])
         else:
             self._block, low, high = part
@@ -107,18 +107,20 @@ class Row:
 
     def show(self, rows: Rows, now_ms: int) -> None:
         """Append the current row to `rows`, unless it is DELETED or has expired."""
-        block, keys, held_column = self._block, self._keys, self._held
-        held: Stored
+        block, keys, entries = self._block, self._keys, self._entries
+        entry: Stored
         if block is not None:
             key = block.key(self._row)
-            held = block.value(self._row) if block.is_plain else stored_of(block.version(self._row))
-        elif keys is not None and held_column is not None:
-            key, held = keys[self._row], held_column[self._row]
+            entry = (
+                block.value(self._row) if block.is_plain else stored_of(block.version(self._row))
+            )
+        elif keys is not None and entries is not None:
+            key, entry = keys[self._row], entries[self._row]
         else:
             version = self._version()
-            key, held = version[1], stored_of(version)
-        if type(held) is bytes or is_seen(held, now_ms):
-            rows.append((key, held))
+            key, entry = version[1], stored_of(version)
+        if type(entry) is bytes or is_seen(entry, now_ms):
+            rows.append((key, entry))
 
     def show_rest(self, rows: Rows, now_ms: int, most: int) -> bool:
         """show() and advance() until there are `most` rows or the part ends; False at the end."""

@@ -327,8 +327,8 @@ class Compactor:
     def _pick_at_rest(self, expired_ms: int) -> Job | None:
         """Return a job that is not due yet, if the store is idle; else have that watched for."""
         engine = self._engine
-        held_bytes = engine.tree.active.memory_bytes()
-        is_flush = held_bytes >= max(1, engine.budget.memtable_bytes // _FLUSHED_SHARE)
+        active_bytes = engine.tree.active.memory_bytes()
+        is_flush = active_bytes >= max(1, engine.budget.memtable_bytes // _FLUSHED_SHARE)
         job = pick_at_rest(
             engine.tree.version, self.options, now_ms=expired_ms, kept_after=engine.kept_after()
         )

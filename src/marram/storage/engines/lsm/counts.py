@@ -99,16 +99,16 @@ def resolve(
     return keys, volatile
 
 
-def settle(memtable: Memtable, keyspace: int, key: bytes, held: Stored | None) -> None:
+def settle(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | None) -> None:
     """Correct the tally for an unsure key, given its entry in what is older than the memtable."""
     tally = memtable.tallies[keyspace]
     if tally.is_unsure(key):
         tally.make_sure(key)
         # A key that one of the memtable's range deletions hides was subtracted with the range.
         hidden = bool(memtable.ranges) and memtable.ranges.cover(keyspace, key)
-        if held is not None and held is not GONE and not hidden:
+        if entry is not None and entry is not GONE and not hidden:
             tally.keys -= 1
-            tally.volatile -= deadline_of(held) != 0
+            tally.volatile -= deadline_of(entry) != 0
 
 
 def take_expired(memtables: Sequence[Memtable], base: list[Counts], row: bytes) -> None:

@@ -34,10 +34,10 @@ cdef class LsmEngine(EngineBase):
     cpdef snapshot(self, position)
     @cython.locals(memtable=Memtable)
     cpdef release(self, LsmPin pin)
-    cpdef expect_fields(self, Py_ssize_t physical, bytes key, held)
+    cpdef expect_fields(self, Py_ssize_t physical, bytes key, entry)
     @cython.locals(memtable=Memtable, space=Recent, tally=Tally)
-    cdef _hold(self, Py_ssize_t physical, bytes key, held, int64_t sequence)
+    cdef _put(self, Py_ssize_t physical, bytes key, entry, int64_t sequence)
     @cython.locals(
         memtable=Memtable, space=Recent, tally=Tally, before=list, at=Py_ssize_t
     )
-    cdef _hold_many(self, Py_ssize_t physical, list keys, list values, int64_t sequence)
+    cdef _put_many(self, Py_ssize_t physical, list keys, list values, int64_t sequence)

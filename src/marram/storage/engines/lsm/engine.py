@@ -69,7 +69,7 @@ from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tall
 from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
 from marram.storage.engines.lsm.recent import Recent
 from marram.storage.engines.lsm.replacement import LsmReplacement
-from marram.storage.engines.lsm.sampling import held_bytes
+from marram.storage.engines.lsm.sampling import live_bytes
 from marram.storage.engines.lsm.space import LsmSpace
 from marram.storage.engines.lsm.stats import describe
 from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
@@ -176,10 +176,10 @@ class LsmEngine(EngineBase):
             if kind in (EXPIRE, PATCH, EDIT):
                 space = spaces[keyspace]
                 place = (space.number, key)
-                held = self._prepared[place] = space.get(key)
+                entry = self._prepared[place] = space.get(key)
                 if kind != EXPIRE:
                     assert value is not None
-                    size = self._change_bytes(place, held, value, number, type_, kind == EDIT)
+                    size = self._change_bytes(place, entry, value, number, type_, kind == EDIT)
                     if size > LARGE_BYTES:
                         needed[place] = max(size, needed.get(place, 0))
             elif kind == SWAP:  # later changes of the batch refer to the swapped keyspaces
@@ -190,22 +190,22 @@ class LsmEngine(EngineBase):
     def _change_bytes(
         self,
         place: tuple[int, bytes],
-        held: Stored | None,
+        entry: Stored | None,
         value: bytes,
         offset: int,
         type_: int,
         is_edit: bool,
     ) -> int:
         """Estimate how many bytes an EDIT or a PATCH of this entry allocates at once."""
-        held_bytes = 0 if held is None else len(entry_of(held).value)
+        old_bytes = 0 if entry is None else len(entry_of(entry).value)
         if not is_edit:
-            return max(held_bytes, offset + len(value))
-        live = live_in(held, type_)
+            return max(old_bytes, offset + len(value))
+        live = live_in(entry, type_)
         if live is None:
-            return DECODED * held_bytes
+            return DECODED * old_bytes
         memtable = self.tree.active
         own: Recent = memtable.spaces[place[0]]
-        is_own = own.map.get(place[1]) is held  # else it is copied (_edit())
+        is_own = own.map.get(place[1]) is entry  # else it is copied (_edit())
         return edit_bytes(live, len(value), memtable.pins.newest if is_own else live.since)
 
     def growth_bytes(self) -> int:
@@ -217,18 +217,18 @@ class LsmEngine(EngineBase):
         if type(batch) is Put:
             put: Put = batch
             space: LsmSpace = self.spaces[put.keyspace]
-            held = held_by(put) if put.deadline_ms else put.value
-            self._hold(space.number, put.key, held, sequence)
+            entry = held_by(put) if put.deadline_ms else put.value
+            self._put(space.number, put.key, entry, sequence)
         elif type(batch) is Puts:
             puts: Puts = batch
             space = self.spaces[puts.keyspace]
-            self._hold_many(space.number, puts.keys, puts.values, sequence)
+            self._put_many(space.number, puts.keys, puts.values, sequence)
         elif type(batch) is FramedPuts:
             rows: FramedPuts = batch
             self.apply(rows.columns(Puts(rows.keyspace), 0, rows.count), sequence)
         elif type(batch) is Delete:
             space = self.spaces[batch.keyspace]
-            self._hold(space.number, batch.key, GONE, sequence)
+            self._put(space.number, batch.key, GONE, sequence)
         else:
             self._change(changes_of(batch), sequence)
             self._prepared = {}
@@ -244,18 +244,18 @@ class LsmEngine(EngineBase):
             physical = space.number
             if kind == PUT:
                 assert value is not None
-                self._hold(physical, key, stored(value, number, type_), sequence)
+                self._put(physical, key, stored(value, number, type_), sequence)
             elif kind == DELETE:
-                self._hold(physical, key, GONE, sequence)
+                self._put(physical, key, GONE, sequence)
             elif kind == EXPIRE:
-                held = self._before(space, key)
-                if held is not None:
-                    entry = entry_of(held)
-                    self._hold(physical, key, stored(entry.value, number, entry.type), sequence)
+                before = self._before(space, key)
+                if before is not None:
+                    entry = entry_of(before)
+                    self._put(physical, key, stored(entry.value, number, entry.type), sequence)
             elif kind == PATCH:
                 assert value is not None
                 after = patched(self._before(space, key), number, value)
-                self._hold(physical, key, after, sequence)
+                self._put(physical, key, after, sequence)
             elif kind == EDIT:
                 assert value is not None
                 self._edit(space, key, type_, value, sequence)
@@ -328,8 +328,8 @@ class LsmEngine(EngineBase):
     def get(self, physical: int, key: bytes) -> Stored | None:
         """Return a key's newest entry: a value, DELETED or None. Raises Corruption, OSError."""
         tree = self.tree
-        held = tree.active.get(physical, key)
-        return self.behind(tree, 0, physical, key) if held is None else held
+        entry = tree.active.get(physical, key)
+        return self.behind(tree, 0, physical, key) if entry is None else entry
 
     def behind(
         self, tree: Tree, number: int, physical: int, key: bytes, with_value: bool = True
@@ -339,9 +339,9 @@ class LsmEngine(EngineBase):
         with_value: as for Tables.find().
         """
         for memtable in tree.frozen[number:]:
-            held = memtable.get(physical, key)
-            if held is not None:
-                return held
+            entry = memtable.get(physical, key)
+            if entry is not None:
+                return entry
         return self.tables.find(tree.version, physical, key, with_value)
 
     def count(self, physical: int) -> tuple[int, int]:
@@ -501,15 +501,15 @@ class LsmEngine(EngineBase):
     def data_bytes(self) -> int:
         """Estimate the size of all keys and values. Tables count with their garbage."""
         tree = self.tree
-        held = sum(s.data_bytes for memtable in tree.memtables for s in memtable.spaces)
-        return held + tree.version.size_bytes + tree.version.blob_bytes
+        size_bytes = sum(s.data_bytes for memtable in tree.memtables for s in memtable.spaces)
+        return size_bytes + tree.version.size_bytes + tree.version.blob_bytes
 
     def memory_bytes(self) -> int:
         """Estimate the memory in use: memtables, caches, open tables and blobs."""
         blocks, tables = self.tables.stats()
-        held = sum(memtable.memory_bytes() for memtable in self.tree.memtables)
-        held += self.tables.row_stats().bytes + self.tables.blob_memory_bytes
-        return held + blocks.bytes + tables.bytes
+        size_bytes = sum(memtable.memory_bytes() for memtable in self.tree.memtables)
+        size_bytes += self.tables.row_stats().bytes + self.tables.blob_memory_bytes
+        return size_bytes + blocks.bytes + tables.bytes
 
     @property
     def log_step_bytes(self) -> int:
@@ -518,7 +518,7 @@ class LsmEngine(EngineBase):
 
     def bounded_bytes(self) -> int:
         """Estimate the size of the live keys and values, without overwritten or deleted ones."""
-        return held_bytes(self)
+        return live_bytes(self)
 
     def is_full(self) -> bool:
         """Whether writes must be refused: memtables that cannot be flushed fill the budget."""
@@ -567,27 +567,27 @@ class LsmEngine(EngineBase):
 
         An entry from outside the active memtable was read by prepare(). A replay will need it too.
         """
-        held = self.tree.active.get(space.number, key)
-        if held is not None:
-            return None if held is GONE else held
+        entry = self.tree.active.get(space.number, key)
+        if entry is not None:
+            return None if entry is GONE else entry
         place = (space.number, key)
-        held = self._prepared[place] if place in self._prepared else space.get(key)
-        if held is not None:
-            self.tree.active.lean_on(held)
-        return held
+        entry = self._prepared[place] if place in self._prepared else space.get(key)
+        if entry is not None:
+            self.tree.active.lean_on(entry)
+        return entry
 
-    def _hold(self, physical: int, key: bytes, held: Stored, sequence: int) -> None:
+    def _put(self, physical: int, key: bytes, entry: Stored, sequence: int) -> None:
         """Put an entry into the active memtable, and count it."""
         memtable = self.tree.active
         space: Recent = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
-        tally.note(key, space.put(key, held, sequence, memtable.pins.newest), held)
-        if self.hashes or type(held) is Entry:
-            self.expect_fields(physical, key, held)
+        tally.note(key, space.put(key, entry, sequence, memtable.pins.newest), entry)
+        if self.hashes or type(entry) is Entry:
+            self.expect_fields(physical, key, entry)
 
-    def expect_fields(self, physical: int, key: bytes, held: Stored | None) -> None:
+    def expect_fields(self, physical: int, key: bytes, entry: Stored | None) -> None:
         """Note when the first field of a key's new entry expires, if it is a hash with any."""
-        first_ms = first_due_of(held.value, held.type) if type(held) is Entry else 0
+        first_ms = first_due_of(entry.value, entry.type) if type(entry) is Entry else 0
         if first_ms and physical not in self.hashes:
             self.hashes[physical] = Hashes(LsmSpace(self, physical))
         if physical in self.hashes:
@@ -595,21 +595,21 @@ class LsmEngine(EngineBase):
 
     def _edit(self, space: LsmSpace, key: bytes, type_: int, steps: bytes, sequence: int) -> None:
         """Change a collection's elements: in place if it belongs to the active memtable."""
-        held = self._before(space, key)
+        entry = self._before(space, key)
         memtable = self.tree.active
         own: Recent = memtable.spaces[space.number]
-        live = live_in(held, type_)
-        if live is not None and own.map.get(key) is held:
+        live = live_in(entry, type_)
+        if live is not None and own.map.get(key) is entry:
             before_ms = first_due_of(live, type_)
             grown = edit_in_place(live, steps, memtable.pins.newest)
             if grown is not None:
                 own.data_bytes += grown
                 if before_ms != first_due_of(live, type_):
-                    self.expect_fields(space.number, key, held)
+                    self.expect_fields(space.number, key, entry)
                 return
-        self._hold(space.number, key, edited(held, type_, steps, sequence), sequence)
+        self._put(space.number, key, edited(entry, type_, steps, sequence), sequence)
 
-    def _hold_many(
+    def _put_many(
         self, physical: int, keys: list[bytes], values: list[Stored], sequence: int
     ) -> None:
         """_put() for each key and the value with the same index."""
@@ -618,10 +618,10 @@ class LsmEngine(EngineBase):
         tally: Tally = memtable.tallies[physical]
         before = space.put_many(keys, values, sequence, memtable.pins.newest)
         for at in range(len(keys)):
-            held = values[at]
-            tally.note(keys[at], before[at], held)
-            if self.hashes or type(held) is Entry:
-                self.expect_fields(physical, keys[at], held)
+            entry = values[at]
+            tally.note(keys[at], before[at], entry)
+            if self.hashes or type(entry) is Entry:
+                self.expect_fields(physical, keys[at], entry)
 
     def _delete_range(self, physical: int, start: bytes, stop: bytes | None, sequence: int) -> None:
         if stop is not None and start >= stop:

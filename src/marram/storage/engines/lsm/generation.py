@@ -152,8 +152,8 @@ class LsmGeneration:
                     with engine.editor.editing():
                         now = engine.tree
                         some = keys[at : at + _SETTLE_KEYS]
-                        held = [engine.behind(now, number, keyspace, key, False) for key in some]
+                        entries = [engine.behind(now, number, keyspace, key, False) for key in some]
                         with engine.counting:
-                            for key, value in zip(some, held, strict=True):
+                            for key, value in zip(some, entries, strict=True):
                                 counts.settle(memtable, keyspace, key, value)
                     self._context.env.pause()

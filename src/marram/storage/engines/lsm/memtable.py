@@ -129,7 +129,7 @@ class Tally:
         "_map", "_sure", "cleared", "gone", "gone_bytes", "keys", "vague", "volatile",
     )  # fmt: skip
 
-    def __init__(self, held: dict[bytes, Stored], *, cleared: bool = False) -> None:
+    def __init__(self, entries: dict[bytes, Stored], *, cleared: bool = False) -> None:
         """entries: the keyspace's map. It is changed before note() or forget() is called."""
         self.keys: int = 0
         self.volatile: int = 0
@@ -137,7 +137,7 @@ class Tally:
         self.gone_bytes: int = 0
         self.cleared: bool = cleared
         self.vague: bool = False
-        self._map = held
+        self._map = entries
         self._sure: set[bytes] = set()  # keys of the map; empty if cleared, when all are sure
 
     @property
@@ -228,18 +228,18 @@ class Memtable:
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
         """Return a key's entry: a value, DELETED, or None if the memtable knows nothing of it."""
-        held = self.spaces[keyspace].map.get(key)
-        if held is None and self.ranges and self.ranges.cover(keyspace, key):
+        entry = self.spaces[keyspace].map.get(key)
+        if entry is None and self.ranges and self.ranges.cover(keyspace, key):
             return GONE
-        return held
+        return entry
 
-    def lean_on(self, held: Stored) -> None:
+    def lean_on(self, entry: Stored) -> None:
         """Note that a change of this memtable took its value from an older row.
 
         The change is logged without the value. A replay needs that row, so compactions must keep it
         even after it has expired (rule keep-rows-for-replay).
         """
-        deadline_ms = deadline_of(held)
+        deadline_ms = deadline_of(entry)
         if deadline_ms:
             self.leaned_ms = min(self.leaned_ms, deadline_ms)
 
@@ -254,8 +254,8 @@ class Memtable:
     def windows(self, lock: Lock) -> Iterator[Window]:
         """All rows of a frozen memtable, in table order, tombstones included."""
         for keyspace, space in enumerate(self.spaces):
-            for keys, held in SpaceColumns(space, b"", None, None, lock, False):
-                yield window_of(keyspace, keys, held, self.last)
+            for keys, entries in SpaceColumns(space, b"", None, None, lock, False):
+                yield window_of(keyspace, keys, entries, self.last)
 
     def rows(
         self, keyspace: int, start: bytes, stop: bytes | None, lock: Lock, *, reverse: bool = False
@@ -372,10 +372,10 @@ def space_rows(
         with lock:
             keys = space.order.chunk(start, stop, limit, reverse=reverse)
             if position is None:
-                held = [(key, space.map.get(key)) for key in keys]
+                pairs = [(key, space.map.get(key)) for key in keys]
             else:
-                held = [(key, space.get_at(key, position)) for key in keys]
-        rows = [row_of(keyspace, key, value, sequence) for key, value in held if value is not None]
+                pairs = [(key, space.get_at(key, position)) for key in keys]
+        rows = [row_of(keyspace, key, value, sequence) for key, value in pairs if value is not None]
         if rows:
             yield rows
         if len(keys) < limit:
@@ -396,14 +396,14 @@ def stored_of(row: VersionRow) -> Stored:
     return row[2]
 
 
-def window_of(keyspace: int, keys: list[bytes], held: list[Stored], sequence: int) -> Window:
+def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int) -> Window:
     """Convert at least one key and entry of a memtable to a window for a flush."""
-    if {*map(type, held)} == _BYTES:
-        return Window(keyspace, keys, held, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
+    if {*map(type, entries)} == _BYTES:
+        return Window(keyspace, keys, entries, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
     values: list[bytes] = []
     deadlines: list[int] = []
     types: list[int] = []
-    for value in held:
+    for value in entries:
         if isinstance(value, bytes):
             values.append(value)
             deadlines.append(0)
@@ -422,16 +422,16 @@ def window_of(keyspace: int, keys: list[bytes], held: list[Stored], sequence: in
     )
 
 
-def is_seen(held: Stored, now_ms: int) -> bool:
+def is_seen(entry: Stored, now_ms: int) -> bool:
     """Whether a reader sees an entry: it is not DELETED, and has not expired at now_ms."""
-    if isinstance(held, bytes):
+    if isinstance(entry, bytes):
         return True
-    return held is not GONE and not 0 < held.deadline_ms <= now_ms
+    return entry is not GONE and not 0 < entry.deadline_ms <= now_ms
 
 
-def row_of(keyspace: int, key: bytes, held: Stored, sequence: int) -> VersionRow:
+def row_of(keyspace: int, key: bytes, entry: Stored, sequence: int) -> VersionRow:
     """Convert a memtable's entry to a table's row."""
-    if isinstance(held, bytes):
-        return keyspace, key, held, 0, 0, sequence
-    value, deadline_ms, type_ = flat(entry_of(held))
+    if isinstance(entry, bytes):
+        return keyspace, key, entry, 0, 0, sequence
+    value, deadline_ms, type_ = flat(entry_of(entry))
     return keyspace, key, value, deadline_ms, type_, sequence

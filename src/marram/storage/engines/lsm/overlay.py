@@ -72,10 +72,10 @@ def by_rows(sources: list[Iterator[Part]], now_ms: int, reverse: bool, most: int
 def by_columns(sources: list[Iterator[Column]], now_ms: int, reverse: bool) -> Iterator[Rows]:
     """overlay() for columns, in the way that is fast when interpreted."""
     columns = sources[0] if len(sources) == 1 else _merged(sources, reverse)
-    for keys, held in columns:
-        rows = list(zip(keys, held, strict=True))
+    for keys, entries in columns:
+        rows = list(zip(keys, entries, strict=True))
         # Find out in C whether all are plain strings, without a Python step for each row.
-        if {*map(type, held)} != _BYTES:
+        if {*map(type, entries)} != _BYTES:
             rows = [row for row in rows if row[1].__class__ is bytes or is_seen(row[1], now_ms)]
         if rows:
             yield rows[::-1] if reverse else rows
@@ -84,12 +84,12 @@ def by_columns(sources: list[Iterator[Column]], now_ms: int, reverse: bool) -> I
 class _Cursor:
     """A source's rows that are loaded but not merged yet: indexes [start, stop) of its column."""
 
-    __slots__ = ("held", "keys", "source", "start", "stop")
+    __slots__ = ("entries", "keys", "source", "start", "stop")
 
     def __init__(self, source: Iterator[Column]) -> None:
         self.source = source
         self.keys: list[bytes] = []
-        self.held: list[Stored] = []
+        self.entries: list[Stored] = []
         self.start = self.stop = 0
 
     def load(self) -> bool:
@@ -98,7 +98,7 @@ class _Cursor:
             column = next(self.source, None)
             if column is None:
                 return False
-            self.keys, self.held = column
+            self.keys, self.entries = column
             self.start, self.stop = 0, len(self.keys)
         return True
 
@@ -114,8 +114,8 @@ class _Cursor:
         else:
             stop = self.start = bisect_right(self.keys, bound, start, stop)
         if stop - start == len(self.keys):
-            return self.keys, self.held
-        return self.keys[start:stop], self.held[start:stop]
+            return self.keys, self.entries
+        return self.keys[start:stop], self.entries[start:stop]
 
 
 def _merged(sources: list[Iterator[Column]], reverse: bool) -> Iterator[Column]:
@@ -132,8 +132,8 @@ def _merged(sources: list[Iterator[Column]], reverse: bool) -> Iterator[Column]:
             yield taken[0]
             continue
         newest: dict[bytes, Stored] = {}
-        for keys, held in reversed(taken):
-            newest.update(zip(keys, held, strict=True))
+        for keys, entries in reversed(taken):
+            newest.update(zip(keys, entries, strict=True))
         # The dict has the keys in sorted runs, so sorting them is a merge.
         order = sorted(newest)
         yield order, [newest[key] for key in order]

@@ -101,13 +101,13 @@ class LsmPin:
     def get(self, keyspace: int, key: bytes) -> Stored | None:
         """Return a key's entry at the position, expired or not. Raises Corruption, OSError."""
         physical = self.numbers[keyspace]
-        held = self.spaces[physical].get_at(key, self.position)
-        if held is None and self.ranges and self.ranges.cover(physical, key):
+        entry = self.spaces[physical].get_at(key, self.position)
+        if entry is None and self.ranges and self.ranges.cover(physical, key):
             return None
-        if held is None:
-            held = self._behind(physical, key)
-        self._check_held()
-        return None if held is GONE else held
+        if entry is None:
+            entry = self._behind(physical, key)
+        self._check_pinned()
+        return None if entry is GONE else entry
 
     def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() for each key, in their order. Each block of a table is read once."""
@@ -118,7 +118,7 @@ class LsmPin:
         else:
             first = [None] * len(keys)
         found = lay_under(self._tables.find_many, keys, first, self.ranges, self._tree, physical)
-        self._check_held()
+        self._check_pinned()
         return found
 
     def chunk(
@@ -209,7 +209,7 @@ class LsmPin:
             or space.changed_since(key, self.position)
         )
 
-    def _check_held(self) -> None:
+    def _check_pinned(self) -> None:
         """Raise InvalidArgument if the pin was released: what was just read may be incomplete."""
         if self._tree is _RELEASED:
             raise InvalidArgument("the snapshot is closed")
@@ -217,9 +217,9 @@ class LsmPin:
     def _behind(self, physical: int, key: bytes) -> Stored | None:
         tree = self._tree
         for memtable in tree.frozen:
-            held = memtable.get(physical, key)
-            if held is not None:
-                return held
+            entry = memtable.get(physical, key)
+            if entry is not None:
+                return entry
         return self._tables.find(tree.version, physical, key)
 
 
@@ -236,7 +236,7 @@ def lay_under(
     found: the active memtable's entry for each key, or None. It is filled in and returned, with
     None for deleted keys. ranges: that memtable's range deletions. find_many: the tables' lookup.
     """
-    left = [at for at, held in enumerate(found) if held is None]
+    left = [at for at, entry in enumerate(found) if entry is None]
     if left and ranges.deletions:
         left = [at for at in left if not ranges.cover(physical, keys[at])]
     for memtable in tree.frozen:
@@ -247,7 +247,7 @@ def lay_under(
         older = find_many(tree.version, physical, [keys[at] for at in left])
         for at in left:
             found[at] = older.get(keys[at])
-    return [None if held is GONE else held for held in found] if GONE in found else found
+    return [None if entry is GONE else entry for entry in found] if GONE in found else found
 
 
 def newest_rows(

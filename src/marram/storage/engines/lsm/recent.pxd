@@ -13,10 +13,10 @@ cdef class Recent(Keyspace):
     cdef public int64_t data_bytes
     cdef Packed _due
 
-    @cython.locals(map_=dict, asked=int64_t, is_now=bint, kept=list, held=list, key=bytes)
+    @cython.locals(map_=dict, asked=int64_t, is_now=bint, kept=list, entries=list, key=bytes)
     cpdef tuple columns(self, list keys, position)
 
-    cpdef put(self, bytes key, object held, int64_t sequence, int64_t pinned)
+    cpdef put(self, bytes key, object entry, int64_t sequence, int64_t pinned)
 
     @cython.locals(
         before=list, map_=dict, added=list, at=Py_ssize_t, key=bytes, size=Py_ssize_t
@@ -28,6 +28,6 @@ cdef class Recent(Keyspace):
     @cython.locals(order=KeyOrder, count=Py_ssize_t, merged=list)
     cdef _order(self, list added)
 
-    cdef _account(self, bytes key, object held)
+    cdef _account(self, bytes key, object entry)
 
-    cdef _forget(self, bytes key, object held)
+    cdef _forget(self, bytes key, object entry)

@@ -61,13 +61,13 @@ class Recent(Keyspace):
         is_now = asked >= self.kept_at
         if is_now and not self.ghosts:
             return keys, [map_[key] for key in keys]
-        kept, held = [], []
+        kept, entries = [], []
         for key in keys:
             found = map_.get(key) if is_now else self.get_at(key, asked)
             if found is not None:
                 kept.append(key)
-                held.append(found)
-        return kept, held
+                entries.append(found)
+        return kept, entries
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """See contract.Space."""
@@ -77,7 +77,7 @@ class Recent(Keyspace):
         """See contract.Space."""
         return 0 if self._due is None else self._due.due_count(now_ms)
 
-    def put(self, key: bytes, held: Stored, sequence: int, pinned: int) -> Stored | None:
+    def put(self, key: bytes, entry: Stored, sequence: int, pinned: int) -> Stored | None:
         """Store an entry, and return the previous one.
 
         sequence: of the batch; pinned: the newest live snapshot's position, or -1.
@@ -93,8 +93,8 @@ class Recent(Keyspace):
             self.data_bytes += len(key)
         else:
             self._forget(key, before)
-        self.map[key] = held
-        self._account(key, held)
+        self.map[key] = entry
+        self._account(key, entry)
         return before
 
     def put_many(
@@ -111,18 +111,18 @@ class Recent(Keyspace):
             return before
         map_, added = self.map, []
         for at in range(len(keys)):
-            key, held = keys[at], values[at]
+            key, entry = keys[at], values[at]
             size = len(map_)
-            old = map_.setdefault(key, held)
+            old = map_.setdefault(key, entry)
             if len(map_) != size:
                 added.append(key)
                 before.append(None)
                 self.data_bytes += len(key)
             else:
                 before.append(old)
-                map_[key] = held
+                map_[key] = entry
                 self._forget(key, old)
-            self._account(key, held)
+            self._account(key, entry)
         self._order(added)
         return before
 
@@ -164,24 +164,24 @@ class Recent(Keyspace):
     def _vanish(self, ghost: bytes) -> None:
         self.order.remove(ghost)
 
-    def _account(self, key: bytes, held: Stored) -> None:
+    def _account(self, key: bytes, entry: Stored) -> None:
         """Account for the size and the deadline of an entry that is added."""
-        if type(held) is bytes:
-            self.data_bytes += len(held)
+        if type(entry) is bytes:
+            self.data_bytes += len(entry)
             return
-        value, deadline_ms = held[0], held[1]
+        value, deadline_ms = entry[0], entry[1]
         self.data_bytes += len(value)  # type: ignore[arg-type]
         if deadline_ms:
             if self._due is None:
                 self._due = Packed(Entry)
             self._due.put(key, b"", deadline_ms)
 
-    def _forget(self, key: bytes, held: Stored) -> None:
+    def _forget(self, key: bytes, entry: Stored) -> None:
         """Account for the size and the deadline of an entry that is removed."""
-        if type(held) is bytes:
-            self.data_bytes -= len(held)
+        if type(entry) is bytes:
+            self.data_bytes -= len(entry)
             return
-        value, deadline_ms = held[0], held[1]
+        value, deadline_ms = entry[0], entry[1]
         self.data_bytes -= len(value)  # type: ignore[arg-type]
         if deadline_ms and self._due is not None:
             self._due.remove(key)
@@ -193,7 +193,7 @@ class Recent(Keyspace):
         assert in_order == set(self.map) | self.ghosts, "the index has the keys and the ghosts"
         assert not self.ghosts & set(self.map), "a ghost is not in the map"
         self._check_history()
-        assert self.volatile == sum(deadline_of(held) > 0 for held in self.map.values())
+        assert self.volatile == sum(deadline_of(entry) > 0 for entry in self.map.values())
         size = sum(
             len(k) + len(v if isinstance(v, bytes) else v.value) for k, v in self.map.items()
         )

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _DRAWS = 8  # how many rows are tried for each key that is wanted
 
 
-def held_bytes(engine: LsmEngine) -> int:
+def live_bytes(engine: LsmEngine) -> int:
     """Estimate the size of the keys and values that are neither overwritten nor deleted."""
     engine.count_asked = True  # so that flushes keep the counts known
     tree = engine.tree
@@ -62,12 +62,12 @@ def row_bytes(version: Version) -> int:
 def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | None:
     """See contract.Space.weigh()."""
     tree = engine.tree
-    held = _held(engine, tree, physical, key)
-    if held is None:
+    entry = _entry(engine, tree, physical, key)
+    if entry is None:
         return None
     if key in tree.active.spaces[physical].map:
-        return len(key) + len(entry_of(held).value), deadline_of(held)
-    return row_bytes(tree.version), deadline_of(held)
+        return len(key) + len(entry_of(entry).value), deadline_of(entry)
+    return row_bytes(tree.version), deadline_of(entry)
 
 
 def some(
@@ -81,9 +81,9 @@ def some(
     for at in range(total) if total <= count else _drawn(total, count, random_below):
         key = _key_at(places, engine.tables, at)
         if key not in found:
-            held = _held(engine, tree, physical, key)
-            if held is not None and (among == ANY or deadline_of(held)):
-                found[key] = deadline_of(held)
+            entry = _entry(engine, tree, physical, key)
+            if entry is not None and (among == ANY or deadline_of(entry)):
+                found[key] = deadline_of(entry)
                 if len(found) == count:
                     break
     return list(found.items())
@@ -121,9 +121,9 @@ def _key_at(places: list[tuple[int, Recent | TableMeta]], tables: Tables, at: in
     raise IndexError(at)
 
 
-def _held(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored | None:
+def _entry(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored | None:
     """Return a key's entry, or None. A value in a blob is not read."""
-    held = tree.active.get(physical, key)
-    if held is None:
-        held = engine.behind(tree, 0, physical, key, False)
-    return None if held is GONE else held
+    entry = tree.active.get(physical, key)
+    if entry is None:
+        entry = engine.behind(tree, 0, physical, key, False)
+    return None if entry is GONE else entry

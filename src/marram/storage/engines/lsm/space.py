@@ -69,15 +69,15 @@ class LsmSpace:
         engine = self._engine
         tree = engine.tree
         active = tree.active
-        held = active.spaces[self.number].map.get(key)
-        if held is None:
+        entry = active.spaces[self.number].map.get(key)
+        if entry is None:
             if active.ranges.deletions and active.ranges.cover(self.number, key):
                 return None
             if tree.frozen:
-                held = engine.behind(tree, 0, self.number, key)
+                entry = engine.behind(tree, 0, self.number, key)
             else:  # the usual case, so it saves a call
-                held = engine.tables.newest(tree.version, self.number, key)
-        return None if held is GONE else held
+                entry = engine.tables.newest(tree.version, self.number, key)
+        return None if entry is GONE else entry
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() for each key, in their order. Each block of a table is read once."""
@@ -152,6 +152,6 @@ class LsmSpace:
         )
         if not possible:
             return 0
-        held = count_rows(tables, tree.memtables, tree.version, self.number)[0]
+        total = count_rows(tables, tree.memtables, tree.version, self.number)[0]
         live = count_rows(tables, tree.memtables, tree.version, self.number, now_ms)[0]
-        return held - live
+        return total - live

@@ -20,7 +20,7 @@ def describe(engine: LsmEngine) -> dict[str, Any]:
     blocks, tables = engine.tables.stats()
     rows = engine.tables.row_stats()
     memtable_bytes = sum(memtable.memory_bytes() for memtable in tree.memtables)
-    blobs_held = tree.version.blobs.values()
+    blobs = tree.version.blobs.values()
     deepest = max((n for n, level in enumerate(tree.version.levels) if level.tables), default=0)
     return {
         "levels": [
@@ -39,13 +39,13 @@ def describe(engine: LsmEngine) -> dict[str, Any]:
         "obsolete_tables": len(engine.tables.obsolete()),
         "table_bytes": tree.version.size_bytes,
         "blobs": {
-            "files": len(blobs_held),
-            "bytes": sum(ref.size_bytes for ref in blobs_held),
-            "values": sum(ref.rows for ref in blobs_held),
-            "live_bytes": sum(ref.live_bytes for ref in blobs_held),
+            "files": len(blobs),
+            "bytes": sum(ref.size_bytes for ref in blobs),
+            "values": sum(ref.rows for ref in blobs),
+            "live_bytes": sum(ref.live_bytes for ref in blobs),
             "garbage_ratio": _ratio(
-                sum(ref.garbage_bytes for ref in blobs_held),
-                sum(ref.data_bytes for ref in blobs_held),
+                sum(ref.garbage_bytes for ref in blobs),
+                sum(ref.data_bytes for ref in blobs),
             ),
         },
         "space_amplification": _ratio(

@@ -234,19 +234,19 @@ class Tables:
         rows = self._row_cache
         if rows.levels is not version.levels:
             rows = self._new_rows(version)
-        held = rows.young.get(wanted)
-        if held is not None:
+        entry = rows.young.get(wanted)
+        if entry is not None:
             rows.hits += 1
-            return held if type(held) is bytes else self._valued(version, held)
-        held = rows.old.get(wanted)
-        if held is None:
-            held = self._find(version, wanted, keyspace, key)
-            if held is not None and held is not GONE:
-                rows.offer(wanted, held)
+            return entry if type(entry) is bytes else self._valued(version, entry)
+        entry = rows.old.get(wanted)
+        if entry is None:
+            entry = self._find(version, wanted, keyspace, key)
+            if entry is not None and entry is not GONE:
+                rows.offer(wanted, entry)
         else:
             rows.hits += 1
-            rows.put(wanted, held)
-        return held if type(held) is bytes or held is None else self._valued(version, held)
+            rows.put(wanted, entry)
+        return entry if type(entry) is bytes or entry is None else self._valued(version, entry)
 
     def newest_many(
         self, version: Version, keyspace: int, keys: Sequence[bytes]
@@ -260,18 +260,18 @@ class Tables:
         found: dict[bytes, Stored] = {}
         for key in keys:
             wanted = prefix + key
-            held = young.get(wanted)
-            if held is None:
-                held = old.get(wanted)
-            if held is not None:
-                found[key] = held
+            entry = young.get(wanted)
+            if entry is None:
+                entry = old.get(wanted)
+            if entry is not None:
+                found[key] = entry
         rows.hits += len(found)
         left = [key for key in keys if key not in found] if found else keys
         if left:
             read = self.find_many(version, keyspace, left, False)
-            for key, held in read.items():
-                if held is not GONE:
-                    rows.offer(prefix + key, held)
+            for key, entry in read.items():
+                if entry is not GONE:
+                    rows.offer(prefix + key, entry)
             found.update(read)
         return self._all_valued(version, found) if version.blobs else found
 
@@ -285,10 +285,10 @@ class Tables:
         Hot: interpreted, 2 us from one table whose block is cached, and 0.4 us for each table that
         is asked before it.
         """
-        held = self._find(version, stored_key(keyspace, key), keyspace, key)
-        if held is None or type(held) is bytes or not with_value:
-            return held
-        return self._valued(version, held)
+        entry = self._find(version, stored_key(keyspace, key), keyspace, key)
+        if entry is None or type(entry) is bytes or not with_value:
+            return entry
+        return self._valued(version, entry)
 
     def _find(self, version: Version, wanted: bytes, keyspace: int, key: bytes) -> Stored | None:
         """find(), without reading a value from a blob. wanted: the stored key."""
@@ -344,13 +344,13 @@ class Tables:
         """
         return self._open_blobs.portions(version.blobs, rows, limit)
 
-    def _valued(self, version: Version, held: Stored) -> Stored:
+    def _valued(self, version: Version, entry: Stored) -> Stored:
         """Return the entry, with its value read from a blob if it is a pointer."""
-        return self._open_blobs.stored(version.blobs, held) if is_pointed(held) else held
+        return self._open_blobs.stored(version.blobs, entry) if is_pointed(entry) else entry
 
     def _all_valued(self, version: Version, found: dict[bytes, Stored]) -> dict[bytes, Stored]:
         """Replace the pointers in `found` by their values, in place."""
-        pointed = [(key, held) for key, held in found.items() if is_pointed(held)]
+        pointed = [(key, entry) for key, entry in found.items() if is_pointed(entry)]
         for rows in self._open_blobs.portions(version.blobs, pointed, len(pointed) or 1):
             found.update(rows)
         return found
@@ -567,7 +567,7 @@ def _column(columns: Columns) -> Part:
     keys, values, deadlines, types = columns
     if deadlines is None and types is None:
         return keys, values  # type: ignore[return-value]
-    held: list[Stored] = [
+    entries: list[Stored] = [
         (GONE if type_ == TOMBSTONE else Entry(value, deadline, type_))
         if deadline or type_
         else value
@@ -575,7 +575,7 @@ def _column(columns: Columns) -> Part:
             values, deadlines or repeat(0), types or repeat(0), strict=False
         )
     ]
-    return keys, held
+    return keys, entries
 
 
 def _unfound(

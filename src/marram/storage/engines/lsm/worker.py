@@ -309,8 +309,8 @@ def _make_way(env: Env, channel: ParentChannel) -> None:
     until_ns = env.monotonic_ns() + int(MOST_S * 1e9)
     left_s = 0.0
     while channel.is_ready(left_s):
-        is_held = "hold" in _receive(channel)
-        left_s = max(0.0, (until_ns - env.monotonic_ns()) / 1e9) if is_held else 0.0
+        is_paused = "hold" in _receive(channel)
+        left_s = max(0.0, (until_ns - env.monotonic_ns()) / 1e9) if is_paused else 0.0
 
 
 class _Died(Exception):
