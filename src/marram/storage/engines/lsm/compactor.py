@@ -237,7 +237,7 @@ class Compactor:
         version = self._engine.tree.version
         if self._pressure is None or self._pressure[0]() is not version:
             # Weakly, or the cache would keep obsolete files (rule files-outlive-versions).
-            expired_ms = self._engine.spare_ms(self._now_ms())
+            expired_ms = self._engine.purge_before_ms(self._now_ms())
             self._pressure = (ref(version), pressure(version, self.options, expired_ms))
         return self._pressure[1]
 
@@ -400,7 +400,7 @@ class Compactor:
             # come to depend on an expired row. This assumes that no writer is so late that it
             # arrives after the whole merge, while the edit is being written.
             with self._context.lock:
-                if self._engine.spare_ms(expired_ms) < expired_ms:
+                if self._engine.purge_before_ms(expired_ms) < expired_ms:
                     raise Cancelled
         try:
             self._engine.editor.install_compaction(edit, newest, self._context.lock)
@@ -446,7 +446,7 @@ class Compactor:
         """Return the deadline up to which rows may be removed now (rule keep-rows-for-replay)."""
         # Under the lock: a writer that holds it has judged its key's deadline by an earlier clock.
         with self._context.lock:
-            return self._engine.spare_ms(self._now_ms())
+            return self._engine.purge_before_ms(self._now_ms())
 
     def _now_ms(self) -> int:
         return self._context.now_ms()

@@ -468,7 +468,7 @@ class LsmEngine(EngineBase):
         """See contract.Engine."""
         self._kept_since_ms = since_ms
 
-    def spare_ms(self, now_ms: int) -> int:
+    def purge_before_ms(self, now_ms: int) -> int:
         """Return the latest deadline, at most now_ms, whose rows a compaction may remove.
 
         See rule keep-rows-for-replay. Any thread may call it; under the store's lock no write can
@@ -479,7 +479,7 @@ class LsmEngine(EngineBase):
         return min(
             now_ms,
             self._kept_since_ms,
-            *(memtable.leaned_ms - 1 for memtable in self.tree.memtables),
+            *(memtable.needed_until_ms - 1 for memtable in self.tree.memtables),
         )
 
     def compact(self, where: Range | None, progress: Progress | None) -> None:
@@ -573,7 +573,7 @@ class LsmEngine(EngineBase):
         place = (space.number, key)
         entry = self._prepared[place] if place in self._prepared else space.get(key)
         if entry is not None:
-            self.tree.active.lean_on(entry)
+            self.tree.active.depend_on(entry)
         return entry
 
     def _put(self, physical: int, key: bytes, entry: Stored, sequence: int) -> None:

@@ -211,12 +211,12 @@ class Memtable:
     needed_until_ms: the earliest deadline of the older rows that its changes depend on.
     """
 
-    __slots__ = ("base", "last", "leaned_ms", "pins", "ranges", "spaces", "tallies")
+    __slots__ = ("base", "last", "needed_until_ms", "pins", "ranges", "spaces", "tallies")
 
     def __init__(self, base: int) -> None:
         self.base: int = base
         self.last: int = base
-        self.leaned_ms: int = NEVER_MS
+        self.needed_until_ms: int = NEVER_MS
         self.spaces: list[Recent] = [Recent() for _ in range(KEYSPACES)]
         self.ranges: RangeSet = RangeSet()
         self.tallies: list[Tally] = [Tally(space.map) for space in self.spaces]
@@ -233,7 +233,7 @@ class Memtable:
             return GONE
         return entry
 
-    def lean_on(self, entry: Stored) -> None:
+    def depend_on(self, entry: Stored) -> None:
         """Note that a change of this memtable took its value from an older row.
 
         The change is logged without the value. A replay needs that row, so compactions must keep it
@@ -241,7 +241,7 @@ class Memtable:
         """
         deadline_ms = deadline_of(entry)
         if deadline_ms:
-            self.leaned_ms = min(self.leaned_ms, deadline_ms)
+            self.needed_until_ms = min(self.needed_until_ms, deadline_ms)
 
     def cleared(self) -> set[int]:
         """Return the physical keyspaces that it has cleared."""
