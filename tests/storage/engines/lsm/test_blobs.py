@@ -342,7 +342,7 @@ def test_a_flush_counts_keys_without_reading_blobs(
     db.put(b"0001", b"again")
     db.checkpoint()
 
-    assert engine_of(db).base[0] == (60, 0)
+    assert engine_of(db).table_counts[0] == (60, 0)
     assert "not counted" not in caplog.text
 
 

@@ -104,13 +104,13 @@ def test_what_is_not_known_is_counted_once() -> None:
 
     vague, sure = memtable_with(a=b"1"), memtable_with()
     vague.tallies[0].vague = True
-    base = base_of(None)
+    table_counts = base_of(None)
 
     assert counts.provisional([vague, sure], base_of((9, 9)), 0)[0] is None
-    assert counts.resolve([vague, sure], base, 0, no_look_up, count_from) == (7, 3)
-    assert counts.resolve([vague, sure], base, 0, no_look_up, no_scan) == (7, 3)
+    assert counts.resolve([vague, sure], table_counts, 0, no_look_up, count_from) == (7, 3)
+    assert counts.resolve([vague, sure], table_counts, 0, no_look_up, no_scan) == (7, 3)
     assert scans == [2, 0]
-    assert base[0] == (10, 1)
+    assert table_counts[0] == (10, 1)
     assert (vague.tallies[0].keys, vague.tallies[0].volatile) == (-3, 2)
 
 
@@ -154,43 +154,45 @@ def settled_with(**behind: Stored) -> Callable[[Memtable], Memtable]:
 
 
 def test_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None:
-    base = base_of((5, 2))
+    table_counts = base_of((5, 2))
 
-    counts.take_expired([memtable_with(other=b"1")], base, stored_key(0, b"k"))
+    counts.take_expired([memtable_with(other=b"1")], table_counts, stored_key(0, b"k"))
 
-    assert base[0] == (4, 1)
-    assert base[1] == (5, 2)
+    assert table_counts[0] == (4, 1)
+    assert table_counts[1] == (5, 2)
 
 
 def test_who_took_the_row_off_already_gives_it_back() -> None:
     memtable = settled_with(k=TIMED)(memtable_with(k=b"new"))
-    base = base_of((1, 1))
-    before = counts.settled([memtable], base, 0)
+    table_counts = base_of((1, 1))
+    before = counts.settled([memtable], table_counts, 0)
 
-    counts.take_expired([memtable], base, stored_key(0, b"k"))
+    counts.take_expired([memtable], table_counts, stored_key(0, b"k"))
 
     assert before == (1, 0)
-    assert counts.settled([memtable], base, 0) == (1, 0), "the key is there still, and counted once"
+    assert counts.settled([memtable], table_counts, 0) == (1, 0), (
+        "the key is there still, and counted once"
+    )
 
 
 def test_who_did_not_take_it_off_yet_finds_nothing_to_take_off() -> None:
-    memtable, base = memtable_with(k=b"new"), base_of((1, 1))
+    memtable, table_counts = memtable_with(k=b"new"), base_of((1, 1))
 
-    counts.take_expired([memtable], base, stored_key(0, b"k"))
+    counts.take_expired([memtable], table_counts, stored_key(0, b"k"))
 
-    assert counts.resolve([memtable], base, 0, behind_of({}), no_scan) == (1, 0)
+    assert counts.resolve([memtable], table_counts, 0, behind_of({}), no_scan) == (1, 0)
 
 
 def test_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> None:
     older = settled_with(k=TIMED)(memtable_with(k=b"1"))
     newer = settled_with(k=b"1")(memtable_with(k=b"2"))
-    base = base_of((1, 1))
+    table_counts = base_of((1, 1))
 
-    counts.take_expired([newer, older], base, stored_key(0, b"k"))
+    counts.take_expired([newer, older], table_counts, stored_key(0, b"k"))
 
     assert newer.tallies[0].keys == 0
     assert older.tallies[0].keys == 1
-    assert counts.settled([newer, older], base, 0) == (1, 0)
+    assert counts.settled([newer, older], table_counts, 0) == (1, 0)
 
 
 def test_behind_a_cleared_memtable_nothing_changes_in_front() -> None:
@@ -209,16 +211,16 @@ def test_a_range_that_took_the_row_off_gives_it_back(since: dict[str, Stored]) -
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", b"z", 1),))
     memtable.tallies[0].keys -= 1
     memtable.tallies[0].volatile -= 1
-    base = base_of((1, 1))
+    table_counts = base_of((1, 1))
 
-    counts.take_expired([memtable], base, stored_key(0, b"k"))
+    counts.take_expired([memtable], table_counts, stored_key(0, b"k"))
 
-    assert counts.resolve([memtable], base, 0, behind_of({}), no_scan) == (len(since), 0)
+    assert counts.resolve([memtable], table_counts, 0, behind_of({}), no_scan) == (len(since), 0)
 
 
 def test_an_unknown_base_stays_unknown() -> None:
-    base = base_of(None)
+    table_counts = base_of(None)
 
-    counts.take_expired([], base, stored_key(0, b"k"))
+    counts.take_expired([], table_counts, stored_key(0, b"k"))
 
-    assert base[0] is None
+    assert table_counts[0] is None

@@ -108,7 +108,7 @@ def test_freezing_gives_an_empty_memtable_and_nothing_for_an_empty_one() -> None
     tree = engine_of(db).tree
     assert work._memtables == again._memtables == tree.frozen
     assert not tree.active
-    assert tree.active.base == tree.frozen[0].last == db.store.last
+    assert tree.active.base_sequence == tree.frozen[0].last == db.store.last
 
 
 def test_a_swap_exchanges_places_and_the_next_listing_says_so() -> None:

@@ -192,11 +192,11 @@ def test_counts_are_left_open_where_many_keys_are_unsure_and_nobody_asked(
     flush(db, a=b"1")
     db.close()
     with open_lsm(env) as again:
-        assert again.store.engine.base[0] is None
+        assert again.store.engine.table_counts[0] is None
         assert len(again) == 1, "then it is counted"
         again.put(b"b", b"1")
         again.checkpoint()  # somebody asked since the last flush
-        assert engine_of(again).base[0] == (2, 0)
+        assert engine_of(again).table_counts[0] == (2, 0)
 
 
 def test_it_tells_its_progress_in_keys() -> None:

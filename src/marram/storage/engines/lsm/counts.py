@@ -34,7 +34,7 @@ the last memtable, in the tables alone."""
 
 
 def provisional(
-    memtables: Sequence[Memtable], base: Sequence[Counts], keyspace: int
+    memtables: Sequence[Memtable], table_counts: Sequence[Counts], keyspace: int
 ) -> tuple[Counts, int]:
     """Return the count as if every unsure key were new, and the number of unsure keys.
 
@@ -50,13 +50,13 @@ def provisional(
         unsure += tally.unsure_count
         if tally.cleared:
             return (keys, volatile), unsure
-    known = base[keyspace]
+    known = table_counts[keyspace]
     return (None if known is None else (keys + known[0], volatile + known[1])), unsure
 
 
-def settled(memtables: Sequence[Memtable], base: Sequence[Counts], keyspace: int) -> Counts:
+def settled(memtables: Sequence[Memtable], table_counts: Sequence[Counts], keyspace: int) -> Counts:
     """Return the count if no key is unsure and the numbers are plausible, else None."""
-    counts, unsure = provisional(memtables, base, keyspace)
+    counts, unsure = provisional(memtables, table_counts, keyspace)
     return None if unsure else plausible(counts)
 
 
@@ -67,7 +67,7 @@ def plausible(counts: Counts) -> Counts:
 
 def resolve(
     memtables: Sequence[Memtable],
-    base: list[Counts],
+    table_counts: list[Counts],
     keyspace: int,
     behind: Behind,
     count_from: CountFrom,
@@ -80,9 +80,9 @@ def resolve(
     deepest = cleared[0] if cleared else len(memtables) - 1
     keys = volatile = 0
     if not cleared:
-        known = base[keyspace]
+        known = table_counts[keyspace]
         if known is None:
-            known = base[keyspace] = count_from(len(memtables))
+            known = table_counts[keyspace] = count_from(len(memtables))
         keys, volatile = known
     for number in range(deepest, -1, -1):
         tally = memtables[number].tallies[keyspace]
@@ -111,16 +111,16 @@ def settle(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | None) 
             tally.volatile -= deadline_of(entry) != 0
 
 
-def take_expired(memtables: Sequence[Memtable], base: list[Counts], row: bytes) -> None:
+def take_expired(memtables: Sequence[Memtable], table_counts: list[Counts], row: bytes) -> None:
     """Account for an expired row that a compaction removed, and that was the tables' newest.
 
     row: its stored key. The tables have one key less. If a memtable has subtracted that key
     already, its tally is corrected, so that the key is not subtracted twice.
     """
     keyspace, key = row[0], row[1:]
-    known = base[keyspace]
+    known = table_counts[keyspace]
     if known is not None:
-        base[keyspace] = (known[0] - 1, known[1] - 1)
+        table_counts[keyspace] = (known[0] - 1, known[1] - 1)
     for memtable in reversed(memtables):
         tally = memtable.tallies[keyspace]
         if tally.cleared:

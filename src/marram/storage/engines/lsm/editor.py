@@ -71,7 +71,7 @@ class TreeEditor:
         """
         engine = self._engine
         with self._lock:
-            known = tuple(map(counts.plausible, engine.base))
+            known = tuple(map(counts.plausible, engine.table_counts))
             found = Listing(self._origin, self._spaces, engine.tree.version, self.next_table, known)
         try:
             yield found
@@ -100,7 +100,9 @@ class TreeEditor:
         with lock, engine.counting:
             active, frozen, _ = engine.tree
             for physical in range(KEYSPACES):
-                engine.base[physical] = counts.settled(frozen, engine.base, physical)
+                engine.table_counts[physical] = counts.settled(
+                    frozen, engine.table_counts, physical
+                )
             engine.tree = Tree(active, (), version)
         old = self._switch(number, new, listing)
         if old is not None:
@@ -143,7 +145,8 @@ class TreeEditor:
         # the store's lock, and the next flush writes them to its manifest.
         changed = {row[0] for row in counted}
         known = tuple(
-            None if n in changed else counts.plausible(count) for n, count in enumerate(engine.base)
+            None if n in changed else counts.plausible(count)
+            for n, count in enumerate(engine.table_counts)
         )
         self._manifest.append(Record(edit, self.next_table, known))
         added = [table for _, table in edit.added]
@@ -151,7 +154,7 @@ class TreeEditor:
         with lock, engine.counting:
             active, frozen, _ = engine.tree
             for row in counted:
-                counts.take_expired(engine.tree.memtables, engine.base, row)
+                counts.take_expired(engine.tree.memtables, engine.table_counts, row)
             engine.tree = Tree(active, frozen, version)
         engine.tables.retire(inputs - {table.number for table in added})
         engine.tables.retire(before.blobs.keys() - version.blobs.keys())

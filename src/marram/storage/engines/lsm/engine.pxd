@@ -14,7 +14,7 @@ from marram.foundation.coding.collections cimport first_due_of
 from marram.storage.engines.engine cimport EngineBase
 
 cdef class LsmEngine(EngineBase):
-    cdef public object base, budget, compactor, count_asked, counting, directory, editor
+    cdef public object table_counts, budget, compactor, count_asked, counting, directory, editor
     cdef public object env, incarnation, now_ms, options, store_id
     cdef public list spaces
     cdef readonly dict hashes

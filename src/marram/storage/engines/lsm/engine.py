@@ -89,9 +89,26 @@ class LsmEngine(EngineBase):
     """A contract.Engine: a tree of tables, and the memtables that were not flushed to it yet."""
 
     __slots__ = (
-        "_kept_since_ms", "_numbers", "_pinned", "_prepared", "base", "budget", "compactor",
-        "count_asked", "counting", "directory", "editor", "env", "hashes", "incarnation", "now_ms",
-        "options", "spaces", "store_id", "tables", "tree",
+        "_kept_since_ms",
+        "_numbers",
+        "_pinned",
+        "_prepared",
+        "budget",
+        "compactor",
+        "count_asked",
+        "counting",
+        "directory",
+        "editor",
+        "env",
+        "hashes",
+        "incarnation",
+        "now_ms",
+        "options",
+        "spaces",
+        "store_id",
+        "table_counts",
+        "tables",
+        "tree",
     )  # fmt: skip
 
     name = "lsm"
@@ -112,7 +129,7 @@ class LsmEngine(EngineBase):
         self.tree: Tree = Tree(Memtable(loaded.origin.sequence), (), loaded.version)
         self.spaces: list[LsmSpace] = [LsmSpace(self, number) for number in loaded.spaces]
         self._numbers: tuple[int, ...] = loaded.spaces  # of `spaces`; () if to be recomputed
-        self.base: list[Counts] = list(loaded.counts)  # by physical keyspace (counts.py)
+        self.table_counts: list[Counts] = list(loaded.counts)  # by physical keyspace (counts.py)
         self.count_asked: bool = False  # whether the count was asked for since the last flush
         self.incarnation: int = 0  # how often the whole state was replaced or rolled back
         self.editor: TreeEditor = TreeEditor(self, generation, loaded)
@@ -351,7 +368,7 @@ class LsmEngine(EngineBase):
             tree = self.tree
             return counts.resolve(
                 tree.memtables,
-                self.base,
+                self.table_counts,
                 physical,
                 lambda number, key: self.behind(tree, number, physical, key, False),
                 lambda number: count_rows(
@@ -362,12 +379,12 @@ class LsmEngine(EngineBase):
     def settled_counts(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
         """Return the counts that the tables will have once these memtables are flushed."""
         with self.counting:
-            return tuple(counts.settled(frozen, self.base, n) for n in range(KEYSPACES))
+            return tuple(counts.settled(frozen, self.table_counts, n) for n in range(KEYSPACES))
 
     def about(self, physical: int) -> tuple[int, int]:
         """Estimate count() without reading from disk."""
         tree = self.tree
-        found, _ = counts.provisional(tree.memtables, self.base, physical)
+        found, _ = counts.provisional(tree.memtables, self.table_counts, physical)
         if found is not None:
             return max(0, found[0]), max(0, found[1])
         rows = expirable = 0
@@ -428,7 +445,7 @@ class LsmEngine(EngineBase):
     def go_back(self, earlier: LsmEngine) -> None:
         """Roll back: take the memtable of an engine that replayed less of the log."""
         with self.counting:
-            self.base[:] = earlier.base
+            self.table_counts[:] = earlier.table_counts
             self.tree = Tree(earlier.tree.active, (), self.tree.version)
             self.spaces[:] = [LsmSpace(self, space.number) for space in earlier.spaces]
             self._numbers = ()
@@ -450,7 +467,7 @@ class LsmEngine(EngineBase):
             tables.close()
         self.tables.add(version, (table for level in version.levels for table in level.tables))
         with self.counting:
-            self.base[:] = listing.counts
+            self.table_counts[:] = listing.counts
             self.tree = Tree(Memtable(listing.origin.sequence), (), version)
             self.spaces[:] = [LsmSpace(self, physical) for physical in listing.spaces]
             self._numbers = ()

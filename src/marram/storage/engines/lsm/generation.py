@@ -109,8 +109,10 @@ class LsmGeneration:
             version = engine.tree.version.apply(
                 VersionEdit(tuple((0, table) for table in self._tables))
             )
-            base = engine.settled_counts(self._memtables)
-            listing = Listing(self._origin, self._spaces, version, engine.editor.next_table, base)
+            table_counts = engine.settled_counts(self._memtables)
+            listing = Listing(
+                self._origin, self._spaces, version, engine.editor.next_table, table_counts
+            )
             with new_manifest(context, self._number, listing) as new:
                 self._attempted = True
                 try:

@@ -24,7 +24,7 @@ cdef class Tally:
     cpdef forget(self, bytes key, before)
 
 cdef class Memtable:
-    cdef public object base, last, needed_until_ms
+    cdef public object base_sequence, last, needed_until_ms
     cdef readonly Pins pins
     cdef public list spaces, tallies
     cdef public RangeSet ranges

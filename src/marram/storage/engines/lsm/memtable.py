@@ -207,15 +207,16 @@ class Tally:
 class Memtable:
     """One memtable.
 
-    spaces, tallies: by physical keyspace. last: its last batch, once it is frozen.
+    spaces, tallies: by physical keyspace.
+    base_sequence: the last batch before it. last: its last batch, once it is frozen.
     needed_until_ms: the earliest deadline of the older rows that its changes depend on.
     """
 
-    __slots__ = ("base", "last", "needed_until_ms", "pins", "ranges", "spaces", "tallies")
+    __slots__ = ("base_sequence", "last", "needed_until_ms", "pins", "ranges", "spaces", "tallies")
 
-    def __init__(self, base: int) -> None:
-        self.base: int = base
-        self.last: int = base
+    def __init__(self, base_sequence: int) -> None:
+        self.base_sequence: int = base_sequence
+        self.last: int = base_sequence
         self.needed_until_ms: int = NEVER_MS
         self.spaces: list[Recent] = [Recent() for _ in range(KEYSPACES)]
         self.ranges: RangeSet = RangeSet()

@@ -44,7 +44,7 @@ def live_bytes(engine: LsmEngine) -> int:
             if tally.cleared:
                 break
         else:
-            if engine.base[space.number] != (0, 0):
+            if engine.table_counts[space.number] != (0, 0):
                 behind = engine.count(space.number)[0] - in_memory
                 found += max(0, behind) * row_bytes(tree.version)
     return found
