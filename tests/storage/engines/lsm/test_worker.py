@@ -376,7 +376,7 @@ def test_a_merge_waits_from_hold_to_go_on(monkeypatch: pytest.MonkeyPatch) -> No
         channel.is_ready = is_ready  # type: ignore[method-assign]
         serve(env, channel)
 
-    monkeypatch.setattr(worker, "TELL_MS", 0)
+    monkeypatch.setattr(worker, "PROGRESS_MS", 0)
     disk = Machine(behave)
     mine = disk.spawn("marram.storage.engines.lsm.worker")
     assert mine is not None

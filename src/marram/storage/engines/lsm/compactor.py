@@ -49,7 +49,7 @@ from marram.storage.engines.lsm.readers import Readers
 from marram.storage.engines.lsm.rest import Rest
 from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
-from marram.storage.engines.lsm.worker import TELL_MS, Runner
+from marram.storage.engines.lsm.worker import PROGRESS_MS, Runner
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine
@@ -58,7 +58,7 @@ _logger = logging.getLogger("marram.lsm")
 
 _HELD_WAIT_S = 0.01  # how often compact() checks whether a stopped() block has ended
 _RETRY_NS = 10 * 10**9  # the delay after a job failed, for example on a full disk
-_TIDY_NS = TELL_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
+_TIDY_NS = PROGRESS_MS * 10**6 // 2  # how long to tidy between two of the helper's messages
 _FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of its budget
 
 
@@ -214,12 +214,12 @@ class Compactor:
                     raise Interrupted("compactions are paused")
                 before = done
 
-                def told(read: int, written: int, before: int = before) -> None:
+                def report(read: int, written: int, before: int = before) -> None:
                     if progress is not None:
                         progress(before + read, max(total, before + read))
 
                 try:
-                    self._run(job, expired_ms, told)
+                    self._run(job, expired_ms, report)
                     done += job.input_bytes
                 except Cancelled:  # by stopped(), or because a replay needs a row: pick again
                     continue

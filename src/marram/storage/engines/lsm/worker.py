@@ -55,7 +55,7 @@ from marram.storage.engines.lsm.version import TableMeta, VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from marram.version import __version__
 
-TELL_MS = 50
+PROGRESS_MS = 50
 """How often the helper reports its progress, and so how soon a cancelled merge ends."""
 
 SILENT_S = 10
@@ -211,11 +211,11 @@ class Runner:
         while True:
             meanwhile()
             message = receive()
-            if (told := message.get("progress")) is not None:
+            if (amounts := message.get("progress")) is not None:
                 if cancelled():
                     raise Cancelled
                 if progress is not None:
-                    progress(*told)
+                    progress(*amounts)
                 if makes_way():
                     _send(child, {"hold": True}, wait)
                     self._env.wait(STEP_S)
@@ -276,14 +276,14 @@ def serve(env: Env, channel: ParentChannel) -> None:
         while "task" not in (message := _receive(channel)):
             pass  # a hold or go_on that arrived after the previous merge had ended
         task = _unpack_task(message["task"])
-        told_ns = env.monotonic_ns()
+        sent_ns = env.monotonic_ns()
 
-        def tell(read_bytes: int, written_bytes: int) -> None:
-            nonlocal told_ns
+        def report(read_bytes: int, written_bytes: int) -> None:
+            nonlocal sent_ns
             _make_way(env, channel)
             now_ns = env.monotonic_ns()
-            if now_ns - told_ns >= TELL_MS * 1_000_000:
-                told_ns = now_ns
+            if now_ns - sent_ns >= PROGRESS_MS * 1_000_000:
+                sent_ns = now_ns
                 _send(channel, {"progress": [read_bytes, written_bytes]})
 
         def is_alone() -> bool:
@@ -295,7 +295,7 @@ def serve(env: Env, channel: ParentChannel) -> None:
 
         answer: dict[str, Any]
         try:
-            outcome = compaction.run(env, task, progress=tell, abandoned=is_alone)
+            outcome = compaction.run(env, task, progress=report, abandoned=is_alone)
             answer = {"outcome": _pack_outcome(outcome)}
         except _Died:
             raise
