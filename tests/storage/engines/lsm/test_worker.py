@@ -25,7 +25,7 @@ from marram.foundation.env.layout import table_path, tables_path
 from marram.storage.engines.lsm import compaction, worker
 from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task, check_table
 from marram.storage.engines.lsm.job import Boundary
-from marram.storage.engines.lsm.readers import MOST_S
+from marram.storage.engines.lsm.read_priority import MOST_S
 from marram.storage.engines.lsm.worker import Runner, serve
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv
@@ -399,7 +399,9 @@ def test_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], Runner])
 
     disk = Machine(behave)
 
-    assert runner(disk).run(a_task(disk), makes_way=iter([True] * 3 + [False] * 99).__next__).tables
+    assert (
+        runner(disk).run(a_task(disk), should_yield=iter([True] * 3 + [False] * 99).__next__).tables
+    )
 
 
 def test_a_merge_is_let_go_on_once_it_makes_no_way(runner: Callable[[Env], Runner]) -> None:
@@ -415,7 +417,7 @@ def test_a_merge_is_let_go_on_once_it_makes_no_way(runner: Callable[[Env], Runne
     answers, heard = [False, True, True, True], list[dict[str, Any]]()
     disk = Machine(behave)
 
-    assert runner(disk).run(a_task(disk), makes_way=answers.pop).tables
+    assert runner(disk).run(a_task(disk), should_yield=answers.pop).tables
     assert heard == [{"hold": True}, {"go_on": True}]
     assert not answers
 

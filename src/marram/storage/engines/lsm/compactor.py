@@ -42,11 +42,11 @@ from marram.foundation.env.api import Task as Background
 from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
 from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task, numbers_needed
 from marram.storage.engines.lsm.flush import remove_tables, table_options
+from marram.storage.engines.lsm.idle import IdleDetector
 from marram.storage.engines.lsm.job import MERGE, Job
 from marram.storage.engines.lsm.options import LevelOptions
-from marram.storage.engines.lsm.picker import pick, pick_at_rest, pick_in_range
-from marram.storage.engines.lsm.readers import Readers
-from marram.storage.engines.lsm.rest import Rest
+from marram.storage.engines.lsm.picker import pick, pick_in_range, pick_when_idle
+from marram.storage.engines.lsm.read_priority import ReadPriority
 from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 from marram.storage.engines.lsm.worker import PROGRESS_MS, Runner
@@ -92,8 +92,8 @@ class Compactor:
         self._context = context
         self._fail = fail
         self._runner = Runner(context.env)
-        self._rest = Rest(context, self.poke)
-        self._readers = Readers(context.env, self._block_reads)
+        self._idle = IdleDetector(context, self.poke)
+        self._read_priority = ReadPriority(context.env, self._block_reads)
         self._turn = threading.Lock()  # held while a job is picked and run
         self._gate = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
         self._task: Background | None = None  # guarded by _gate
@@ -129,7 +129,7 @@ class Compactor:
 
     def await_rest(self) -> None:
         """poke() once the store is idle."""
-        self._rest.await_it()
+        self._idle.watch()
 
     def retry(self) -> None:
         """poke() without waiting for the retry delay: a flush may have freed disk space."""
@@ -171,7 +171,7 @@ class Compactor:
 
     def close(self) -> None:
         """Cancel what runs, and start nothing more; idempotent."""
-        self._rest.close()
+        self._idle.close()
         with self._gate:
             self._closing = True
             task = self._task
@@ -292,18 +292,18 @@ class Compactor:
             try:
                 with self._turn:
                     expired_ms = self._expired_ms()
-                    job = self._pick(expired_ms) or self._pick_at_rest(expired_ms)
+                    job = self._pick(expired_ms) or self._pick_when_idle(expired_ms)
                     if job is None or self._is_stopped():
                         return
                     self._run(job, expired_ms, None)
                     if job.reason == "rest":
-                        self._rest.note_done()
+                        self._idle.note_done()
                 if self._runner.pid is None:  # without a helper, nothing is tidied during merges
                     self._engine.tables.collect()
                 self._context.env.pause()  # compact() may wait for its turn
             except (Cancelled, Closed):
                 if job is not None and job.reason == "rest":
-                    self._rest.give_up()
+                    self._idle.note_cancelled()
                 return
             except Exception as error:  # a bug too: without the delay it would recur in a loop
                 self._note(error)
@@ -324,18 +324,18 @@ class Compactor:
             kept_after=self._engine.kept_after(),
         )  # fmt: skip
 
-    def _pick_at_rest(self, expired_ms: int) -> Job | None:
+    def _pick_when_idle(self, expired_ms: int) -> Job | None:
         """Return a job that is not due yet, if the store is idle; else have that watched for."""
         engine = self._engine
         active_bytes = engine.tree.active.memory_bytes()
         is_flush = active_bytes >= max(1, engine.budget.memtable_bytes // _FLUSHED_SHARE)
-        job = pick_at_rest(
+        job = pick_when_idle(
             engine.tree.version, self.options, now_ms=expired_ms, kept_after=engine.kept_after()
         )
         if job is None and not is_flush:
             return None
-        if not self._rest.is_here():
-            self._rest.await_it()
+        if not self._idle.is_idle():
+            self._idle.watch()
             return None
         if is_flush and self._context.flush():
             return None  # the flush calls poke() when it ends
@@ -382,13 +382,13 @@ class Compactor:
             raise Cancelled  # now, because cancelling it in the helper would kill the helper
 
         def is_cancelled() -> bool:
-            return self._is_stopped() or (task.job.reason == "rest" and not self._rest.is_here())
+            return self._is_stopped() or (task.job.reason == "rest" and not self._idle.is_idle())
 
-        def makes_way() -> bool:
+        def should_yield() -> bool:
             is_awaited = progress is not None or self.pressure().throttle > 0  # compact(), writers
-            return not is_awaited and self._readers.come_first()
+            return not is_awaited and self._read_priority.should_yield()
 
-        return self._runner.run(task, progress, is_cancelled, self._tidy_a_while, makes_way)
+        return self._runner.run(task, progress, is_cancelled, self._tidy_a_while, should_yield)
 
     def _block_reads(self) -> int:
         return self._engine.tables.block_reads()  # not bound once: a replacement may swap `tables`

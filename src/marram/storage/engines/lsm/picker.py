@@ -46,7 +46,7 @@ from marram.storage.engines.sstable.ranges import RangeDeletion
 _BELOW_MAX = 256
 """The most key ranges in Job.below. If there are more, adjacent ones are joined."""
 
-REST_COST = 8
+IDLE_COST = 8
 """An idle compaction rewrites at most this many bytes for each byte that leaves level 0."""
 
 _NEIGHBOUR_COST = 1.2
@@ -88,7 +88,7 @@ def pick(
     )
 
 
-def pick_at_rest(
+def pick_when_idle(
     version: Version,
     options: LevelOptions,
     *,
@@ -96,7 +96,7 @@ def pick_at_rest(
     kept_after: int = SEQUENCE_LIMIT,
 ) -> Job | None:
     """Return a job for an idle store in which pick() finds none. Arguments: as for pick()."""
-    return _Choice(version, options, now_ms, kept_after).at_rest()
+    return _Choice(version, options, now_ms, kept_after).when_idle()
 
 
 def pick_in_range(
@@ -265,12 +265,12 @@ class _Choice:
 
     # -- from level 0 -----------------------------------------------------------------------------
 
-    def at_rest(self) -> Job | None:
+    def when_idle(self) -> Job | None:
         """Compact tables of level 0 before they are due, if that is cheap."""
         for table in reversed(self._version.levels[0].tables):
             job = self._level0_with(table, "rest")
             leaving = sum(t.size_bytes for n, tables in job.inputs if n == 0 for t in tables)
-            limit = min(REST_COST * leaving, self._options.job_bytes)
+            limit = min(IDLE_COST * leaving, self._options.job_bytes)
             if job.kind != MERGE or job.input_bytes <= limit:
                 return job
         return None

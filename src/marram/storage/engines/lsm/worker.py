@@ -50,7 +50,7 @@ from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.flush import remove_tables
 from marram.storage.engines.lsm.job import Boundary, Job
-from marram.storage.engines.lsm.readers import MOST_S, STEP_S
+from marram.storage.engines.lsm.read_priority import MOST_S, STEP_S
 from marram.storage.engines.lsm.version import TableMeta, VersionEdit
 from marram.storage.engines.sstable.writer import TableOptions
 from marram.version import __version__
@@ -105,7 +105,7 @@ class Runner:
         progress: Callable[[int, int], None] | None = None,
         cancelled: Callable[[], bool] = lambda: False,
         meanwhile: Callable[[], None] = lambda: None,
-        makes_way: Callable[[], bool] = lambda: False,
+        should_yield: Callable[[], bool] = lambda: False,
     ) -> Outcome:
         """Like compaction.run(). With a helper, the callbacks are called every PROGRESS_MS.
 
@@ -118,7 +118,7 @@ class Runner:
         is_second = False
         while (child := self._get_child()) is not None:
             try:
-                answer = self._ask(child, task, progress, cancelled, meanwhile, makes_way)
+                answer = self._ask(child, task, progress, cancelled, meanwhile, should_yield)
             except _Died as death:
                 self._after_death(child, task, death)
                 continue
@@ -184,7 +184,7 @@ class Runner:
         progress: Callable[[int, int], None] | None,
         cancelled: Callable[[], bool],
         meanwhile: Callable[[], None],
-        makes_way: Callable[[], bool],
+        should_yield: Callable[[], bool],
     ) -> Outcome | Exception:
         """Run a task in the helper; return its result or its error. Raises _Died, Cancelled."""
 
@@ -216,10 +216,10 @@ class Runner:
                     raise Cancelled
                 if progress is not None:
                     progress(*amounts)
-                if makes_way():
+                if should_yield():
                     _send(child, {"hold": True}, wait)
                     self._env.wait(STEP_S)
-                    while makes_way():
+                    while should_yield():
                         wait()
                         self._env.wait(STEP_S)
                     _send(child, {"go_on": True}, wait)
@@ -280,7 +280,7 @@ def serve(env: Env, channel: ParentChannel) -> None:
 
         def report(read_bytes: int, written_bytes: int) -> None:
             nonlocal sent_ns
-            _make_way(env, channel)
+            _pause_if_asked(env, channel)
             now_ns = env.monotonic_ns()
             if now_ns - sent_ns >= PROGRESS_MS * 1_000_000:
                 sent_ns = now_ns
@@ -304,7 +304,7 @@ def serve(env: Env, channel: ParentChannel) -> None:
         _send(channel, answer)
 
 
-def _make_way(env: Env, channel: ParentChannel) -> None:
+def _pause_if_asked(env: Env, channel: ParentChannel) -> None:
     """Pause from a *hold* to the next *go_on*; for MOST_S at most, in case the parent is slow."""
     until_ns = env.monotonic_ns() + int(MOST_S * 1e9)
     left_s = 0.0

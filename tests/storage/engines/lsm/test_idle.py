@@ -1,4 +1,4 @@
-"""engines/lsm/rest.py: what is done while nobody writes, and how it ends."""
+"""engines/lsm/idle.py: what is done while nobody writes, and how it ends."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import pytest
 
 from marram.api.embedded.db import DB
 from marram.foundation.options import MIB
+from marram.storage.engines.lsm.idle import BURST_BYTES, LONGEST_PAUSE_S, PAUSE_S, QUIET_BYTES
 from marram.storage.engines.lsm.options import LevelOptions
-from marram.storage.engines.lsm.picker import REST_COST, pick, pick_at_rest
-from marram.storage.engines.lsm.rest import BURST_BYTES, LONGEST_PAUSE_S, PAUSE_S, QUIET_BYTES
+from marram.storage.engines.lsm.picker import IDLE_COST, pick, pick_when_idle
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta, Version, VersionEdit
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.stores import engine_of, flush, open_lsm
@@ -84,10 +84,10 @@ def test_a_burst_ends_the_job_and_the_next_pause_is_longer(env: MemoryEnv, db: D
 
 
 def test_pauses_have_a_longest(env: MemoryEnv, db: DB) -> None:
-    rest = engine_of(db).compactor._rest  # type: ignore[union-attr]
+    rest = engine_of(db).compactor._idle  # type: ignore[union-attr]
 
     for _ in range(20):
-        rest.give_up()
+        rest.note_cancelled()
 
     assert rest._pause_s == LONGEST_PAUSE_S
 
@@ -133,8 +133,8 @@ def test_what_would_rewrite_too_much_waits_until_it_is_due() -> None:
         old = TableMeta(1, below_bytes, b"\0a", b"\0z", 10, max_sequence=1)
         return Version().apply(VersionEdit(((0, new), (LAST_LEVEL, old))))
 
-    cheap, costly = tree((REST_COST - 1) * 1000), tree(REST_COST * 1000)
+    cheap, costly = tree((IDLE_COST - 1) * 1000), tree(IDLE_COST * 1000)
 
     assert pick(cheap, options) is None
-    assert pick_at_rest(cheap, options) is not None
-    assert pick_at_rest(costly, options) is None
+    assert pick_when_idle(cheap, options) is not None
+    assert pick_when_idle(costly, options) is None

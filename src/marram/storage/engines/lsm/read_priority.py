@@ -30,7 +30,7 @@ FEW = 32
 _SHARE = 0.1  # of the time, in which merges may wait
 
 
-class Readers:
+class ReadPriority:
     """Watches the block reads, and keeps the budget of time for which merges may pause."""
 
     def __init__(self, env: Env, reads: Callable[[], int]) -> None:
@@ -42,7 +42,7 @@ class Readers:
         self._asked_ns = env.monotonic_ns()
         self._waits = False  # whether a merge has been pausing since the last check
 
-    def come_first(self) -> bool:
+    def should_yield(self) -> bool:
         """Whether a merge should pause for STEP_S, and then check again."""
         now_ns, reads = self._env.monotonic_ns(), self._reads()
         passed_s = (now_ns - self._asked_ns) / 1e9

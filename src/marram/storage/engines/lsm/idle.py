@@ -37,27 +37,27 @@ BURST_BYTES = 256 * 1024
 _logger = logging.getLogger("marram.lsm")
 
 
-class Rest:
+class IdleDetector:
     """Watches the bytes written to the log, and calls back when the store has become idle."""
 
-    def __init__(self, context: EngineContext, come: Callable[[], None]) -> None:
+    def __init__(self, context: EngineContext, on_idle: Callable[[], None]) -> None:
         """on_idle: called in the background when the store is idle after a call of watch()."""
         self._env = context.env
         self._written_bytes = context.written_bytes
-        self._come = come
+        self._on_idle = on_idle
         self._lock = threading.RLock()  # reentrant, because a finalizer may interrupt its holder
         self._timer: Timer | None = None  # guarded by _lock
         self._closed = False  # guarded by _lock
         self._pause_s = PAUSE_S
-        self._is_here = False
+        self._is_idle = False
         self._since_bytes = 0  # what was written before the pause began
 
-    def await_it(self) -> None:
+    def watch(self) -> None:
         """Start timing a pause, unless one is being timed or the store is idle already."""
         with self._lock:
-            if self._timer is not None or self._closed or self.is_here():
+            if self._timer is not None or self._closed or self.is_idle():
                 return
-            self._is_here = False
+            self._is_idle = False
             self._since_bytes = self._written_bytes()
             look = WeakMethod(self._look)  # so that a store that was never closed can be freed
 
@@ -70,23 +70,23 @@ class Rest:
             except RuntimeError as error:  # no more threads; the next flush asks again
                 _logger.warning("no timer for idle compactions, so they are put off: %s", error)
 
-    def is_here(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether a quiet pause has passed, and no burst of writes has come since."""
-        return self._is_here and self._written_bytes() - self._since_bytes < BURST_BYTES
+        return self._is_idle and self._written_bytes() - self._since_bytes < BURST_BYTES
 
     def note_done(self) -> None:
         """An idle compaction has completed: go back to the shortest pause."""
         self._pause_s = PAUSE_S
 
-    def give_up(self) -> None:
+    def note_cancelled(self) -> None:
         """An idle compaction was cancelled: wait for a pause that is twice as long."""
         self._pause_s = min(2 * self._pause_s, LONGEST_PAUSE_S)
         with self._lock:
-            self._is_here = False
+            self._is_idle = False
             timer, self._timer = self._timer, None  # a writer may have started a shorter one
         if timer is not None:
             timer.cancel()
-        self.await_it()
+        self.watch()
 
     def close(self) -> None:
         """Cancel the timer, and start no other; idempotent."""
@@ -102,8 +102,8 @@ class Rest:
             self._timer = None
             if self._closed:
                 return
-            self._is_here = self._written_bytes() - self._since_bytes < QUIET_BYTES
-        if self._is_here:
-            self._come()
+            self._is_idle = self._written_bytes() - self._since_bytes < QUIET_BYTES
+        if self._is_idle:
+            self._on_idle()
         else:
-            self.await_it()
+            self.watch()
