@@ -18,7 +18,7 @@ from marram.storage.engines.lsm.blob import (
     BlobWriter,
     pointer_of,
 )
-from marram.storage.engines.lsm.blobs import Collector, OpenBlobs, References, separated
+from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs, separated
 from marram.storage.engines.lsm.version import BLOB_FOOTER_SIZE as FOOTER_SIZE
 from marram.storage.engines.lsm.version import BlobRef
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
@@ -223,7 +223,7 @@ def test_only_values_at_the_threshold_are_separated() -> None:
     assert found[1][3:] == (77, 3 | POINTER, 5)
     assert len(found[1][2]) == POINTER_SIZE
     assert ref is not None
-    references = References()
+    references = BlobReferences()
     references.count(found)
     assert references.refs({8: ref}) == (ref,)
 
@@ -246,7 +246,7 @@ def test_a_collector_moves_what_points_into_its_blobs_alone() -> None:
     kept = packed[1].replace(b"\x07", b"\x09", 1)  # as if into blob 9
     rows = [row(b"a", packed[0], POINTER), row(b"b", kept, POINTER), row(b"c", b"plain")]
     target = BlobWriter(env, DIR, lambda: 8, STORE_ID, PLAIN)
-    collector = Collector(OpenBlobs(env, DIR, STORE_ID, 1), {7: ref}, target)
+    collector = BlobCollector(OpenBlobs(env, DIR, STORE_ID, 1), {7: ref}, target)
 
     found = [moved for portion in collector.rows(rows) for moved in portion]
     new = target.finish()

@@ -24,7 +24,7 @@ from marram.storage.engines.lsm.blob import (
     is_pointer,
     pointer_of,
 )
-from marram.storage.engines.lsm.compaction import Outcome, Task
+from marram.storage.engines.lsm.compaction import MergeResult, Task
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.engine import LsmEngine
 from marram.storage.engines.lsm.manifest import Record
@@ -407,8 +407,8 @@ def test_compactions_carry_pointers_and_no_values(store: tuple[MemoryEnv, DB]) -
     engine = engine_of(db)
     assert engine.compactor is not None
 
-    assert engine.compactor.figures.merges > 0
-    assert engine.compactor.figures.written_bytes < 60_000
+    assert engine.compactor.totals.merges > 0
+    assert engine.compactor.totals.written_bytes < 60_000
     assert blobs_on(env) == before
     check_counted(db)
 
@@ -466,11 +466,11 @@ def overwritten(env: MemoryEnv, db: DB, rounds: int) -> dict[bytes, bytes]:
 def test_garbage_in_blobs_is_bounded_while_writes_go_on(store: tuple[MemoryEnv, DB]) -> None:
     env, db = store
     data = overwritten(env, db, 10)
-    figures = db.stats()["lsm"]
+    totals = db.stats()["lsm"]
 
     assert dict(db.scan()) == data
-    assert figures["blobs"]["garbage_ratio"] <= 0.5
-    assert figures["blobs"]["bytes"] <= 2.5 * 100 * 1000
+    assert totals["blobs"]["garbage_ratio"] <= 0.5
+    assert totals["blobs"]["bytes"] <= 2.5 * 100 * 1000
     assert blobs_on(env) == set(engine_of(db).tree.version.blobs)
     check_counted(db)
 
@@ -480,12 +480,12 @@ def test_a_full_compaction_leaves_little_garbage(store: tuple[MemoryEnv, DB]) ->
     data = overwritten(env, db, 3)
     db.compact()
     env.run_background()
-    figures = db.stats()["lsm"]["blobs"]
+    totals = db.stats()["lsm"]["blobs"]
 
     assert dict(db.scan()) == data
-    assert figures["garbage_ratio"] <= 0.1
+    assert totals["garbage_ratio"] <= 0.1
     assert sum(len(env.contents(blob_path(DIR, n))) for n in blobs_on(env)) <= 1.2 * 100_000
-    assert figures["values"] == 100
+    assert totals["values"] == 100
     check_counted(db)
     before = blobs_on(env)
     db.compact()
@@ -639,7 +639,7 @@ def test_a_helper_process_collects_as_inline(tmp_path: Path) -> None:
         run = compactor._runner.run
         collected: list[int] = []
 
-        def noted(task: Task, *more: Any) -> Outcome:
+        def noted(task: Task, *more: Any) -> MergeResult:
             collected.extend(task.job.collect)
             return run(task, *more)
 

@@ -18,8 +18,8 @@ from marram.foundation.env.api import File
 from marram.foundation.env.layout import table_path, tables_path
 from marram.storage.engines.lsm.compaction import (
     Cancelled,
-    Outcome,
-    Task,
+    MergeResult,
+    MergeTask,
     check_table,
     finish_table,
     numbers_needed,
@@ -76,8 +76,8 @@ def write_table(
     return meta
 
 
-def task_of(job: Job, directory: str = DIR, **fields: Any) -> Task:
-    task = Task(directory, STORE_ID, job, FIRST, numbers_needed(job), 0, OPTIONS)
+def task_of(job: Job, directory: str = DIR, **fields: Any) -> MergeTask:
+    task = MergeTask(directory, STORE_ID, job, FIRST, numbers_needed(job), 0, OPTIONS)
     return replace(task, **fields)
 
 
@@ -249,7 +249,7 @@ def test_outputs_are_synced_where_no_thread_can_be_started(
     check_outputs(env, job, run(env, task_of(job)), ["1.sst", "2.sst"])
 
 
-def check_outputs(env: MemoryEnv, job: Job, outcome: Outcome, inputs: list[str]) -> None:
+def check_outputs(env: MemoryEnv, job: Job, outcome: MergeResult, inputs: list[str]) -> None:
     """Durability and order of the outputs, the counts, and that descriptions and files agree."""
     metas = outcome.tables
     assert [meta.number for meta in metas] == list(range(FIRST, FIRST + len(metas)))

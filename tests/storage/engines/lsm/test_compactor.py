@@ -44,8 +44,8 @@ def test_what_is_due_is_merged_in_the_background() -> None:
     assert len(engine_of(db).tree.version.levels[0]) == 0
     assert env.list_dir(TABLES) == listed(db)
     assert db.get(b"a") == b"3"
-    assert compactor_of(db).figures.merges == 1
-    assert compactor_of(db).figures.rows_read == 2 * TRIGGER
+    assert compactor_of(db).totals.merges == 1
+    assert compactor_of(db).totals.rows_read == 2 * TRIGGER
 
 
 class CountingEnv(MemoryEnv):
@@ -121,7 +121,7 @@ def test_for_want_of_room_it_is_tried_again_later_and_not_sooner() -> None:
     env.run_background()
     assert fault.fired == 1
     assert "No space left" in db.stats()["lsm"]["compaction"]["error"]
-    assert compactor.figures.failures == 1
+    assert compactor.totals.failures == 1
     assert len(env.list_dir(TABLES)) == TRIGGER, "inputs are as they were, outputs are gone"
 
     env.advance(9_000)
@@ -152,7 +152,7 @@ def test_damage_ends_compactions_and_is_told_while_reading_and_writing_go_on() -
     env.run_background()
 
     assert "1.sst" in db.stats()["lsm"]["compaction"]["error"]
-    assert compactor_of(db).figures.failures == 1, "it is not tried again"
+    assert compactor_of(db).totals.failures == 1, "it is not tried again"
     with pytest.raises(StoreFailed, match="compactions have stopped"):
         db.compact()
     db.put(b"a", b"new")
@@ -187,7 +187,7 @@ def test_a_row_that_expired_is_taken_away_and_off_the_count() -> None:
     db.compact()
 
     assert len(space) == 2
-    assert compactor_of(db).figures.expired_rows == 1
+    assert compactor_of(db).totals.expired_rows == 1
     db.close()
     with open_lsm(env) as again:
         assert len(again.store.engine.spaces[0]) == 2
@@ -256,9 +256,9 @@ def test_what_expires_before_that_row_goes_and_what_does_later_waits_for_a_flush
     env.advance(9000)
 
     compact_tables(db)
-    assert compactor_of(db).figures.expired_rows == 1
+    assert compactor_of(db).totals.expired_rows == 1
     db.compact()
-    assert compactor_of(db).figures.expired_rows == 2
+    assert compactor_of(db).totals.expired_rows == 2
     assert (db.get(b"2"), len(db.store.engine.spaces[0])) == (b"1", 3)
 
 
@@ -279,7 +279,7 @@ def test_a_change_that_is_being_flushed_needs_the_row_still() -> None:
 
     compact_tables(db)
 
-    assert compactor_of(db).figures.expired_rows == 0
+    assert compactor_of(db).totals.expired_rows == 0
     with open_lsm(env.crash_clone(1.0, seed=1)) as again:
         assert again.get(b"k") == b"1"
 
@@ -299,7 +299,7 @@ def test_a_change_that_comes_late_ends_the_job_that_took_its_row() -> None:
 
     compactor_of(db).compact(b"\0", None, on_idle)
 
-    assert compactor_of(db).figures.expired_rows == 0
+    assert compactor_of(db).totals.expired_rows == 0
     assert env.list_dir(TABLES) == listed(db), "what the first job wrote is gone"
     with open_lsm(env.crash_clone(1.0, seed=1)) as again:
         assert again.get(b"k") == b"1"
@@ -355,7 +355,7 @@ def test_a_merge_that_runs_is_cancelled_by_a_pause_and_leaves_nothing() -> None:
 
     assert env.list_dir(TABLES) == listed(db)
     assert len(listed(db)) == TRIGGER
-    assert compactor_of(db).figures.failures == 0, "that is no failure"
+    assert compactor_of(db).totals.failures == 0, "that is no failure"
 
 
 def test_who_needs_the_files_stops_compactions_and_sets_them_going_again() -> None:

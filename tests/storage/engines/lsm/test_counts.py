@@ -10,7 +10,7 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.memtable import GONE, Memtable, RangeSet, Tally
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
@@ -35,7 +35,7 @@ def write(memtable: Memtable, key: bytes, value: Stored) -> None:
 
 
 def clear(memtable: Memtable) -> None:
-    memtable.spaces[0] = space = Recent()
+    memtable.spaces[0] = space = MemtableSpace()
     memtable.tallies[0] = Tally(space.map, cleared=True)
 
 

@@ -16,7 +16,7 @@ from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm import manifest
 from marram.storage.engines.lsm.flush import (
-    Separation,
+    BlobPolicy,
     TableFile,
     flush,
     remove_tables,
@@ -129,7 +129,7 @@ def test_a_table_is_the_same_whichever_way_its_rows_went(
     for way in ("compiled", "interpreted"):
         monkeypatch.setattr("marram.storage.engines.lsm.flush.state", lambda way=way: way)
         env, counted = env_with_folder(), list[int]()
-        blob = Separation(lambda: 8, blob_bytes) if blob_bytes else None
+        blob = BlobPolicy(lambda: 8, blob_bytes) if blob_bytes else None
         memtable = varied()
         table = TableFile(env, DIRECTORY, STORE_ID, 7, table_options(OPTIONS), blob)
         flush(memtable, table, nullcontext(), lambda: None, counted.append, bottom=bottom)

@@ -63,7 +63,7 @@ def test_heartbeats_do_not_count_and_writers_do(env: MemoryEnv, db: DB) -> None:
 
 
 def test_a_burst_ends_the_job_and_the_next_pause_is_longer(env: MemoryEnv, db: DB) -> None:
-    merges = engine_of(db).compactor.figures  # type: ignore[union-attr]
+    merges = engine_of(db).compactor.totals  # type: ignore[union-attr]
     begun: list[str] = []
 
     def write_meanwhile(operation: str, path: str) -> None:

@@ -13,7 +13,7 @@ import marram
 from marram.api.embedded.db import DB
 from marram.errors import InvalidArgument
 from marram.foundation.env.api import Env, Task
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.memory.keyspace import Keyspace
 from tests.simulated.disk import MemoryEnv
 
@@ -187,7 +187,7 @@ def test_a_snapshot_closed_by_another_thread_gives_an_error_and_no_answer() -> N
     class Closing(Keyspace):
         """Stands before the memtable's space: compiled, its class cannot be changed."""
 
-        def __init__(self, space: Recent) -> None:
+        def __init__(self, space: MemtableSpace) -> None:
             super().__init__()
             self._space = space
 

@@ -24,7 +24,7 @@ from marram.storage.engines.lsm.manifest import (
     KIND_EDIT,
     KIND_LISTING,
     MANIFEST,
-    Loaded,
+    LoadedManifest,
     Manifest,
     Record,
     engine_of,
@@ -103,7 +103,7 @@ def states(records: list[Record]) -> list[State]:
 STATES = states([LISTING, *EDITS])
 
 
-def state_of(loaded: Loaded) -> State:
+def state_of(loaded: LoadedManifest) -> State:
     assert (loaded.origin, loaded.spaces) == (ORIGIN, SPACES)
     loaded.version._check()
     return State(loaded.version.listing(), loaded.next_table, loaded.counts)
@@ -125,11 +125,11 @@ def make(edits: list[Record], env: MemoryEnv | None = None) -> MemoryEnv:
     return env
 
 
-def load_it(env: MemoryEnv | FaultyEnv) -> Loaded:
+def load_it(env: MemoryEnv | FaultyEnv) -> LoadedManifest:
     return load(env, "/db", NUMBER, STORE_ID)
 
 
-def load_bytes(data: bytes) -> Loaded:
+def load_bytes(data: bytes) -> LoadedManifest:
     env = new_env()
     env.put_file(PATH, data)
     return load_it(env)

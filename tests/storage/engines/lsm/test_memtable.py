@@ -22,7 +22,7 @@ from marram.storage.engines.lsm.memtable import (
     row_of,
     space_rows,
 )
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import TOMBSTONE, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
@@ -197,7 +197,7 @@ def test_the_lock_is_held_while_a_slice_is_taken_and_not_between() -> None:
     class Watched:
         """Stands before the space, whose class cannot be changed where it is compiled."""
 
-        def __init__(self, space: Recent) -> None:
+        def __init__(self, space: MemtableSpace) -> None:
             self._space = space
 
         def __getattr__(self, name: str) -> Any:
@@ -214,7 +214,7 @@ def test_the_lock_is_held_while_a_slice_is_taken_and_not_between() -> None:
 
 
 def test_a_short_scan_looks_at_few_keys_first() -> None:
-    space = Recent()
+    space = MemtableSpace()
     for n in range(100):
         space.put(b"%04d" % n, b"", 1, -1)
 
@@ -224,7 +224,7 @@ def test_a_short_scan_looks_at_few_keys_first() -> None:
 
 
 def test_rows_at_a_position_are_those_of_then() -> None:
-    space = Recent()
+    space = MemtableSpace()
     space.put(b"a", b"old", 1, -1)
     space.put(b"a", b"new", 5, 4)
     space.put(b"b", b"new", 5, 4)

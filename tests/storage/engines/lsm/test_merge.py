@@ -21,7 +21,7 @@ from marram.storage.engines.lsm.merge import (
     merge_versions,
 )
 from marram.storage.engines.lsm.version import stop_after
-from marram.storage.engines.lsm.window import Window
+from marram.storage.engines.lsm.window import RowWindow
 from marram.storage.engines.sstable.block import (
     TOMBSTONE,
     DataBlock,
@@ -56,7 +56,7 @@ def gone(key: bytes, sequence: int, *, keyspace: int = 0) -> VersionRow:
     return (keyspace, key, b"", 0, TOMBSTONE, sequence)
 
 
-def flat(parts: Iterable[list[VersionRow] | Window]) -> list[VersionRow]:
+def flat(parts: Iterable[list[VersionRow] | RowWindow]) -> list[VersionRow]:
     found = [part if isinstance(part, list) else part.versions() for part in parts]
     assert all(found), "none is empty"
     return list(chain.from_iterable(found))

@@ -14,7 +14,7 @@ from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.lsm.chain import Column, Part, Stretch
 from marram.storage.engines.lsm.memtable import GONE, SpaceColumns, row_of
 from marram.storage.engines.lsm.overlay import by_columns, by_rows, overlay
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
 
 Said = dict[bytes, Stored]
@@ -105,7 +105,7 @@ def test_no_source_has_no_rows() -> None:
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("first", [1, 3, 256])
 def test_a_memtable_says_what_it_did_at_a_position(first: int, reverse: bool) -> None:
-    space = Recent()
+    space = MemtableSpace()
     for n in range(600):
         space.put(b"%03d" % n, b"old", 1, -1)
     for n in range(0, 600, 2):

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from marram.foundation.coding.entry import Entry, Stored
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 
 
-def state_of(space: Recent) -> list[Any]:
+def state_of(space: MemtableSpace) -> list[Any]:
     """All that two spaces have to agree on."""
     space._check()
     order = space.order.chunk(b"", None, 100_000)
@@ -36,7 +36,7 @@ def some_puts(seed: int, count: int, domain: int) -> tuple[list[bytes], list[Sto
 @pytest.mark.parametrize("pinned", [-1, 1])
 def test_put_many_is_put_one_by_one(domain: int, count: int, held: int, pinned: int) -> None:
     """Few among many, many among few, over what is there, and beside a snapshot."""
-    one_by_one, together = Recent(), Recent()
+    one_by_one, together = MemtableSpace(), MemtableSpace()
     for space in (one_by_one, together):
         for key, value in zip(*some_puts(1, held, 10**4), strict=True):
             space.put(key, value, 1, -1)
@@ -55,7 +55,7 @@ def test_put_many_is_put_one_by_one(domain: int, count: int, held: int, pinned: 
 @pytest.mark.parametrize("added", [1, 400, 3000])
 @pytest.mark.parametrize("shift", [0, 10**6], ids=["between", "behind"])
 def test_new_keys_find_their_places_among_those_held(held: int, added: int, shift: int) -> None:
-    space = Recent()
+    space = MemtableSpace()
     space.put_many([b"%08d" % (2 * number) for number in range(held)], [b"v"] * held, 1, -1)
 
     new = [b"%08d" % (shift + 2 * (number * 7 % added) + 1) for number in range(added)]

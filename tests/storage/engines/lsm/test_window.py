@@ -7,7 +7,7 @@ import random
 import pytest
 
 from marram.storage.engines.lsm.chain import Chain
-from marram.storage.engines.lsm.window import CopiedWindow, Window
+from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import NUMBERED_SIZE, DataBlock, VersionRow, encode_rows
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 from tests.simulated.disk import MemoryEnv
@@ -27,7 +27,7 @@ def some_rows(rng: random.Random, count: int, dated: float) -> list[VersionRow]:
     ]  # fmt: skip
 
 
-def merged(rows: list[VersionRow]) -> Window | CopiedWindow:
+def merged(rows: list[VersionRow]) -> RowWindow | CopiedWindow:
     """The first window that a merge makes of a block with these rows."""
     block = DataBlock(b"".join(encode_rows(KEYSPACE, *list(zip(*rows, strict=True))[1:])))
     window = Chain([iter([(block, 0, len(rows))])], False, True).window(512)
@@ -42,7 +42,7 @@ def copied(rows: list[VersionRow]) -> CopiedWindow:
     return window
 
 
-def written(window: Window | CopiedWindow, cuts: list[int], options: TableOptions) -> bytes:
+def written(window: RowWindow | CopiedWindow, cuts: list[int], options: TableOptions) -> bytes:
     """The table that takes its rows, a part at a time."""
     env = MemoryEnv()
     env.make_dir("/t")
@@ -58,7 +58,7 @@ def written(window: Window | CopiedWindow, cuts: list[int], options: TableOption
 def test_both_shapes_answer_alike_and_make_the_same_table(seed: int) -> None:
     rng = random.Random(seed)
     rows = some_rows(rng, rng.choice((1, 5, 1000)), rng.choice((0, 0.1, 1)))
-    window, copy = Window.of(rows), copied(rows)
+    window, copy = RowWindow.of(rows), copied(rows)
 
     assert copy.versions() == window.versions() == rows
     assert [copy.key(row) for row in range(len(copy))] == [row[1] for row in rows]
@@ -78,7 +78,7 @@ def test_both_shapes_answer_alike_and_make_the_same_table(seed: int) -> None:
 
 
 def test_rows_reach_a_size_with_what_a_block_has_for_each() -> None:
-    window = Window.of([(KEYSPACE, b"%02d" % n, bytes(10), 0, 0, 1) for n in range(9)])
+    window = RowWindow.of([(KEYSPACE, b"%02d" % n, bytes(10), 0, 0, 1) for n in range(9)])
     row_bytes = 12 + NUMBERED_SIZE
 
     assert [window.reach(2, size) for size in (1, row_bytes, row_bytes + 1, 999)] == [3, 3, 4, 9]

@@ -23,10 +23,10 @@ from marram.errors import Closed, Corruption, InvalidArgument, UnsupportedFormat
 from marram.foundation.env import Env, PosixEnv
 from marram.foundation.env.layout import table_path, tables_path
 from marram.storage.engines.lsm import compaction, worker
-from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task, check_table
+from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, check_table
 from marram.storage.engines.lsm.job import Boundary
 from marram.storage.engines.lsm.read_priority import MOST_S
-from marram.storage.engines.lsm.worker import Runner, serve
+from marram.storage.engines.lsm.worker import MergeRunner, serve
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from tests.simulated.disk import MemoryEnv
 from tests.storage.engines.lsm.test_compaction import (
@@ -136,12 +136,12 @@ class Machine(MemoryEnv):
 
 
 @pytest.fixture
-def runner() -> Iterator[Callable[[Env], Runner]]:
+def runner() -> Iterator[Callable[[Env], MergeRunner]]:
     """Makes runners, and closes them."""
-    made: list[Runner] = []
+    made: list[MergeRunner] = []
 
-    def make(env: Env) -> Runner:
-        made.append(Runner(env))
+    def make(env: Env) -> MergeRunner:
+        made.append(MergeRunner(env))
         return made[-1]
 
     yield make
@@ -149,7 +149,7 @@ def runner() -> Iterator[Callable[[Env], Runner]]:
         one.close()
 
 
-def a_task(env: Env, directory: str = DIR, count: int = 60, **fields: Any) -> Task:
+def a_task(env: Env, directory: str = DIR, count: int = 60, **fields: Any) -> MergeTask:
     """Two tables with all there can be in a task, into several outputs."""
     rows = [row(b"\xfe%06d\x00" % n, 9, b"new" * 9) for n in range(0, count, 2)]
     new = write_table(env, 2, rows, [RangeDeletion(1, b"", None, 9)], directory)
@@ -169,7 +169,7 @@ def a_task(env: Env, directory: str = DIR, count: int = 60, **fields: Any) -> Ta
 # -- the same result as inline ---------------------------------------------------------------------
 
 
-def test_the_helper_does_as_inline(runner: Callable[[Env], Runner]) -> None:
+def test_the_helper_does_as_inline(runner: Callable[[Env], MergeRunner]) -> None:
     disk, inline = Machine(), MemoryEnv()
     told: list[tuple[int, int]] = []
 
@@ -185,7 +185,7 @@ def test_the_helper_does_as_inline(runner: Callable[[Env], Runner]) -> None:
     assert disk.spawned == 1
 
 
-def test_the_helper_is_kept_for_the_next_merge(runner: Callable[[Env], Runner]) -> None:
+def test_the_helper_is_kept_for_the_next_merge(runner: Callable[[Env], MergeRunner]) -> None:
     disk = Machine()
     runs, task = runner(disk), a_task(disk)
     first = runs.run(task)
@@ -194,7 +194,7 @@ def test_the_helper_is_kept_for_the_next_merge(runner: Callable[[Env], Runner]) 
     assert disk.spawned == 1
 
 
-def test_without_processes_merges_run_inline(runner: Callable[[Env], Runner]) -> None:
+def test_without_processes_merges_run_inline(runner: Callable[[Env], MergeRunner]) -> None:
     env, other = MemoryEnv(), MemoryEnv()
     told: list[tuple[int, int]] = []
     runs = runner(env)
@@ -219,9 +219,9 @@ def test_without_processes_merges_run_inline(runner: Callable[[Env], Runner]) ->
     ids=lambda error: type(error).__name__,
 )
 def test_errors_are_raised_as_they_were(
-    runner: Callable[[Env], Runner], monkeypatch: pytest.MonkeyPatch, error: Exception
+    runner: Callable[[Env], MergeRunner], monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    def fail(*_: object, **__: object) -> Outcome:
+    def fail(*_: object, **__: object) -> MergeResult:
         raise error
 
     disk = Machine()
@@ -241,9 +241,9 @@ def test_errors_are_raised_as_they_were(
 
 
 def test_what_only_a_bug_raises_comes_with_its_name(
-    runner: Callable[[Env], Runner], monkeypatch: pytest.MonkeyPatch
+    runner: Callable[[Env], MergeRunner], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(*_: object, **__: object) -> Outcome:
+    def fail(*_: object, **__: object) -> MergeResult:
         raise AssertionError("never")
 
     disk = Machine()
@@ -253,7 +253,7 @@ def test_what_only_a_bug_raises_comes_with_its_name(
         runner(disk).run(task)
 
 
-def test_paths_that_are_no_utf8_pass(runner: Callable[[Env], Runner]) -> None:
+def test_paths_that_are_no_utf8_pass(runner: Callable[[Env], MergeRunner]) -> None:
     disk = Machine()
     assert runner(disk).run(a_task(disk, "/d\udcff b")).tables
 
@@ -280,7 +280,7 @@ def dying(times: int, *, writes: bool = True) -> Callable[[Env, End], None]:
 
 
 def test_after_a_death_another_helper_does_the_merge(
-    runner: Callable[[Env], Runner], caplog: pytest.LogCaptureFixture
+    runner: Callable[[Env], MergeRunner], caplog: pytest.LogCaptureFixture
 ) -> None:
     disk = Machine(dying(1))
     runs = runner(disk)
@@ -292,7 +292,7 @@ def test_after_a_death_another_helper_does_the_merge(
 
 
 def test_files_that_a_killed_owners_helper_left_behind_are_replaced(
-    runner: Callable[[Env], Runner],
+    runner: Callable[[Env], MergeRunner],
 ) -> None:
     disk = Machine()
     task = a_task(disk)
@@ -304,7 +304,7 @@ def test_files_that_a_killed_owners_helper_left_behind_are_replaced(
 
 
 def test_after_two_deaths_in_a_row_merges_run_inline(
-    runner: Callable[[Env], Runner], caplog: pytest.LogCaptureFixture
+    runner: Callable[[Env], MergeRunner], caplog: pytest.LogCaptureFixture
 ) -> None:
     disk = Machine(dying(100))
     runs = runner(disk)
@@ -316,7 +316,7 @@ def test_after_two_deaths_in_a_row_merges_run_inline(
     assert all(record.levelno == logging.WARNING for record in caplog.records)
 
 
-def test_deaths_that_are_not_in_a_row_do_not_count(runner: Callable[[Env], Runner]) -> None:
+def test_deaths_that_are_not_in_a_row_do_not_count(runner: Callable[[Env], MergeRunner]) -> None:
     disk = Machine(dying(1))
     runs = runner(disk)
     task = a_task(disk)
@@ -329,7 +329,7 @@ def test_deaths_that_are_not_in_a_row_do_not_count(runner: Callable[[Env], Runne
 
 @pytest.mark.parametrize("hello", [b'{"hello":"0.0.9"}', b"{}", b"[]", b"usage: ..."])
 def test_a_stranger_gets_no_task(
-    runner: Callable[[Env], Runner], hello: bytes, caplog: pytest.LogCaptureFixture
+    runner: Callable[[Env], MergeRunner], hello: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Another version, after an upgrade on disk; or no marram at all."""
     got: list[bytes] = []
@@ -346,7 +346,7 @@ def test_a_stranger_gets_no_task(
 
 
 def test_a_helper_that_cannot_be_started_is_tried_again(
-    runner: Callable[[Env], Runner], monkeypatch: pytest.MonkeyPatch
+    runner: Callable[[Env], MergeRunner], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = Machine()
     runs, task = runner(disk), a_task(disk)
@@ -392,7 +392,7 @@ def test_a_merge_waits_from_hold_to_go_on(monkeypatch: pytest.MonkeyPatch) -> No
     assert [wait_s for wait_s in waits if wait_s] == [MOST_S]
 
 
-def test_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], Runner]) -> None:
+def test_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], MergeRunner]) -> None:
     def behave(env: Env, channel: End) -> None:
         channel.is_ready = lambda wait_s=0.0: not wait_s and End.is_ready(channel)  # type: ignore[method-assign]
         serve(env, channel)
@@ -404,7 +404,7 @@ def test_a_hold_that_nobody_ends_ends_by_itself(runner: Callable[[Env], Runner])
     )
 
 
-def test_a_merge_is_let_go_on_once_it_makes_no_way(runner: Callable[[Env], Runner]) -> None:
+def test_a_merge_is_let_go_on_once_it_makes_no_way(runner: Callable[[Env], MergeRunner]) -> None:
     def behave(env: Env, channel: End) -> None:
         worker._send(channel, {"hello": __version__})
         task = worker._unpack_task(worker._receive(channel)["task"])
@@ -435,7 +435,7 @@ def telling(env: Env, channel: End) -> None:
         time.sleep(0.001)
 
 
-def test_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], Runner]) -> None:
+def test_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], MergeRunner]) -> None:
     disk = Machine(telling)
     asked = iter([False, False, False, True])
     runs = runner(disk)
@@ -447,7 +447,7 @@ def test_a_cancelled_merge_leaves_nothing(runner: Callable[[Env], Runner]) -> No
     assert runs.run(task).tables
 
 
-def test_what_progress_raises_leaves_nothing(runner: Callable[[Env], Runner]) -> None:
+def test_what_progress_raises_leaves_nothing(runner: Callable[[Env], MergeRunner]) -> None:
     def progress(read_bytes: int, written_bytes: int) -> None:
         raise KeyboardInterrupt
 
@@ -465,7 +465,7 @@ def silent(env: Env, channel: End) -> None:
     channel.receive(1)
 
 
-def test_close_ends_a_merge_that_does_not_answer(runner: Callable[[Env], Runner]) -> None:
+def test_close_ends_a_merge_that_does_not_answer(runner: Callable[[Env], MergeRunner]) -> None:
     disk = Machine(silent)
     runs = runner(disk)
     task = a_task(disk)
@@ -488,7 +488,7 @@ def test_close_ends_a_merge_that_does_not_answer(runner: Callable[[Env], Runner]
 
 def test_close_is_final_and_idempotent() -> None:
     disk = Machine()
-    runs = Runner(disk)
+    runs = MergeRunner(disk)
     task = a_task(disk)
     runs.run(task)
     runs.close()
@@ -499,7 +499,7 @@ def test_close_is_final_and_idempotent() -> None:
 
 def test_close_ends_a_merge_that_runs_inline() -> None:
     env = MemoryEnv()
-    runs = Runner(env)
+    runs = MergeRunner(env)
     with pytest.raises(Cancelled):
         runs.run(a_task(env), lambda read, written: runs.close())
     assert names(env) == ["1.sst", "2.sst"]
@@ -517,7 +517,7 @@ def wait_until(holds: Callable[[], bool]) -> None:
 ENV = PosixEnv()
 
 
-def slow_task(tmp_path: Path) -> Task:
+def slow_task(tmp_path: Path) -> MergeTask:
     """One that would take ten seconds, and writes files after one."""
     return a_task(ENV, str(tmp_path), count=24_000, rate_bytes_s=400_000)
 
@@ -530,7 +530,7 @@ def is_alive(pid: int) -> bool:
         return False
 
 
-def start(runs: Runner, task: Task) -> tuple[threading.Thread, list[object]]:
+def start(runs: MergeRunner, task: MergeTask) -> tuple[threading.Thread, list[object]]:
     """Run it in a thread, up to where it writes."""
     ends: list[object] = []
 
@@ -546,7 +546,9 @@ def start(runs: Runner, task: Task) -> tuple[threading.Thread, list[object]]:
     return thread, ends
 
 
-def test_a_real_process_does_as_inline(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
+def test_a_real_process_does_as_inline(
+    runner: Callable[[Env], MergeRunner], tmp_path: Path
+) -> None:
     one, other = str(tmp_path / "1"), str(tmp_path / "2")
     runs = runner(ENV)
 
@@ -563,7 +565,9 @@ def test_a_real_process_does_as_inline(runner: Callable[[Env], Runner], tmp_path
         assert rows_of(ENV, [there], one) == rows_of(ENV, [here], other)
 
 
-def test_errors_of_a_real_process_travel(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
+def test_errors_of_a_real_process_travel(
+    runner: Callable[[Env], MergeRunner], tmp_path: Path
+) -> None:
     task = a_task(ENV, str(tmp_path))
     runs = runner(ENV)
     (tmp_path / "tables/100.sst").mkdir()
@@ -577,7 +581,7 @@ def test_errors_of_a_real_process_travel(runner: Callable[[Env], Runner], tmp_pa
 
 
 def test_a_killed_process_is_replaced(
-    runner: Callable[[Env], Runner], tmp_path: Path, caplog: pytest.LogCaptureFixture
+    runner: Callable[[Env], MergeRunner], tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     runs = runner(ENV)
     thread, ends = start(runs, slow_task(tmp_path))
@@ -593,7 +597,7 @@ def test_a_killed_process_is_replaced(
     assert not Path(f"/proc/{first}").exists(), "no zombie"
 
 
-def test_close_ends_a_real_process(runner: Callable[[Env], Runner], tmp_path: Path) -> None:
+def test_close_ends_a_real_process(runner: Callable[[Env], MergeRunner], tmp_path: Path) -> None:
     runs = runner(ENV)
     thread, ends = start(runs, slow_task(tmp_path))
     pid = runs.pid
@@ -609,7 +613,7 @@ def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
 ) -> None:
     monkeypatch.setattr(worker, "SILENT_S", 1)
     stopped = threading.Event()
-    runs, ends = Runner(ENV), []
+    runs, ends = MergeRunner(ENV), []
     task = slow_task(tmp_path)
 
     def work() -> None:
@@ -642,7 +646,7 @@ sys.path.insert(0, sys.argv[1])
 from pathlib import Path
 from marram.storage.engines.lsm.worker import Runner
 from tests.storage.engines.lsm.test_worker import ENV, slow_task
-runs = Runner(ENV)
+runs = MergeRunner(ENV)
 thread = threading.Thread(target=runs.run, args=(slow_task(Path(sys.argv[2])),), daemon=True)
 thread.start()
 while runs.pid is None:
@@ -681,7 +685,9 @@ def test_it_loads_little() -> None:
     assert not any(name.startswith("marram.api.embedded.db") for name in loaded)
 
 
-def test_the_tables_folder_may_be_gone_with_the_helper(runner: Callable[[Env], Runner]) -> None:
+def test_the_tables_folder_may_be_gone_with_the_helper(
+    runner: Callable[[Env], MergeRunner],
+) -> None:
     """A store that was removed meanwhile: the error is the helper's, not the clean-up's."""
     disk = Machine()
     task = a_task(disk, "/other")

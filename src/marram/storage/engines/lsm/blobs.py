@@ -210,7 +210,7 @@ def separated(rows: list[VersionRow], blob: BlobWriter, least_bytes: int) -> lis
     return found
 
 
-class References:
+class BlobReferences:
     """Counts the pointers in the rows of one table, by blob."""
 
     __slots__ = ("_sums",)
@@ -236,7 +236,7 @@ class References:
         )
 
 
-class Collector:
+class BlobCollector:
     """Moves values out of blobs that are mostly garbage, as a merge passes their rows."""
 
     def __init__(self, source: OpenBlobs, refs: Mapping[int, BlobRef], target: BlobWriter) -> None:

@@ -25,7 +25,7 @@ from collections.abc import Iterator
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.memtable import is_seen, stored_of
-from marram.storage.engines.lsm.window import CopiedWindow, Window
+from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import DataBlock, VersionRow
 from marram.storage.engines.sstable.frozen import Copies
 
@@ -45,7 +45,7 @@ Stretch = tuple[DataBlock, int, int]
 Part = Column | Stretch | list[VersionRow]
 
 
-class Row:
+class SourceCursor:
     """A cursor on the current row of one source.
 
     key, size: the row's key, as a pointer and a length (raw.py). keyspace: the row's, if the part
@@ -65,7 +65,7 @@ class Row:
         self._source = source
         self._reverse = reverse
         self.age: int = age
-        self.following: Row | None = None
+        self.following: SourceCursor | None = None
         self.keyspace: int = 0
         # One of the three shapes of a part; the others are None.
         self._block: DataBlock | None = None
@@ -143,7 +143,7 @@ class Row:
         self._left -= count - 1
         return self.advance()
 
-    def lead(self, other: Row, most: int) -> int:
+    def lead(self, other: SourceCursor, most: int) -> int:
         """Count the next rows, up to `most`, that come before another cursor's; 1 if not plain.
 
         Hot: it gallops. If a memtable has one key among a table's hundred, it compares ten.
@@ -189,7 +189,7 @@ class Row:
         assert self._rows is not None
         return self._rows[self._row]
 
-    def _precedes(self, row: int, other: Row) -> bool:
+    def _precedes(self, row: int, other: SourceCursor) -> bool:
         """Whether a row of the block comes before another cursor's row."""
         block = self._block
         assert block is not None
@@ -221,12 +221,12 @@ class Chain:
         """several: whether the rows are of several keyspaces. If not, keyspaces are ignored."""
         self._reverse = reverse
         self._several = several
-        self._first: Row | None = None
+        self._first: SourceCursor | None = None
         self._is_taken = False  # whether next() has returned the first cursor's row
         for age, source in enumerate(sources):
-            self._add(Row(source, age, reverse))
+            self._add(SourceCursor(source, age, reverse))
 
-    def next(self) -> Row | None:
+    def next(self) -> SourceCursor | None:
         """Return the cursor on the next row, or None at the end. Valid until the next call."""
         if self._is_taken:
             self._is_taken = False
@@ -275,7 +275,7 @@ class Chain:
                 self._first = following
         return found
 
-    def window(self, most: int) -> Window | CopiedWindow | None:
+    def window(self, most: int) -> RowWindow | CopiedWindow | None:
         """Return the next rows of one keyspace, or None at the end.
 
         It copies as many as it can, and stops at a row that is large or may not be a string. If the
@@ -302,7 +302,7 @@ class Chain:
                 size += len(version[2])
                 row = self.next()
         self._is_taken = False  # the last row was only peeked at
-        return Window.of(rows) if rows else CopiedWindow(keyspace, copies.frozen())
+        return RowWindow.of(rows) if rows else CopiedWindow(keyspace, copies.frozen())
 
     def _pass_first(self) -> None:
         """Advance the first cursor. That may leave it out of order, which next() repairs."""
@@ -310,7 +310,7 @@ class Chain:
         if first is not None and not first.advance():
             self._first = first.following
 
-    def _add(self, row: Row) -> None:
+    def _add(self, row: SourceCursor) -> None:
         """Link a new cursor into the chain, unless its source is empty."""
         first = self._first
         if row.load():
@@ -320,7 +320,7 @@ class Chain:
                 row.following = first
                 self._first = row
 
-    def _put(self, row: Row, before: Row) -> None:
+    def _put(self, row: SourceCursor, before: SourceCursor) -> None:
         """Link a cursor in at its place after `before`, whose key does not come after its own."""
         following = before.following
         while following is not None and self._order(following, row) < 0:
@@ -329,7 +329,7 @@ class Chain:
         row.following = following
         before.following = row
 
-    def _order(self, left: Row, right: Row) -> int:
+    def _order(self, left: SourceCursor, right: SourceCursor) -> int:
         """Compare two cursors' keys in the direction of the scan: < 0, 0 or > 0."""
         if self._reverse:
             left, right = right, left

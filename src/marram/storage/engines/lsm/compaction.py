@@ -34,17 +34,16 @@ from functools import partial
 
 from marram.compiled import state
 from marram.errors import Corruption, InvalidArgument
-from marram.foundation.env.api import Env, File
-from marram.foundation.env.api import Task as Background
+from marram.foundation.env.api import Env, File, Task
 from marram.foundation.env.layout import table_path, tables_path
 from marram.storage.engines.lsm.blob import BlobWriter
-from marram.storage.engines.lsm.blobs import Collector, OpenBlobs, References
+from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.coverage import clip, stored_stop
 from marram.storage.engines.lsm.job import GONE_LIMIT, MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.merge import Retention, compact, kept_ranges
 from marram.storage.engines.lsm.version import BlobRef, TableMeta, stop_after
-from marram.storage.engines.lsm.window import CopiedWindow, Window
+from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import Table
@@ -75,7 +74,7 @@ class Cancelled(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class MergeTask:
     """All that a merge needs, as plain values, so that another process can run it.
 
     directory, store_id: of the store; the id has 16 bytes. job: of kind MERGE.
@@ -102,7 +101,7 @@ class Task:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class MergeResult:
     """What a merge did.
 
     tables: the durable outputs, in order. Their covered_bytes is 0, since that takes a version.
@@ -125,12 +124,12 @@ def _never() -> bool:
 
 def run(
     env: Env,
-    task: Task,
+    task: MergeTask,
     *,
     progress: Callable[[int, int], None] | None = None,
     cancelled: Callable[[], bool] = _never,
     abandoned: Callable[[], bool] = _never,
-) -> Outcome:
+) -> MergeResult:
     """Run a merge. progress(bytes read, bytes written) and cancelled() are called once per read.
 
     abandoned: whether the process that asked for the merge has died; called if the merge fails.
@@ -140,7 +139,7 @@ def run(
     """
     if task.job.kind != MERGE:
         raise InvalidArgument(f"a {task.job.kind} is not run")
-    pace = _Pace(env, task.rate_bytes_s, progress, cancelled)
+    pace = _Pacer(env, task.rate_bytes_s, progress, cancelled)
     outputs = _Outputs(env, task, pace)
     try:
         merge = _Merge(env, task, pace)
@@ -152,7 +151,7 @@ def run(
         if not abandoned():
             outputs.remove()
         raise
-    return Outcome(
+    return MergeResult(
         tuple(outputs.tables), gone,
         merge.rows_read, sum(table.rows for table in outputs.tables),
         pace.read_bytes, pace.written_bytes,
@@ -247,7 +246,7 @@ def check_table(table: Table, meta: TableMeta, path: str | None = None) -> None:
             )
 
 
-class _Pace:
+class _Pacer:
     """Limits the rate of a merge, reports its progress, and checks for cancellation.
 
     read_bytes, written_bytes: what its files have read and written so far.
@@ -310,7 +309,7 @@ class _MeteredFile:
 
     __slots__ = ("_file", "_pace", "path")
 
-    def __init__(self, file: File, pace: _Pace) -> None:
+    def __init__(self, file: File, pace: _Pacer) -> None:
         self._file = file
         self._pace = pace
         self.path = file.path
@@ -360,7 +359,7 @@ class _MeteredFile:
         self._file.close()
 
 
-class _Beside:
+class _BackgroundCall:
     """A call that runs in a thread of its own, or at once if no thread can be started."""
 
     __slots__ = ("_error", "_task", "_work")
@@ -368,7 +367,7 @@ class _Beside:
     def __init__(self, env: Env, work: Callable[[], None]) -> None:
         self._error: BaseException | None = None
         self._work = work
-        self._task: Background | None = None
+        self._task: Task | None = None
         try:
             self._task = env.start("marram-table-sync", self._run)
         except RuntimeError:  # no more threads
@@ -397,10 +396,10 @@ class _OutputFile(_MeteredFile):
 
     __slots__ = ("_env", "_sending", "_unsent_bytes")
 
-    def __init__(self, env: Env, file: File, pace: _Pace) -> None:
+    def __init__(self, env: Env, file: File, pace: _Pacer) -> None:
         super().__init__(file, pace)
         self._env = env
-        self._sending: _Beside | None = None
+        self._sending: _BackgroundCall | None = None
         self._unsent_bytes = 0
 
     def write_back(self, size: int, offset: int) -> None:
@@ -411,7 +410,7 @@ class _OutputFile(_MeteredFile):
             self._sending.wait()
         unsent, self._unsent_bytes = self._unsent_bytes, 0
         send = partial(self._file.write_back, unsent, offset + size - unsent)
-        self._sending = _Beside(self._env, send)
+        self._sending = _BackgroundCall(self._env, send)
 
     def sync(self) -> None:
         if self._sending is not None:
@@ -437,7 +436,7 @@ class _Merge:
 
     __slots__ = ("_env", "_pace", "_ranges", "_task", "rows_read")
 
-    def __init__(self, env: Env, task: Task, pace: _Pace) -> None:
+    def __init__(self, env: Env, task: MergeTask, pace: _Pacer) -> None:
         self._env = env
         self._task = task
         self._pace = pace
@@ -513,7 +512,7 @@ class _Outputs:
     output even where there are no rows, and no part of a range deletion is lost.
     """
 
-    def __init__(self, env: Env, task: Task, pace: _Pace) -> None:
+    def __init__(self, env: Env, task: MergeTask, pace: _Pacer) -> None:
         self._env = env
         self._task = task
         self._pace = pace
@@ -524,16 +523,16 @@ class _Outputs:
         self._asked = b""  # the last key that _ask() got
         self._made: list[str] = []  # the paths of all tables it made
         self._blobs = {ref.number: ref for table in task.job.tables for ref in table.blobs}
-        self._references: list[References] = []  # of each output, where there are blobs
+        self._references: list[BlobReferences] = []  # of each output, where there are blobs
         self._blob: BlobWriter | None = None
-        self._collector: Collector | None = None
+        self._collector: BlobCollector | None = None
         self._sources: OpenBlobs | None = None
         if task.job.collect:
             self._begin_collecting()
         self.tables: list[TableMeta] = []
         # The current output.
         self._file: _OutputFile | None = None
-        self._syncing: _Beside | None = None  # the sync of the previous output
+        self._syncing: _BackgroundCall | None = None  # the sync of the previous output
         self._writer: TableWriter | None = None
         self._start = b""  # the key it begins at
         self._range_bytes = 0
@@ -550,16 +549,16 @@ class _Outputs:
             marks.update(keys[bisect_left(keys, start) : end])
         self._marks = sorted(marks)
 
-    def take(self, window: Window | CopiedWindow) -> None:
+    def take(self, window: RowWindow | CopiedWindow) -> None:
         """Add the next rows, and move their values out of the blobs that are collected."""
         if self._collector is None:
             self.add(window)
             return
         for portion in self._collector.rows(window.versions()):
-            self.add(Window.of(portion))
+            self.add(RowWindow.of(portion))
             self._pace.step()
 
-    def add(self, window: Window | CopiedWindow) -> None:
+    def add(self, window: RowWindow | CopiedWindow) -> None:
         """Add rows, in order, as they are."""
         start = 0
         while start < len(window):
@@ -634,7 +633,7 @@ class _Outputs:
         """Whether the current output has the last number, and so takes all remaining rows."""
         return len(self.tables) + 1 == self._table_numbers
 
-    def _stretch(self, window: Window | CopiedWindow, start: int, writer: TableWriter) -> int:
+    def _stretch(self, window: RowWindow | CopiedWindow, start: int, writer: TableWriter) -> int:
         """Return up to which index the rows from `start` on can be written without a cut."""
         room = self._cuts.small_bytes - writer.size_bytes - self._range_bytes
         if room <= 0 and self._is_last():
@@ -658,7 +657,7 @@ class _Outputs:
         self._start = key
         self._range_bytes = 0
         if self._blobs:
-            self._references.append(References())
+            self._references.append(BlobReferences())
 
     @property
     def _table_numbers(self) -> int:
@@ -677,7 +676,7 @@ class _Outputs:
             self._env, task.directory, lambda: number, task.store_id, task.options, metered
         )
         self._sources = OpenBlobs(self._env, task.directory, task.store_id, _OPEN_BLOBS, metered)
-        self._collector = Collector(self._sources, refs, self._blob)
+        self._collector = BlobCollector(self._sources, refs, self._blob)
 
     def _finish(self, stop: bytes | None) -> None:
         """End the current output before a stored key; None if it is the last output."""
@@ -689,7 +688,7 @@ class _Outputs:
         assert meta is not None, "an output begins at a row or a range deletion"
         self._pace.step()  # building the filter took a while, and so may the wait for the sync
         self._await_synced()
-        self._syncing = _Beside(self._env, self._file.finish)
+        self._syncing = _BackgroundCall(self._env, self._file.finish)
         self._file = self._writer = None
         self.tables.append(meta)
 

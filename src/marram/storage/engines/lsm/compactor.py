@@ -38,9 +38,9 @@ from marram.errors import (
     StoreFull,
     UnsupportedFormat,
 )
-from marram.foundation.env.api import Task as Background
+from marram.foundation.env.api import Task
 from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
-from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task, numbers_needed
+from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, numbers_needed
 from marram.storage.engines.lsm.flush import remove_tables, table_options
 from marram.storage.engines.lsm.idle import IdleDetector
 from marram.storage.engines.lsm.job import MERGE, Job
@@ -49,7 +49,7 @@ from marram.storage.engines.lsm.picker import pick, pick_in_range, pick_when_idl
 from marram.storage.engines.lsm.read_priority import ReadPriority
 from marram.storage.engines.lsm.shape import Pressure, pressure
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
-from marram.storage.engines.lsm.worker import PROGRESS_MS, Runner
+from marram.storage.engines.lsm.worker import PROGRESS_MS, MergeRunner
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine
@@ -63,7 +63,7 @@ _FLUSHED_SHARE = 8  # an idle store flushes a memtable that has this fraction of
 
 
 @dataclass(slots=True)
-class Figures:
+class CompactionTotals:
     """What compactions did since the store was opened. Bytes and rows are those of tables."""
 
     merges: int = 0
@@ -83,7 +83,7 @@ class Compactor:
     def __init__(
         self, engine: LsmEngine, context: EngineContext, fail: Callable[[BaseException], None]
     ) -> None:
-        self.figures: Figures = Figures()
+        self.totals: CompactionTotals = CompactionTotals()
         self.error: str = ""  # why compactions have stopped, or wait for a retry
         self.running: Job | None = None
         self.paused: bool = False
@@ -91,12 +91,12 @@ class Compactor:
         self._engine = engine
         self._context = context
         self._fail = fail
-        self._runner = Runner(context.env)
+        self._runner = MergeRunner(context.env)
         self._idle = IdleDetector(context, self.poke)
         self._read_priority = ReadPriority(context.env, self._block_reads)
         self._turn = threading.Lock()  # held while a job is picked and run
         self._gate = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
-        self._task: Background | None = None  # guarded by _gate
+        self._task: Task | None = None  # guarded by _gate
         self._pending = False  # guarded by _gate
         self._busy = False  # guarded by _gate
         self._holds = 0  # guarded by _gate
@@ -351,33 +351,33 @@ class Compactor:
                     self._install(job.edit(), (), expired_ms)
             else:
                 task = self._task_of(job, expired_ms)
-                outcome = self._merge(task, progress)
-                added = tuple(self._described(job, table) for table in outcome.tables)
+                result = self._merge(task, progress)
+                added = tuple(self._described(job, table) for table in result.tables)
                 try:
                     with engine.editor.editing():
-                        self._install(job.edit(added), outcome.gone, expired_ms)
+                        self._install(job.edit(added), result.gone, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
                     # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
                     remove_tables(context.env, context.directory, task.outputs)
                     raise
-                self._count(outcome)
-            self.figures.merges += job.kind == "merge"
-            self.figures.moves += job.kind == "move"
-            self.figures.drops += job.kind == "drop"
+                self._count(result)
+            self.totals.merges += job.kind == "merge"
+            self.totals.moves += job.kind == "move"
+            self.totals.drops += job.kind == "drop"
             self.error = ""
         finally:
             self.running = None
 
-    def _task_of(self, job: Job, expired_ms: int) -> Task:
+    def _task_of(self, job: Job, expired_ms: int) -> MergeTask:
         engine, count = self._engine, numbers_needed(job)
         with engine.editor.editing():
             first = engine.editor.allocate(count)
-        return Task(
+        return MergeTask(
             self._context.directory, engine.store_id, job, first, count, expired_ms,
             table_options(engine.options), engine.options.compaction_rate,
         )  # fmt: skip
 
-    def _merge(self, task: Task, progress: Callable[[int, int], None] | None) -> Outcome:
+    def _merge(self, task: MergeTask, progress: Callable[[int, int], None] | None) -> MergeResult:
         if self._is_stopped():
             raise Cancelled  # now, because cancelling it in the helper would kill the helper
 
@@ -418,16 +418,16 @@ class Compactor:
         )
         return replace(table, covered_bytes=covered)
 
-    def _count(self, outcome: Outcome) -> None:
-        figures = self.figures
-        figures.read_bytes += outcome.bytes_read
-        figures.written_bytes += outcome.bytes_written
-        figures.rows_read += outcome.rows_read
-        figures.rows_written += outcome.rows_written
-        figures.expired_rows += len(outcome.gone)
+    def _count(self, result: MergeResult) -> None:
+        totals = self.totals
+        totals.read_bytes += result.bytes_read
+        totals.written_bytes += result.bytes_written
+        totals.rows_read += result.rows_read
+        totals.rows_written += result.rows_written
+        totals.expired_rows += len(result.gone)
 
     def _note(self, error: Exception) -> None:
-        self.figures.failures += 1
+        self.totals.failures += 1
         self.error = str(error) or type(error).__name__
         self._retry_at_ns = self._context.env.monotonic_ns() + _RETRY_NS
         self._broken = isinstance(error, Corruption | UnsupportedFormat | StoreFailed)

@@ -84,7 +84,7 @@ def decode_edit(data: bytes) -> VersionEdit:
         raise ValueError("an edit is cut short")
     if data[0] > EDIT_FORMAT:
         raise LaterFormat(f"an edit of format {data[0]}")
-    source = _Source(data)
+    source = _ByteReader(data)
     format_, removals, additions = source.take(_EDIT)
     if format_ != EDIT_FORMAT or data[1:4] != b"\0\0\0":
         raise ValueError("unknown fields at the start of an edit")
@@ -99,7 +99,7 @@ def decode_edit(data: bytes) -> VersionEdit:
     return VersionEdit(tuple(added), tuple(removed))
 
 
-class _Source:
+class _ByteReader:
     """Reads fields from bytes, front to back."""
 
     __slots__ = ("_data", "offset")
@@ -127,7 +127,7 @@ def _checked_level(level: int) -> int:
     return level
 
 
-def _decode_addition(source: _Source) -> tuple[int, TableMeta]:
+def _decode_addition(source: _ByteReader) -> tuple[int, TableMeta]:
     level, flags, zero, start_size, stop_size, *numbers = source.take(_ADDITION)
     if zero or flags & ~(_HAS_DEADLINES | _HAS_RANGES | _HAS_BLOBS):
         raise LaterFormat(f"a table with flags {flags}, {zero}")

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 from marram.foundation.coding.batch import KEYSPACES
 from marram.storage.engines.contract import Lock
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.manifest import Listing, Loaded, Manifest, Record
+from marram.storage.engines.lsm.manifest import Listing, LoadedManifest, Manifest, Record
 from marram.storage.engines.lsm.memtable import Tree
 from marram.storage.engines.lsm.version import TableMeta, Version, VersionEdit
 
@@ -37,13 +37,13 @@ class TreeEditor:
     a blob. flushed_bytes: how much flushes have written since the store was opened.
     """
 
-    def __init__(self, engine: LsmEngine, generation: int, loaded: Loaded) -> None:
+    def __init__(self, engine: LsmEngine, generation: int, loaded: LoadedManifest) -> None:
         self.generation: int = generation
         self.next_table: int = loaded.next_table
         self.flushed_bytes: int = 0
         self._engine = engine
         self._lock = threading.Lock()
-        self._loaded: Loaded | None = loaded  # until resume()
+        self._loaded: LoadedManifest | None = loaded  # until resume()
         self._manifest: Manifest | None = None  # from resume() on
         self._origin = loaded.origin  # as the manifest lists it
         self._spaces = loaded.spaces  # likewise

@@ -7,7 +7,7 @@ from marram.storage.engines.lsm.memtable cimport Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
 from marram.storage.engines.lsm.tables cimport Tables
-from marram.storage.engines.lsm.recent cimport Recent
+from marram.storage.engines.lsm.recent cimport MemtableSpace
 from marram.foundation.coding.batch cimport held_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of
@@ -35,9 +35,9 @@ cdef class LsmEngine(EngineBase):
     @cython.locals(memtable=Memtable)
     cpdef release(self, LsmPin pin)
     cpdef expect_fields(self, Py_ssize_t physical, bytes key, entry)
-    @cython.locals(memtable=Memtable, space=Recent, tally=Tally)
+    @cython.locals(memtable=Memtable, space=MemtableSpace, tally=Tally)
     cdef _put(self, Py_ssize_t physical, bytes key, entry, int64_t sequence)
     @cython.locals(
-        memtable=Memtable, space=Recent, tally=Tally, before=list, at=Py_ssize_t
+        memtable=Memtable, space=MemtableSpace, tally=Tally, before=list, at=Py_ssize_t
     )
     cdef _put_many(self, Py_ssize_t physical, list keys, list values, int64_t sequence)

@@ -64,10 +64,10 @@ from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.generation import LsmGeneration
-from marram.storage.engines.lsm.manifest import Listing, Loaded
+from marram.storage.engines.lsm.manifest import Listing, LoadedManifest
 from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.replacement import LsmReplacement
 from marram.storage.engines.lsm.sampling import live_bytes
 from marram.storage.engines.lsm.space import LsmSpace
@@ -116,7 +116,7 @@ class LsmEngine(EngineBase):
     replay_bytes = 2**26  # a replay sorts once for each portion, so large ones are faster
 
     def __init__(
-        self, env: Env, directory: str, generation: int, options: Options, loaded: Loaded
+        self, env: Env, directory: str, generation: int, options: Options, loaded: LoadedManifest
     ) -> None:
         """Use load()."""
         self.env: Env = env
@@ -221,7 +221,7 @@ class LsmEngine(EngineBase):
         if live is None:
             return DECODED * old_bytes
         memtable = self.tree.active
-        own: Recent = memtable.spaces[place[0]]
+        own: MemtableSpace = memtable.spaces[place[0]]
         is_own = own.map.get(place[1]) is entry  # else it is copied (_edit())
         return edit_bytes(live, len(value), memtable.pins.newest if is_own else live.since)
 
@@ -300,7 +300,7 @@ class LsmEngine(EngineBase):
     def release(self, pin: LsmPin) -> list[dict[bytes, Link]]:
         """Unpin a snapshot. Returns old values that it kept alive; the caller frees them later."""
         memtable = pin.memtable
-        spaces: Collection[Recent] = pin.spaces
+        spaces: Collection[MemtableSpace] = pin.spaces
         if tuple(memtable.spaces) != spaces:  # one was cleared since
             spaces = {*memtable.spaces, *spaces}
         retired = memtable.pins.remove(pin.position, spaces)
@@ -596,7 +596,7 @@ class LsmEngine(EngineBase):
     def _put(self, physical: int, key: bytes, entry: Stored, sequence: int) -> None:
         """Put an entry into the active memtable, and count it."""
         memtable = self.tree.active
-        space: Recent = memtable.spaces[physical]
+        space: MemtableSpace = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
         tally.note(key, space.put(key, entry, sequence, memtable.pins.newest), entry)
         if self.hashes or type(entry) is Entry:
@@ -614,7 +614,7 @@ class LsmEngine(EngineBase):
         """Change a collection's elements: in place if it belongs to the active memtable."""
         entry = self._before(space, key)
         memtable = self.tree.active
-        own: Recent = memtable.spaces[space.number]
+        own: MemtableSpace = memtable.spaces[space.number]
         live = live_in(entry, type_)
         if live is not None and own.map.get(key) is entry:
             before_ms = first_due_of(live, type_)
@@ -631,7 +631,7 @@ class LsmEngine(EngineBase):
     ) -> None:
         """_put() for each key and the value with the same index."""
         memtable = self.tree.active
-        space: Recent = memtable.spaces[physical]
+        space: MemtableSpace = memtable.spaces[physical]
         tally: Tally = memtable.tallies[physical]
         before = space.put_many(keys, values, sequence, memtable.pins.newest)
         for at in range(len(keys)):
@@ -649,7 +649,7 @@ class LsmEngine(EngineBase):
         memtable.ranges = memtable.ranges.with_range(RangeDeletion(physical, start, stop, sequence))
         if is_all:
             # Snapshots hold on to the old MemtableSpace, so clearing copies nothing.
-            memtable.spaces[physical] = space = Recent()
+            memtable.spaces[physical] = space = MemtableSpace()
             memtable.tallies[physical] = Tally(space.map, cleared=True)
             self.hashes.pop(physical, None)
             return

@@ -30,11 +30,11 @@ from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.blob import BlobWriter
-from marram.storage.engines.lsm.blobs import References, separated
+from marram.storage.engines.lsm.blobs import BlobReferences, separated
 from marram.storage.engines.lsm.compaction import finish_table
 from marram.storage.engines.lsm.memtable import Memtable, window_of
 from marram.storage.engines.lsm.version import TableMeta
-from marram.storage.engines.lsm.window import Window
+from marram.storage.engines.lsm.window import RowWindow
 from marram.storage.engines.sstable.frozen import LARGE_BYTES, FrozenRows
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
@@ -51,7 +51,7 @@ def table_options(options: Options) -> TableOptions:
     )
 
 
-class Separation(NamedTuple):
+class BlobPolicy(NamedTuple):
     """Values of least_bytes and more go to a blob. allocate() gives the blob its file number."""
 
     allot: Callable[[], int]
@@ -80,7 +80,7 @@ def flush(
             deletion._replace(sequence=memtable.last) for deletion in memtable.ranges.deletions
         ]
 
-    def take(window: Window) -> None:
+    def take(window: RowWindow) -> None:
         on_rows(len(window))
         kept = window.without_tombstones() if bottom else window
         if kept is not None:
@@ -100,9 +100,9 @@ def flush(
         table.close()
 
 
-def separation(options: Options, allot: Callable[[], int]) -> Separation | None:
+def blob_policy(options: Options, allot: Callable[[], int]) -> BlobPolicy | None:
     """Return which values go to a blob under these options, or None if none do."""
-    return Separation(allot, options.blob_bytes) if options.blob_bytes else None
+    return BlobPolicy(allot, options.blob_bytes) if options.blob_bytes else None
 
 
 def remove_tables(env: Env, directory: str, numbers: Iterable[int]) -> None:
@@ -123,7 +123,7 @@ def _add_frozen(
     hidden: Set[int],
     check: Callable[[], None],
     on_rows: Callable[[int], None],
-    take: Callable[[Window], None],
+    take: Callable[[RowWindow], None],
 ) -> None:
     """Add the rows of a frozen memtable. Long stretches of plain rows are copied from its dicts.
 
@@ -157,7 +157,7 @@ class TableFile:
         store_id: bytes,
         number: int,
         options: TableOptions,
-        blob: Separation | None,
+        blob: BlobPolicy | None,
     ) -> None:
         """blob: None to keep all values in the table. Raises OSError."""
         self.env: Env = env
@@ -168,7 +168,7 @@ class TableFile:
         self._file = env.open(self._path, write=True, create=True, exclusive=True)
         self._blob = blob
         self._values: BlobWriter | None = None
-        self._references = References()
+        self._references = BlobReferences()
         try:
             if blob is not None:
                 self._values = BlobWriter(env, directory, self._allot_blob, store_id, options)
@@ -184,7 +184,7 @@ class TableFile:
         remove_tables(self.env, self._directory, [number])
         return number
 
-    def add(self, window: Window) -> None:
+    def add(self, window: RowWindow) -> None:
         """Write the next rows. Raises InvalidArgument: they are out of order; OSError."""
         if self._values is not None and self._blob is not None:
             window = _separated(window, self._values, self._blob.least_bytes, self._references)
@@ -225,11 +225,11 @@ class TableFile:
 
 
 def _separated(
-    window: Window, values: BlobWriter, least_bytes: int, references: References
-) -> Window:
+    window: RowWindow, values: BlobWriter, least_bytes: int, references: BlobReferences
+) -> RowWindow:
     """Move the large values to the blob, count the pointers, and return the rows with them."""
     if max(map(len, window.values)) < least_bytes:
         return window
     rows = separated(window.versions(), values, least_bytes)
     references.count(rows)
-    return Window.of(rows)
+    return RowWindow.of(rows)

@@ -24,9 +24,9 @@ from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm import counts
 from marram.storage.engines.lsm.flush import (
     TableFile,
+    blob_policy,
     flush,
     remove_tables,
-    separation,
     table_options,
 )
 from marram.storage.engines.lsm.manifest import Listing, new_manifest
@@ -87,7 +87,7 @@ class LsmGeneration:
             bottom = memtable is self._memtables[-1] and not len(engine.tree.version)
             file = TableFile(
                 context.env, context.directory, engine.store_id, number,
-                table_options(engine.options), separation(engine.options, self._allocate),
+                table_options(engine.options), blob_policy(engine.options, self._allocate),
             )  # fmt: skip
             table = flush(
                 memtable, file, context.lock, check, on_rows, bottom=bottom, hidden=hidden

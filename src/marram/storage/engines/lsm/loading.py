@@ -19,11 +19,11 @@ from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm.budget import Budget
-from marram.storage.engines.lsm.flush import TableFile, separation, table_options
+from marram.storage.engines.lsm.flush import TableFile, blob_policy, table_options
 from marram.storage.engines.lsm.manifest import Listing, write_manifest
 from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta, Version, VersionEdit
-from marram.storage.engines.lsm.window import Window
+from marram.storage.engines.lsm.window import RowWindow
 from marram.storage.engines.sstable.block import Row
 
 
@@ -40,7 +40,7 @@ def write_store(
     for name in env.list_dir(folder):  # left by a creation that a crash cut short
         env.remove(f"{folder}/{name}")
     numbers = count(1)
-    loader = Loader(env, directory, options, origin.store_id, origin.sequence, numbers.__next__)
+    loader = BulkLoader(env, directory, options, origin.store_id, origin.sequence, numbers.__next__)
     try:
         for rows in slices:
             loader.add(rows)
@@ -53,7 +53,7 @@ def write_store(
     write_manifest(env, directory, 0, listing).close()
 
 
-class Loader:
+class BulkLoader:
     """Writes sorted rows to a series of tables. End with finish() or close().
 
     tables: the completed ones. counts: (keys, keys with a deadline) so far, by keyspace.
@@ -92,11 +92,11 @@ class Loader:
         if self._table is None:
             self._table = TableFile(
                 self._env, self._directory, self._store_id, self._numbered(),
-                table_options(self._options), separation(self._options, self._numbered),
+                table_options(self._options), blob_policy(self._options, self._numbered),
             )  # fmt: skip
             self._size_bytes = 0
         for _, group in groupby(rows, itemgetter(0)):
-            self._table.add(Window.of([(*row, self._sequence) for row in group]))
+            self._table.add(RowWindow.of([(*row, self._sequence) for row in group]))
         for keyspace, key, value, deadline_ms, _ in rows:
             keys, volatile = self.counts[keyspace]
             self.counts[keyspace] = keys + 1, volatile + (deadline_ms != 0)

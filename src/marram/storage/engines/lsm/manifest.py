@@ -87,7 +87,7 @@ class Listing(NamedTuple):
     counts: tuple[Counts, ...]
 
 
-class Loaded(NamedTuple):
+class LoadedManifest(NamedTuple):
     """The contents of a manifest, as load() returns them.
 
     spaces: the physical keyspace of each logical one.
@@ -132,7 +132,7 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
     raise Corruption("neither a sorted table nor a manifest", path, 0)
 
 
-def load(env: Env, directory: str, number: int, store_id: bytes) -> Loaded:
+def load(env: Env, directory: str, number: int, store_id: bytes) -> LoadedManifest:
     """Read and check checkpoint.N, without changing anything. Each edit takes O(tables).
 
     Raises Corruption (with file and offset), UnsupportedFormat, OSError.
@@ -211,7 +211,7 @@ class Manifest:
         return manifest
 
     @classmethod
-    def resume(cls, env: Env, directory: str, number: int, loaded: Loaded) -> Manifest:
+    def resume(cls, env: Env, directory: str, number: int, loaded: LoadedManifest) -> Manifest:
         """Reopen a manifest that load() has read. First cut off its torn tail, durably.
 
         Raises OSError; load() then still returns the same.
@@ -336,7 +336,7 @@ class _Replay:
         self._records = 0
         self._vouched = False
 
-    def run(self, reader: FrameReader) -> Loaded:
+    def run(self, reader: FrameReader) -> LoadedManifest:
         """Apply all frames. Raises Corruption, UnsupportedFormat; ValueError: at reader.end."""
         for frame, payload in reader.frames():
             self._check_frame(frame, reader.end)
@@ -346,7 +346,7 @@ class _Replay:
                 self._take(frame, payload)
         if not self._records:
             raise ValueError("the listing is damaged or missing")
-        return Loaded(
+        return LoadedManifest(
             self._origin,
             self._spaces,
             self._version,

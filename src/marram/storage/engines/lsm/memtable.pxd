@@ -2,7 +2,7 @@
 
 cimport cython
 
-from marram.storage.engines.lsm.recent cimport Recent
+from marram.storage.engines.lsm.recent cimport MemtableSpace
 from marram.storage.engines.lsm.version cimport Version
 from marram.storage.engines.memory.pins cimport Pins
 
@@ -37,11 +37,11 @@ cdef class Tree:
     cdef readonly Version version
 
 cdef class SpaceColumns:
-    cdef Recent _space
+    cdef MemtableSpace _space
     cdef bytes _start, _stop
     cdef object _position, _lock
     cdef bint _reverse
     cdef Py_ssize_t _limit, _following
 
-    @cython.locals(space=Recent, keys=list, column=tuple)
+    @cython.locals(space=MemtableSpace, keys=list, column=tuple)
     cdef tuple _next(self)

@@ -27,9 +27,9 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, deadline_of, entry_of, flat
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.coverage import Coverage
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.version import Version
-from marram.storage.engines.lsm.window import Window
+from marram.storage.engines.lsm.window import RowWindow
 from marram.storage.engines.memory.pins import Pins
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
@@ -218,7 +218,7 @@ class Memtable:
         self.base_sequence: int = base_sequence
         self.last: int = base_sequence
         self.needed_until_ms: int = NEVER_MS
-        self.spaces: list[Recent] = [Recent() for _ in range(KEYSPACES)]
+        self.spaces: list[MemtableSpace] = [MemtableSpace() for _ in range(KEYSPACES)]
         self.ranges: RangeSet = RangeSet()
         self.tallies: list[Tally] = [Tally(space.map) for space in self.spaces]
         self.pins: Pins = Pins()
@@ -252,7 +252,7 @@ class Memtable:
         """Estimate the memory that it takes."""
         return sum(space.data_bytes + KEY_OVERHEAD * len(space.map) for space in self.spaces)
 
-    def windows(self, lock: Lock) -> Iterator[Window]:
+    def windows(self, lock: Lock) -> Iterator[RowWindow]:
         """All rows of a frozen memtable, in table order, tombstones included."""
         for keyspace, space in enumerate(self.spaces):
             for keys, entries in SpaceColumns(space, b"", None, None, lock, False):
@@ -304,7 +304,7 @@ class SpaceColumns:
 
     def __init__(
         self,
-        space: Recent,
+        space: MemtableSpace,
         start: bytes,
         stop: bytes | None,
         position: int | None,
@@ -352,7 +352,7 @@ class SpaceColumns:
 
 
 def space_rows(
-    space: Recent,
+    space: MemtableSpace,
     keyspace: int,
     start: bytes,
     stop: bytes | None,
@@ -397,10 +397,10 @@ def stored_of(row: VersionRow) -> Stored:
     return row[2]
 
 
-def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int) -> Window:
+def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int) -> RowWindow:
     """Convert at least one key and entry of a memtable to a window for a flush."""
     if {*map(type, entries)} == _BYTES:
-        return Window(keyspace, keys, entries, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
+        return RowWindow(keyspace, keys, entries, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
     values: list[bytes] = []
     deadlines: list[int] = []
     types: list[int] = []
@@ -413,7 +413,7 @@ def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence:
             values.append(flat(value).value)
             deadlines.append(value.deadline_ms)
             types.append(value.type)
-    return Window(
+    return RowWindow(
         keyspace,
         keys,
         values,

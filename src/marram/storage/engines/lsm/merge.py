@@ -51,7 +51,7 @@ from marram.storage.engines.lsm.chain import Chain, Part
 from marram.storage.engines.lsm.coverage import Coverage, stored_stop
 from marram.storage.engines.lsm.job import GONE_LIMIT
 from marram.storage.engines.lsm.version import stop_after
-from marram.storage.engines.lsm.window import CopiedWindow, Window
+from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
@@ -133,7 +133,7 @@ def compact(
     ranges: Iterable[RangeDeletion] = (),
     gone: list[bytes] | None = None,
     gone_limit: int = GONE_LIMIT,
-) -> Iterator[Window | CopiedWindow]:
+) -> Iterator[RowWindow | CopiedWindow]:
     """Yield the rows that a compaction of the sources keeps.
 
     sources: they yield lists of rows; compiled, any of chain.py's parts except columns.
@@ -157,7 +157,7 @@ def compact(
         if rows is window.versions():
             yield window
         elif rows:
-            yield Window.of(rows)
+            yield RowWindow.of(rows)
 
 
 def kept_ranges(ranges: Iterable[RangeDeletion], retention: Retention) -> list[RangeDeletion]:
@@ -178,16 +178,16 @@ def kept_ranges(ranges: Iterable[RangeDeletion], retention: Retention) -> list[R
 # -- windows --------------------------------------------------------------------------------------
 
 
-def by_chain(sources: Iterable[Iterator[Part]]) -> Iterator[Window | CopiedWindow]:
+def by_chain(sources: Iterable[Iterator[Part]]) -> Iterator[RowWindow | CopiedWindow]:
     """Yield the newest row of each key, in the way that is fast when compiled."""
     chained = Chain(list(sources), False, True)
     while (window := chained.window(_CHAIN_ROWS)) is not None:
         yield window
 
 
-def by_lists(sources: Iterable[Source]) -> Iterator[Window]:
+def by_lists(sources: Iterable[Source]) -> Iterator[RowWindow]:
     """Like by_chain(), for lists of rows, in the way that is fast when interpreted."""
-    return map(Window.of, _windows(sources, False, _WINDOW_ROWS))
+    return map(RowWindow.of, _windows(sources, False, _WINDOW_ROWS))
 
 
 def _windows(
@@ -197,7 +197,7 @@ def _windows(
 
     Each list ascends, even if the stretches descend. first_rows: how many rows to load at first.
     """
-    cursors = [_Cursor(source, reverse) for source in sources]
+    cursors = [_RowCursor(source, reverse) for source in sources]
     choose = max if reverse else min
     wanted = first_rows
     while True:
@@ -220,7 +220,7 @@ def _windows(
         wanted = min(2 * wanted, _WINDOW_ROWS)
 
 
-class _Cursor:
+class _RowCursor:
     """A source's rows that are loaded but not merged yet: of one keyspace, always ascending."""
 
     __slots__ = (

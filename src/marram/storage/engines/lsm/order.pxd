@@ -5,7 +5,7 @@ from marram.foundation.coding.raw cimport close_gap, head, insert_into, let_go, 
 cdef bint _HAS_HEADS
 
 @cython.final
-cdef class Run:
+cdef class KeyBlock:
     cdef public list keys
     cdef bytes _common
     cdef unsigned long long* _heads
@@ -26,7 +26,7 @@ cdef class Run:
 
     cpdef replace(self, Py_ssize_t at, bytes key)
 
-    cpdef Run split(self, Py_ssize_t at)
+    cpdef KeyBlock split(self, Py_ssize_t at)
 
     @cython.locals(
         keys=list, size=Py_ssize_t, at=Py_ssize_t, heads="unsigned long long*", common=bytes,
@@ -47,41 +47,41 @@ cdef bytes _shared(bytes first, bytes last)
 @cython.final
 cdef class KeyOrder:
     cdef list _blocks
-    cdef Run _lasts
+    cdef KeyBlock _lasts
     cdef Py_ssize_t _size
     cdef Py_ssize_t _block_keys
 
     cpdef refill(self, list ascending)
 
-    @cython.locals(part=Py_ssize_t, at=Py_ssize_t, blocks=list, lasts=Run, block=Run)
+    @cython.locals(part=Py_ssize_t, at=Py_ssize_t, blocks=list, lasts=KeyBlock, block=KeyBlock)
     cpdef append_many(self, list ascending)
 
-    @cython.locals(at=Py_ssize_t, size=Py_ssize_t, half=Py_ssize_t, lasts=Run, blocks=list, block=Run)
+    @cython.locals(at=Py_ssize_t, size=Py_ssize_t, half=Py_ssize_t, lasts=KeyBlock, blocks=list, block=KeyBlock)
     cpdef add(self, bytes key)
 
-    @cython.locals(at=Py_ssize_t, block=Run)
+    @cython.locals(at=Py_ssize_t, block=KeyBlock)
     cdef _add_last(self, bytes key)
 
-    @cython.locals(at=Py_ssize_t, size=Py_ssize_t, index=Py_ssize_t, block=Run)
+    @cython.locals(at=Py_ssize_t, size=Py_ssize_t, index=Py_ssize_t, block=KeyBlock)
     cpdef remove(self, bytes key)
 
     cpdef list chunk(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse=*)
 
-    @cython.locals(block=Run, first=Py_ssize_t, last=Py_ssize_t, found=list)
+    @cython.locals(block=KeyBlock, first=Py_ssize_t, last=Py_ssize_t, found=list)
     cpdef list forward(self, bytes start, bytes stop, Py_ssize_t limit)
 
-    @cython.locals(block=Run, first=Py_ssize_t, last=Py_ssize_t, found=list)
+    @cython.locals(block=KeyBlock, first=Py_ssize_t, last=Py_ssize_t, found=list)
     cpdef list backward(self, bytes start, bytes stop, Py_ssize_t limit)
 
     @cython.locals(
-        blocks=list, at=Py_ssize_t, first=Py_ssize_t, last=Py_ssize_t, spans=list, block=Run
+        blocks=list, at=Py_ssize_t, first=Py_ssize_t, last=Py_ssize_t, spans=list, block=KeyBlock
     )
     cdef list _spans(self, bytes start, bytes stop, Py_ssize_t limit)
 
     @cython.locals(
-        blocks=list, at=Py_ssize_t, begin=Py_ssize_t, end=Py_ssize_t, spans=list, block=Run
+        blocks=list, at=Py_ssize_t, begin=Py_ssize_t, end=Py_ssize_t, spans=list, block=KeyBlock
     )
     cdef list _spans_back(self, bytes start, bytes stop, Py_ssize_t limit)
 
-    @cython.locals(size=Py_ssize_t, block=Run)
+    @cython.locals(size=Py_ssize_t, block=KeyBlock)
     cpdef bytes at(self, Py_ssize_t index)

@@ -45,7 +45,7 @@ BLOCK_KEYS = 512
 _HAS_HEADS = cython.compiled
 
 
-class Run:
+class KeyBlock:
     """Keys in ascending order, few enough to be shifted at every change."""
 
     __slots__ = ("_common", "_heads", "_room", "keys")
@@ -129,9 +129,9 @@ class Run:
             else:
                 self._heads[at] = head(key, len(key), len(self._common))
 
-    def split(self, at: int) -> Run:
+    def split(self, at: int) -> KeyBlock:
         """Remove the keys from `at` on, and return them as a new block."""
-        rest = Run(self.keys[at:])
+        rest = KeyBlock(self.keys[at:])
         self.keys = self.keys[:at]  # `del` would not give the memory back
         if _HAS_HEADS:
             self._index()
@@ -201,8 +201,8 @@ class KeyOrder:
         block_keys: the most keys in a block. Tests lower it, to get many blocks from few keys.
         """
         self._block_keys = block_keys
-        self._blocks: list[Run] = []
-        self._lasts = Run([])
+        self._blocks: list[KeyBlock] = []
+        self._lasts = KeyBlock([])
         self._size = 0
         self.append_many(list(ascending))
 
@@ -224,7 +224,7 @@ class KeyOrder:
                 block.extend(ascending[:at])
                 lasts.replace(len(blocks) - 1, ascending[at - 1])
         while at < len(ascending):
-            block = Run(ascending[at : at + part])
+            block = KeyBlock(ascending[at : at + part])
             blocks.append(block)
             at += len(block.keys)
             lasts.insert(len(blocks) - 1, ascending[at - 1])
@@ -233,7 +233,7 @@ class KeyOrder:
     def refill(self, ascending: list[bytes]) -> None:
         """Replace all keys by these, which are distinct and ascending; O(n)."""
         self._blocks = []
-        self._lasts = Run([])
+        self._lasts = KeyBlock([])
         self._size = 0
         self.append_many(ascending)
 
@@ -258,7 +258,7 @@ class KeyOrder:
         """Add a key that is greater than all others. So ascending keys fill their blocks."""
         at = len(self._blocks) - 1
         if at < 0 or len(self._blocks[at].keys) >= self._block_keys:
-            self._blocks.append(Run([key]))
+            self._blocks.append(KeyBlock([key]))
             self._lasts.insert(at + 1, key)
             return
         block = self._blocks[at]
@@ -305,12 +305,14 @@ class KeyOrder:
             found += block.keys[first:last][::-1]
         return found
 
-    def _spans(self, start: bytes, stop: bytes | None, limit: int) -> list[tuple[Run, int, int]]:
+    def _spans(
+        self, start: bytes, stop: bytes | None, limit: int
+    ) -> list[tuple[KeyBlock, int, int]]:
         """Locate up to `limit` keys of [start, stop), from start on: (block, first, end) each.
 
         limit > 0.
         """
-        spans: list[tuple[Run, int, int]] = []
+        spans: list[tuple[KeyBlock, int, int]] = []
         blocks = self._blocks
         at = self._lasts.find(start)
         if at == len(blocks):
@@ -333,9 +335,9 @@ class KeyOrder:
 
     def _spans_back(
         self, start: bytes, stop: bytes | None, limit: int
-    ) -> list[tuple[Run, int, int]]:
+    ) -> list[tuple[KeyBlock, int, int]]:
         """_spans(), from stop on downwards."""
-        spans: list[tuple[Run, int, int]] = []
+        spans: list[tuple[KeyBlock, int, int]] = []
         blocks = self._blocks
         at = len(blocks) - 1 if stop is None else self._lasts.find(stop)
         if at == len(blocks):

@@ -81,7 +81,7 @@ def by_columns(sources: list[Iterator[Column]], now_ms: int, reverse: bool) -> I
             yield rows[::-1] if reverse else rows
 
 
-class _Cursor:
+class _ColumnCursor:
     """A source's rows that are loaded but not merged yet: indexes [start, stop) of its column."""
 
     __slots__ = ("entries", "keys", "source", "start", "stop")
@@ -120,7 +120,7 @@ class _Cursor:
 
 def _merged(sources: list[Iterator[Column]], reverse: bool) -> Iterator[Column]:
     """Yield the newest entry of each key, in stretches of keys that no source adds to later."""
-    cursors = [_Cursor(source) for source in sources]
+    cursors = [_ColumnCursor(source) for source in sources]
     choose = max if reverse else min
     while True:
         cursors = [cursor for cursor in cursors if cursor.load()]

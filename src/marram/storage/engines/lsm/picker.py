@@ -77,7 +77,7 @@ def pick(
     deletions: the range deletions of the version's tables, or some of them.
     kept_after: see Job.
     """
-    choice = _Choice(version, options, now_ms, kept_after)
+    choice = _Picker(version, options, now_ms, kept_after)
     return (
         choice.dead()
         or choice.covered(deletions)
@@ -96,7 +96,7 @@ def pick_when_idle(
     kept_after: int = SEQUENCE_LIMIT,
 ) -> Job | None:
     """Return a job for an idle store in which pick() finds none. Arguments: as for pick()."""
-    return _Choice(version, options, now_ms, kept_after).when_idle()
+    return _Picker(version, options, now_ms, kept_after).when_idle()
 
 
 def pick_in_range(
@@ -121,11 +121,11 @@ def pick_in_range(
     """
     if stop is not None and start >= stop:
         raise InvalidArgument(f"no keys from {start[:32]!r} to {stop[:32]!r}")
-    choice = _Choice(version, options, now_ms, kept_after)
+    choice = _Picker(version, options, now_ms, kept_after)
     return choice.in_range(start, stop, upto_sequence, blobs_below)
 
 
-class _Choice:
+class _Picker:
     """The state of one pick: the version, and the scores and weights computed from it."""
 
     def __init__(

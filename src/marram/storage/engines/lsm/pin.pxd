@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.storage.engines.lsm.memtable cimport Memtable, RangeSet, SpaceColumns, Tree
-from marram.storage.engines.lsm.recent cimport Recent
+from marram.storage.engines.lsm.recent cimport MemtableSpace
 from marram.storage.engines.lsm.tables cimport Tables
 from marram.storage.engines.lsm.version cimport Version
 from marram.storage.engines.sstable.block cimport stored_key
@@ -25,7 +25,7 @@ cdef class LsmPin:
 
 @cython.locals(
     low=bytes, high=bytes, first=Py_ssize_t, is_short=bint, is_plain=bint, memtable=Memtable,
-    spaces=list, space=Recent, older=Recent, ranges=RangeSet, version=Version, largest=Py_ssize_t,
+    spaces=list, space=MemtableSpace, older=MemtableSpace, ranges=RangeSet, version=Version, largest=Py_ssize_t,
     share=Py_ssize_t, sources=list
 )
 cpdef seen(

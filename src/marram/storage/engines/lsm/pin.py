@@ -33,7 +33,7 @@ from marram.storage.engines.lsm.memtable import (
 )
 from marram.storage.engines.lsm.merge import NOTHING, Source, merge_versions
 from marram.storage.engines.lsm.overlay import in_lists, overlay
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.tables import Tables
 from marram.storage.engines.lsm.version import Version
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, VersionRow, stored_key
@@ -84,7 +84,7 @@ class LsmPin:
         self._tree = tree
         self.ranges: RangeSet = active.ranges
         self.memtable: Memtable = active
-        self.spaces: tuple[Recent, ...] = tuple(active.spaces)
+        self.spaces: tuple[MemtableSpace, ...] = tuple(active.spaces)
         self.numbers: tuple[int, ...] = numbers
         self.position: int = position
 

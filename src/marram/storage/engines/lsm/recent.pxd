@@ -7,7 +7,7 @@ from marram.foundation.native.packed cimport Packed
 
 
 @cython.final
-cdef class Recent(Keyspace):
+cdef class MemtableSpace(Keyspace):
     cdef public dict map
     cdef public KeyOrder order
     cdef public int64_t data_bytes

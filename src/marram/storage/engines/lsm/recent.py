@@ -26,7 +26,7 @@ _MANY = 256
 _ONE_BY_ONE = 16
 
 
-class Recent(Keyspace):
+class MemtableSpace(Keyspace):
     """One keyspace of a memtable. data_bytes: the size of its keys and values."""
 
     __slots__ = ("_due", "data_bytes", "map", "order")

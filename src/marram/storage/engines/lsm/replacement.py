@@ -20,7 +20,7 @@ from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.env import layout
 from marram.storage.engines.contract import EngineContext, Origin
 from marram.storage.engines.lsm.flush import remove_tables
-from marram.storage.engines.lsm.loading import Loader
+from marram.storage.engines.lsm.loading import BulkLoader
 from marram.storage.engines.lsm.manifest import Listing, Manifest, new_manifest
 from marram.storage.engines.lsm.version import Version
 from marram.storage.engines.sstable.block import Row
@@ -39,7 +39,7 @@ class LsmReplacement:
         self._context = context
         self._number = number
         self._origin = origin
-        self._loader = Loader(
+        self._loader = BulkLoader(
             context.env,
             context.directory,
             context.options,

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
 from marram.storage.engines.lsm.memtable import GONE, Tree
-from marram.storage.engines.lsm.recent import Recent
+from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.tables import Tables
 from marram.storage.engines.lsm.version import TableMeta, Version
 
@@ -100,18 +100,18 @@ def _drawn(total: int, count: int, random_below: Callable[[int], int]) -> Sequen
     return [random_below(total) for _ in range(_DRAWS * count)]
 
 
-def _places(tree: Tree, physical: int) -> list[tuple[int, Recent | TableMeta]]:
+def _places(tree: Tree, physical: int) -> list[tuple[int, MemtableSpace | TableMeta]]:
     """Return the memtables' and tables' parts of a keyspace, each with its number of rows."""
-    places: list[tuple[int, Recent | TableMeta]] = []
+    places: list[tuple[int, MemtableSpace | TableMeta]] = []
     for memtable in tree.memtables:
-        space: Recent = memtable.spaces[physical]
+        space: MemtableSpace = memtable.spaces[physical]
         places.append((len(space.order), space))
     for level in tree.version.occupied:
         places += [(meta.rows, meta) for meta in level.tables if meta.start[0] == physical]
     return places
 
 
-def _key_at(places: list[tuple[int, Recent | TableMeta]], tables: Tables, at: int) -> bytes:
+def _key_at(places: list[tuple[int, MemtableSpace | TableMeta]], tables: Tables, at: int) -> bytes:
     for size, place in places:
         if at < size:
             if isinstance(place, TableMeta):

@@ -75,11 +75,11 @@ def _compaction(engine: LsmEngine) -> dict[str, Any]:
     compactor = engine.compactor
     if compactor is None:
         return {"flushed_bytes": flushed, "write_amplification": 0.0}
-    figures, pressure = compactor.figures, compactor.pressure()
+    totals, pressure = compactor.totals, compactor.pressure()
     running = compactor.running
     return {
         "flushed_bytes": flushed,
-        "write_amplification": _ratio(flushed + figures.written_bytes, flushed),
+        "write_amplification": _ratio(flushed + totals.written_bytes, flushed),
         "compaction_debt_bytes": pressure.debt_bytes,
         "level0_depth": pressure.level0_depth,
         "throttle": round(pressure.throttle, 3),
@@ -87,15 +87,15 @@ def _compaction(engine: LsmEngine) -> dict[str, Any]:
             "running": "" if running is None else f"{running.kind} {running.reason}",
             "silent_s": compactor.silent_s,
             "paused": compactor.paused,
-            "merges": figures.merges,
-            "moves": figures.moves,
-            "drops": figures.drops,
-            "read_bytes": figures.read_bytes,
-            "written_bytes": figures.written_bytes,
-            "rows_read": figures.rows_read,
-            "rows_written": figures.rows_written,
-            "expired_rows": figures.expired_rows,
-            "failures": figures.failures,
+            "merges": totals.merges,
+            "moves": totals.moves,
+            "drops": totals.drops,
+            "read_bytes": totals.read_bytes,
+            "written_bytes": totals.written_bytes,
+            "rows_read": totals.rows_read,
+            "rows_written": totals.rows_written,
+            "expired_rows": totals.expired_rows,
+            "failures": totals.failures,
             "error": compactor.error,
         },
     }

@@ -12,7 +12,7 @@ from marram.foundation.env.api import Env, File
 from marram.storage.engines.contract import Origin
 from marram.storage.engines.lsm import manifest
 from marram.storage.engines.lsm.blob import Blob
-from marram.storage.engines.lsm.blobs import References
+from marram.storage.engines.lsm.blobs import BlobReferences
 from marram.storage.engines.lsm.compaction import check_table
 from marram.storage.engines.lsm.version import BlobRef, TableMeta
 from marram.storage.engines.sstable.reader import Table
@@ -38,7 +38,7 @@ def check_listed(file: File, meta: TableMeta, store_id: bytes) -> int:
     """Read all of a table; returns how many rows it has. Raises Corruption, UnsupportedFormat."""
     table = Table.open(file, meta.number, store_id, verify=True)
     check_table(table, meta, file.path)
-    references = References()
+    references = BlobReferences()
     try:
         for rows in table.versions():
             references.count(rows)

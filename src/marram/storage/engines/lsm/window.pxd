@@ -2,7 +2,7 @@
 
 from marram.storage.engines.sstable.frozen cimport FrozenRows
 
-cdef class Window:
+cdef class RowWindow:
     cdef readonly Py_ssize_t keyspace
     cdef readonly list keys, values
     cdef readonly object deadlines, types, sequences

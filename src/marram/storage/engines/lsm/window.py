@@ -1,7 +1,7 @@
 """A window: some rows of one keyspace, on their way from a merge or a memtable into a table.
 
-There are two shapes. A Window has the rows in columns, as a table is written: a row is a key and a
-value in two lists, and not an object of its own. A CopiedWindow, which compiled code uses, has them
+There are two shapes. A RowWindow has the rows in columns, as a table is written: a row is a key and
+a value in two lists, and no object of its own. A CopiedWindow, which compiled code uses, has them
 copied into buffers (frozen.py), so keys and values are not objects either. If merge.py has to look
 at the rows one by one, versions() makes them.
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from marram.storage.engines.sstable.writer import TableWriter
 
 
-class Window:
+class RowWindow:
     """Rows of one keyspace in table order, at least one.
 
     The columns keys, values, sequences, deadlines and types have the same length, and must not be
@@ -51,7 +51,7 @@ class Window:
         self._rows = rows
 
     @classmethod
-    def of(cls, rows: list[VersionRow]) -> Window:
+    def of(cls, rows: list[VersionRow]) -> RowWindow:
         """Return a window with these rows, which must not be changed any more."""
         _, keys, values, deadlines, types, sequences = zip(*rows, strict=True)
         return cls(
@@ -117,12 +117,12 @@ class Window:
             self.sequences[start:stop],
         )
 
-    def without_tombstones(self) -> Window | None:
+    def without_tombstones(self) -> RowWindow | None:
         """Return the rows that are not tombstones, or None if there are none."""
         if self.types is None or TOMBSTONE not in self.types:
             return self
         rows = [row for row in self.versions() if row[4] != TOMBSTONE]
-        return Window.of(rows) if rows else None
+        return RowWindow.of(rows) if rows else None
 
 
 class CopiedWindow:
@@ -138,19 +138,19 @@ class CopiedWindow:
         return self._rows.count
 
     def key(self, row: int) -> bytes:
-        """See Window."""
+        """See RowWindow."""
         return self._rows.key(row)
 
     def find(self, key: bytes, start: int, stop: int) -> int:
-        """See Window."""
+        """See RowWindow."""
         return self._rows.find(key, start, stop)
 
     def reach(self, start: int, size: int) -> int:
-        """See Window."""
+        """See RowWindow."""
         return self._rows.reach(start, size)
 
     def outlasts(self, time_ms: int) -> bool:
-        """See Window."""
+        """See RowWindow."""
         return self._rows.outlast(time_ms)
 
     def versions(self) -> list[VersionRow]:
@@ -160,6 +160,6 @@ class CopiedWindow:
         return list(zip(repeat(self.keyspace), *columns, strict=False))
 
     def write(self, table: TableWriter, start: int, stop: int) -> None:
-        """See Window."""
+        """See RowWindow."""
         while start < stop:
             start = table.add_frozen(self.keyspace, self._rows, start, stop)

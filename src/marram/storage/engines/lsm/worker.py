@@ -46,7 +46,7 @@ from marram.errors import Closed, Corruption, Error
 from marram.foundation.env.api import Channel, Child, Env, ParentChannel
 from marram.foundation.env.posix import parent_channel, parent_env
 from marram.storage.engines.lsm import compaction
-from marram.storage.engines.lsm.compaction import Cancelled, Outcome, Task
+from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask
 from marram.storage.engines.lsm.edit import decode_edit, encode_edit
 from marram.storage.engines.lsm.flush import remove_tables
 from marram.storage.engines.lsm.job import Boundary, Job
@@ -85,7 +85,7 @@ _ERRORS: dict[str, type[Error]] = {
 _logger = logging.getLogger("marram.store")
 
 
-class Runner:
+class MergeRunner:
     """Runs merges one at a time, in a helper process if possible."""
 
     def __init__(self, env: Env) -> None:
@@ -101,12 +101,12 @@ class Runner:
 
     def run(
         self,
-        task: Task,
+        task: MergeTask,
         progress: Callable[[int, int], None] | None = None,
         cancelled: Callable[[], bool] = lambda: False,
         meanwhile: Callable[[], None] = lambda: None,
         should_yield: Callable[[], bool] = lambda: False,
-    ) -> Outcome:
+    ) -> MergeResult:
         """Like compaction.run(). With a helper, the callbacks are called every PROGRESS_MS.
 
         meanwhile: called again and again during the merge; without a helper, once before it.
@@ -180,12 +180,12 @@ class Runner:
     def _ask(
         self,
         child: Child,
-        task: Task,
+        task: MergeTask,
         progress: Callable[[int, int], None] | None,
         cancelled: Callable[[], bool],
         meanwhile: Callable[[], None],
         should_yield: Callable[[], bool],
-    ) -> Outcome | Exception:
+    ) -> MergeResult | Exception:
         """Run a task in the helper; return its result or its error. Raises _Died, Cancelled."""
 
         def wait() -> None:
@@ -239,7 +239,7 @@ class Runner:
             raise _Died(f"it is {hello.get('hello')}, this is {__version__}")
         self._greeted = True
 
-    def _after_death(self, child: Child, task: Task, death: _Died) -> None:
+    def _after_death(self, child: Child, task: MergeTask, death: _Died) -> None:
         """Clean up after a helper that died. Raises Cancelled if close() killed it."""
         self._drop(child)
         remove_tables(self._env, task.directory, task.outputs)
@@ -347,7 +347,7 @@ def _receive(channel: Channel, wait: Callable[[], None] = lambda: None) -> dict[
     return message
 
 
-def _pack_task(task: Task) -> dict[str, Any]:
+def _pack_task(task: MergeTask) -> dict[str, Any]:
     job, options = task.job, task.options
     inputs = tuple((level, table) for level, tables in job.inputs for table in tables)
     return {
@@ -371,7 +371,7 @@ def _pack_task(task: Task) -> dict[str, Any]:
     }
 
 
-def _unpack_task(message: dict[str, Any]) -> Task:
+def _unpack_task(message: dict[str, Any]) -> MergeTask:
     inputs = groupby(_unpack_tables(message["inputs"]), key=lambda entry: entry[0])
     job = Job(
         message["kind"],
@@ -385,7 +385,7 @@ def _unpack_task(message: dict[str, Any]) -> Task:
         tuple(message["collect"]),
         message["kept_after"],
     )
-    return Task(
+    return MergeTask(
         message["directory"],
         _bytes(message["store_id"]),
         job,
@@ -397,7 +397,7 @@ def _unpack_task(message: dict[str, Any]) -> Task:
     )
 
 
-def _pack_outcome(outcome: Outcome) -> list[Any]:
+def _pack_outcome(outcome: MergeResult) -> list[Any]:
     return [
         _pack_tables(tuple((0, table) for table in outcome.tables)),
         [_text(key) for key in outcome.gone],
@@ -405,9 +405,9 @@ def _pack_outcome(outcome: Outcome) -> list[Any]:
     ]
 
 
-def _unpack_outcome(message: list[Any]) -> Outcome:
+def _unpack_outcome(message: list[Any]) -> MergeResult:
     tables, gone, counts = message
-    return Outcome(
+    return MergeResult(
         tuple(table for _, table in _unpack_tables(tables)), tuple(map(_bytes, gone)), *counts
     )
 
