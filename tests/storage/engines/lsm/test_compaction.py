@@ -25,7 +25,7 @@ from marram.storage.engines.lsm.compaction import (
     numbers_needed,
     run,
 )
-from marram.storage.engines.lsm.job import GONE_LIMIT, MERGE, MOVE, Boundary, Job
+from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT, MERGE, MOVE, Boundary, Job
 from marram.storage.engines.lsm.version import TableMeta
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
@@ -227,7 +227,7 @@ def test_a_merge_equals_the_model(
 
     kept, expired = expected_rows(job, sources, ranges, expired_ms)
     assert rows_of(env, outcome.tables) == kept
-    assert list(outcome.gone) == expired
+    assert list(outcome.expired_keys) == expired
     tables = [open_table(env, meta) for meta in outcome.tables]
     outputs = [deletion for table in tables for deletion in table.ranges]
     for key in {stored_key(n, key) for n in KEYSPACES for key in (*BOUNDS, b"bb", b"gg")}:
@@ -274,14 +274,14 @@ def check_outputs(env: MemoryEnv, job: Job, outcome: MergeResult, inputs: list[s
 
 
 def test_what_expired_beyond_the_limit_stays(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert GONE_LIMIT > 1000
-    monkeypatch.setattr("marram.storage.engines.lsm.compaction.GONE_LIMIT", 2)
+    assert EXPIRED_KEYS_LIMIT > 1000
+    monkeypatch.setattr("marram.storage.engines.lsm.compaction.EXPIRED_KEYS_LIMIT", 2)
     env = MemoryEnv()
     table = write_table(env, 1, [row(b"%d" % n, 5, deadline_ms=50) for n in range(5)])
 
     outcome = run(env, task_of(merge_job(table), expired_ms=60))
 
-    assert outcome.gone == (b"\x000", b"\x001")
+    assert outcome.expired_keys == (b"\x000", b"\x001")
     assert [found[1] for found in rows_of(env, outcome.tables)] == [b"2", b"3", b"4"]
 
 

@@ -9,7 +9,7 @@ import pytest
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.lsm import counts
-from marram.storage.engines.lsm.memtable import GONE, Memtable, RangeSet, Tally
+from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet, Tally
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
@@ -70,8 +70,8 @@ def test_each_unsure_key_is_looked_up_behind_its_own_memtable() -> None:
 
 
 def test_a_deletion_takes_off_what_is_behind_and_nothing_where_nothing_is() -> None:
-    memtable = memtable_with(there=GONE, never=GONE, gone=GONE)
-    behind = behind_of({b"there": TIMED, b"gone": GONE})
+    memtable = memtable_with(there=DELETED, never=DELETED, gone=DELETED)
+    behind = behind_of({b"there": TIMED, b"gone": DELETED})
 
     assert counts.resolve([memtable], base_of((5, 1)), 0, behind, no_scan) == (4, 0)
 

@@ -20,7 +20,7 @@ from marram.foundation.coding.batch import (
 from marram.foundation.coding.entry import entry_of
 from marram.storage.engines.lsm.counts import plausible
 from marram.storage.engines.lsm.generation import LsmGeneration
-from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES
+from marram.storage.engines.lsm.memtable import DELETED, MAX_RANGES
 from marram.storage.engines.lsm.version import VersionEdit
 from marram.storage.engines.sstable.block import stored_key
 from tests.simulated.disk import MemoryEnv
@@ -273,4 +273,4 @@ def test_a_deadline_moves_with_its_value_from_behind() -> None:
     assert held is not None
     assert entry_of(held)[:2] == (b"v", 10**15)
     db.delete(b"k")
-    assert engine_of(db).get(0, b"k") is GONE
+    assert engine_of(db).get(0, b"k") is DELETED

@@ -23,7 +23,7 @@ from marram.storage.engines.lsm.flush import (
     table_options,
 )
 from marram.storage.engines.lsm.loading import write_store
-from marram.storage.engines.lsm.memtable import GONE, Memtable, RangeSet
+from marram.storage.engines.lsm.memtable import DELETED, Memtable, RangeSet
 from marram.storage.engines.lsm.version import LAST_LEVEL, TableMeta
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 from marram.storage.engines.sstable.ranges import RangeDeletion
@@ -46,7 +46,7 @@ def frozen() -> Memtable:
     """Values, a tombstone, a range deletion; batches 4 to 9."""
     memtable = Memtable(3)
     memtable.spaces[0].put(b"a", b"1", 4, -1)
-    memtable.spaces[0].put(b"b", GONE, 5, -1)
+    memtable.spaces[0].put(b"b", DELETED, 5, -1)
     memtable.spaces[2].put(b"c", b"3", 9, -1)
     memtable.ranges = RangeSet((RangeDeletion(1, b"x", None, 6),))
     memtable.last = 9
@@ -101,7 +101,7 @@ def test_where_nothing_is_behind_only_values_are_written() -> None:
 
 def test_a_memtable_of_deletions_alone_makes_no_table() -> None:
     env, memtable = env_with_folder(), Memtable(0)
-    memtable.spaces[0].put(b"b", GONE, 5, -1)
+    memtable.spaces[0].put(b"b", DELETED, 5, -1)
     memtable.ranges = RangeSet((RangeDeletion(1, b"x", None, 6),))
 
     assert flushed(env, memtable, bottom=True) is None
@@ -150,7 +150,9 @@ def varied() -> Memtable:
         for n in rng.sample(range(9000), 4500):
             held: Stored = bytes(rng.randrange(160))
             if rng.random() < often:
-                held = rng.choice((GONE, Entry(b"x", 10**13, 0), Entry(b"y", 0, 1), bytes(70_000)))
+                held = rng.choice(
+                    (DELETED, Entry(b"x", 10**13, 0), Entry(b"y", 0, 1), bytes(70_000))
+                )
             memtable.spaces[keyspace].put(b"key:%06d" % n, held, n + 1, -1)
     memtable.spaces[0].put(b"long" * 800, b"1", 9001, -1)
     memtable.last = 9001

@@ -13,7 +13,7 @@ from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import SLICE_KEYS
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.memtable import (
-    GONE,
+    DELETED,
     KEY_OVERHEAD,
     Memtable,
     RangeSet,
@@ -51,11 +51,11 @@ def test_a_key_that_was_not_written_says_nothing() -> None:
 
 def test_a_deleted_key_and_a_covered_one_are_gone() -> None:
     memtable = Memtable(0)
-    memtable.spaces[0].put(b"k", GONE, 1, -1)
+    memtable.spaces[0].put(b"k", DELETED, 1, -1)
     memtable.ranges = RangeSet((RangeDeletion(0, b"m", b"n", 2),))
 
-    assert memtable.get(0, b"k") is GONE
-    assert memtable.get(0, b"m") is GONE
+    assert memtable.get(0, b"k") is DELETED
+    assert memtable.get(0, b"m") is DELETED
     assert memtable.get(0, b"n") is None
     assert memtable.get(1, b"m") is None
 
@@ -71,7 +71,7 @@ def test_what_was_put_into_a_deleted_range_afterwards_is_there() -> None:
 def test_a_memtable_is_empty_until_it_has_a_row_or_a_range() -> None:
     ranged, deleted = Memtable(0), Memtable(0)
     ranged.ranges = RangeSet((RangeDeletion(0, b"", None, 1),))
-    deleted.spaces[15].put(b"k", GONE, 1, -1)
+    deleted.spaces[15].put(b"k", DELETED, 1, -1)
 
     assert not Memtable(0)
     assert ranged
@@ -81,7 +81,7 @@ def test_a_memtable_is_empty_until_it_has_a_row_or_a_range() -> None:
 def test_its_size_is_data_and_overhead_of_each_key() -> None:
     memtable = Memtable(0)
     memtable.spaces[0].put(b"key", b"value", 1, -1)
-    memtable.spaces[3].put(b"k", GONE, 1, -1)
+    memtable.spaces[3].put(b"k", DELETED, 1, -1)
 
     assert memtable.memory_bytes() == len(b"key" + b"value" + b"k") + 2 * KEY_OVERHEAD
 
@@ -151,7 +151,7 @@ def test_a_range_meets_another_where_they_share_a_key_and_it_came_later() -> Non
 def test_rows_of_a_frozen_memtable_have_its_last_batch_and_tombstones() -> None:
     memtable = Memtable(3)
     memtable.spaces[2].put(b"a", b"1", 4, -1)
-    memtable.spaces[2].put(b"b", GONE, 5, -1)
+    memtable.spaces[2].put(b"b", DELETED, 5, -1)
     memtable.spaces[2].put(b"c", Entry(b"3", 99, 0), 6, -1)
     memtable.last = 9
 
@@ -252,8 +252,8 @@ def test_a_deletion_takes_off_what_the_memtable_itself_added() -> None:
     tally = Tally(held)
 
     change(tally, held, b"k", Entry(b"1", 50, 0))
-    change(tally, held, b"k", GONE)
-    change(tally, held, b"gone", GONE)
+    change(tally, held, b"k", DELETED)
+    change(tally, held, b"gone", DELETED)
 
     assert (tally.keys, tally.volatile) == (0, 0)
     change(tally, held, b"gone", b"again")
@@ -275,7 +275,7 @@ def test_what_a_range_deletion_takes_out_is_taken_off_and_sure() -> None:
     held: dict[bytes, Stored] = {}
     tally = Tally(held)
     change(tally, held, b"a", Entry(b"1", 50, 0))
-    change(tally, held, b"b", GONE)
+    change(tally, held, b"b", DELETED)
 
     for key in (b"a", b"b"):
         tally.forget(key, held.pop(key))

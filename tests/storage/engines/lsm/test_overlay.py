@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.lsm.chain import Column, Part, Stretch
-from marram.storage.engines.lsm.memtable import GONE, SpaceColumns, row_of
+from marram.storage.engines.lsm.memtable import DELETED, SpaceColumns, row_of
 from marram.storage.engines.lsm.overlay import by_columns, by_rows, overlay
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.sstable.block import DataBlock, encode_rows
@@ -20,7 +20,7 @@ from marram.storage.engines.sstable.block import DataBlock, encode_rows
 Said = dict[bytes, Stored]
 
 NOW_MS = 1000
-HELD = st.sampled_from([b"", b"a", b"bb", GONE, Entry(b"c", NOW_MS), Entry(b"d", NOW_MS + 1)])
+HELD = st.sampled_from([b"", b"a", b"bb", DELETED, Entry(b"c", NOW_MS), Entry(b"d", NOW_MS + 1)])
 SAID = st.dictionaries(st.binary(min_size=1, max_size=2), HELD, max_size=30)
 PLAIN = st.dictionaries(st.binary(min_size=1, max_size=2), st.binary(max_size=1), max_size=60)
 
@@ -44,7 +44,7 @@ def expected(sources: list[Said], reverse: bool) -> list[tuple[bytes, Stored]]:
     seen = [
         (key, held)
         for key, held in sorted(newest.items())
-        if held is not GONE and not (isinstance(held, Entry) and held.deadline_ms <= NOW_MS)
+        if held is not DELETED and not (isinstance(held, Entry) and held.deadline_ms <= NOW_MS)
     ]
     return seen[::-1] if reverse else seen
 

@@ -13,7 +13,7 @@ from marram import compiled
 from marram.errors import Corruption
 from marram.foundation.coding.batch import delete_range
 from marram.foundation.coding.entry import Entry
-from marram.storage.engines.lsm.memtable import GONE, stored_of
+from marram.storage.engines.lsm.memtable import DELETED, stored_of
 from marram.storage.engines.lsm.tables import Tables, check_files, remove_orphans
 from marram.storage.engines.lsm.version import Version, VersionEdit
 from marram.storage.engines.sstable.block import TOMBSTONE, stored_key
@@ -44,8 +44,8 @@ def test_the_newest_table_that_says_anything_is_believed() -> None:
     tables, version = layers()
 
     assert tables.find(version, 0, b"a") == b"old"
-    assert tables.find(version, 0, b"deleted") is GONE
-    assert tables.find(version, 0, b"covered") is GONE
+    assert tables.find(version, 0, b"deleted") is DELETED
+    assert tables.find(version, 0, b"covered") is DELETED
     assert tables.find(version, 0, b"rewritten") == b"new", "it is of the same flush as the range"
     assert tables.find(version, 0, b"nothing") is None
     assert tables.find(version, 1, b"a") is None
@@ -104,7 +104,7 @@ def test_a_table_says_something_of_rows_tombstones_and_ranges() -> None:
 def test_a_row_is_held_as_the_engine_holds_it() -> None:
     assert stored_of((0, b"k", b"v", 0, 0, 9)) == b"v"
     assert stored_of((0, b"k", b"v", 50, 0, 9)) == Entry(b"v", 50, 0)
-    assert stored_of((0, b"k", b"", 0, TOMBSTONE, 9)) is GONE
+    assert stored_of((0, b"k", b"", 0, TOMBSTONE, 9)) is DELETED
 
 
 def test_what_was_just_written_is_there_before_anybody_asks() -> None:

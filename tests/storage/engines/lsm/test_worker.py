@@ -177,7 +177,7 @@ def test_the_helper_does_as_inline(runner: Callable[[Env], MergeRunner]) -> None
 
     assert outcome == compaction.run(inline, a_task(inline))
     assert len(outcome.tables) > 2
-    assert outcome.gone
+    assert outcome.expired_keys
     assert names(disk) == names(inline)
     for meta in outcome.tables:
         path = table_path(DIR, meta.number)

@@ -40,7 +40,7 @@ from marram.storage.engines.lsm.blob import BlobWriter
 from marram.storage.engines.lsm.blobs import BlobCollector, BlobReferences, OpenBlobs
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.coverage import clip, stored_stop
-from marram.storage.engines.lsm.job import GONE_LIMIT, MERGE, Job, OutputCuts
+from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT, MERGE, Job, OutputCuts
 from marram.storage.engines.lsm.merge import Retention, compact, kept_ranges
 from marram.storage.engines.lsm.version import BlobRef, TableMeta, stop_after
 from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
@@ -111,7 +111,7 @@ class MergeResult:
     """
 
     tables: tuple[TableMeta, ...]
-    gone: tuple[bytes, ...]
+    expired_keys: tuple[bytes, ...]
     rows_read: int
     rows_written: int
     bytes_read: int
@@ -144,7 +144,7 @@ def run(
     try:
         merge = _Merge(env, task, pace)
         merge.check_inputs()
-        gone = merge.write_to(outputs)
+        expired_keys = merge.write_to(outputs)
         if outputs.tables:
             env.sync_dir(tables_path(task.directory))  # or a crash may lose an output's name
     except BaseException:
@@ -152,7 +152,7 @@ def run(
             outputs.remove()
         raise
     return MergeResult(
-        tuple(outputs.tables), gone,
+        tuple(outputs.tables), expired_keys,
         merge.rows_read, sum(table.rows for table in outputs.tables),
         pace.read_bytes, pace.written_bytes,
     )  # fmt: skip
@@ -462,15 +462,17 @@ class _Merge:
             # Each table of level 0 is a source of its own; those of another level form one.
             for tables in ([[table] for table in all_tables] if level == 0 else [all_tables])
         ]
-        gone: list[bytes] = []
+        expired_keys: list[bytes] = []
         try:
-            for window in compact(sources, retention, self._ranges, gone, GONE_LIMIT):
+            for window in compact(
+                sources, retention, self._ranges, expired_keys, EXPIRED_KEYS_LIMIT
+            ):
                 outputs.take(window)
             outputs.end()
         finally:
             for source in sources:
                 source.close()  # which closes the table that it is reading
-        return tuple(gone)
+        return tuple(expired_keys)
 
     def _rows(self, tables: Iterable[TableMeta]) -> Generator[Part, None, None]:
         """Yield the rows of a sorted run of tables. Only one of them is open at a time."""

@@ -355,7 +355,7 @@ class Compactor:
                 added = tuple(self._described(job, table) for table in result.tables)
                 try:
                     with engine.editor.editing():
-                        self._install(job.edit(added), result.gone, expired_ms)
+                        self._install(job.edit(added), result.expired_keys, expired_ms)
                 except (Cancelled, StoreFull, Corruption, UnsupportedFormat, OSError):
                     # The manifest is unchanged. If that were uncertain, it would be StoreFailed.
                     remove_tables(context.env, context.directory, task.outputs)
@@ -393,8 +393,8 @@ class Compactor:
     def _block_reads(self) -> int:
         return self._engine.tables.block_reads()  # not bound once: a replacement may swap `tables`
 
-    def _install(self, edit: VersionEdit, gone: tuple[bytes, ...], expired_ms: int) -> None:
-        newest = self._engine.editor.counted_keys(edit, gone)
+    def _install(self, edit: VersionEdit, expired_keys: tuple[bytes, ...], expired_ms: int) -> None:
+        newest = self._engine.editor.counted_keys(edit, expired_keys)
         if newest:
             # A writer that read the clock before the job did, but took the lock after it, may have
             # come to depend on an expired row. This assumes that no writer is so late that it
@@ -424,7 +424,7 @@ class Compactor:
         totals.written_bytes += result.bytes_written
         totals.rows_read += result.rows_read
         totals.rows_written += result.rows_written
-        totals.expired_rows += len(result.gone)
+        totals.expired_rows += len(result.expired_keys)
 
     def _note(self, error: Exception) -> None:
         self.totals.failures += 1

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from marram.foundation.coding.entry import Stored, deadline_of
-from marram.storage.engines.lsm.memtable import GONE, Memtable
+from marram.storage.engines.lsm.memtable import DELETED, Memtable
 from marram.storage.engines.lsm.version import Counts
 
 Behind = Callable[[int, bytes], Stored | None]
@@ -106,7 +106,7 @@ def settle(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | None) 
         tally.make_sure(key)
         # A key that one of the memtable's range deletions hides was subtracted with the range.
         hidden = bool(memtable.ranges) and memtable.ranges.cover(keyspace, key)
-        if entry is not None and entry is not GONE and not hidden:
+        if entry is not None and entry is not DELETED and not hidden:
             tally.keys -= 1
             tally.volatile -= deadline_of(entry) != 0
 

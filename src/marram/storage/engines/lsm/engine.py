@@ -65,7 +65,7 @@ from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
 from marram.storage.engines.lsm.generation import LsmGeneration
 from marram.storage.engines.lsm.manifest import Listing, LoadedManifest
-from marram.storage.engines.lsm.memtable import GONE, MAX_RANGES, Memtable, Tally, Tree
+from marram.storage.engines.lsm.memtable import DELETED, MAX_RANGES, Memtable, Tally, Tree
 from marram.storage.engines.lsm.pin import LsmPin, bounds, count_rows
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.replacement import LsmReplacement
@@ -245,7 +245,7 @@ class LsmEngine(EngineBase):
             self.apply(rows.columns(Puts(rows.keyspace), 0, rows.count), sequence)
         elif type(batch) is Delete:
             space = self.spaces[batch.keyspace]
-            self._put(space.number, batch.key, GONE, sequence)
+            self._put(space.number, batch.key, DELETED, sequence)
         else:
             self._change(changes_of(batch), sequence)
             self._prepared = {}
@@ -263,7 +263,7 @@ class LsmEngine(EngineBase):
                 assert value is not None
                 self._put(physical, key, stored(value, number, type_), sequence)
             elif kind == DELETE:
-                self._put(physical, key, GONE, sequence)
+                self._put(physical, key, DELETED, sequence)
             elif kind == EXPIRE:
                 before = self._before(space, key)
                 if before is not None:
@@ -586,7 +586,7 @@ class LsmEngine(EngineBase):
         """
         entry = self.tree.active.get(space.number, key)
         if entry is not None:
-            return None if entry is GONE else entry
+            return None if entry is DELETED else entry
         place = (space.number, key)
         entry = self._prepared[place] if place in self._prepared else space.get(key)
         if entry is not None:
@@ -656,7 +656,7 @@ class LsmEngine(EngineBase):
         while keys := space.order.chunk(start, stop, 1000):
             for key in keys:
                 if self.hashes:
-                    self.expect_fields(physical, key, GONE)
+                    self.expect_fields(physical, key, DELETED)
                 before = space.delete(key, sequence, memtable.pins.newest)
                 if before is not None:
                     tally.forget(key, before)

@@ -41,7 +41,7 @@ MOVE: Kind = "move"
 DROP: Kind = "drop"
 """The inputs are deleted unread: each row is hidden, or is a tombstone with nothing to hide."""
 
-GONE_LIMIT = 262_144
+EXPIRED_KEYS_LIMIT = 262_144
 """The most expired rows that one merge turns into tombstones. It reports their keys, which have to
 fit into memory. Further expired rows are left for another job."""
 

@@ -11,7 +11,7 @@ cdef class RangeSet:
     cdef object _coverage
 
 cdef class Tally:
-    cdef public Py_ssize_t keys, volatile, gone, gone_bytes
+    cdef public Py_ssize_t keys, volatile, tombstones, tombstone_bytes
     cdef dict _map
     cdef set _sure
     cdef public bint cleared, vague

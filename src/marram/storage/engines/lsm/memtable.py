@@ -34,7 +34,7 @@ from marram.storage.engines.memory.pins import Pins
 from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow, stored_key
 from marram.storage.engines.sstable.ranges import RangeDeletion
 
-GONE = Entry(b"", 0, TOMBSTONE)
+DELETED = Entry(b"", 0, TOMBSTONE)
 """The tombstone: the entry of a deleted key in a memtable."""
 
 KEY_OVERHEAD = 200
@@ -126,15 +126,22 @@ class Tally:
     """
 
     __slots__ = (
-        "_map", "_sure", "cleared", "gone", "gone_bytes", "keys", "vague", "volatile",
+        "_map",
+        "_sure",
+        "cleared",
+        "keys",
+        "tombstone_bytes",
+        "tombstones",
+        "vague",
+        "volatile",
     )  # fmt: skip
 
     def __init__(self, entries: dict[bytes, Stored], *, cleared: bool = False) -> None:
         """entries: the keyspace's map. It is changed before note() or forget() is called."""
         self.keys: int = 0
         self.volatile: int = 0
-        self.gone: int = 0
-        self.gone_bytes: int = 0
+        self.tombstones: int = 0
+        self.tombstone_bytes: int = 0
         self.cleared: bool = cleared
         self.vague: bool = False
         self._map = entries
@@ -178,17 +185,17 @@ class Tally:
 
     def note(self, key: bytes, before: Stored | None, after: Stored) -> None:
         """Count a change of a key's entry; `before` is None if the memtable had none."""
-        if before is GONE:
-            self.gone -= 1
-            self.gone_bytes -= len(key)
+        if before is DELETED:
+            self.tombstones -= 1
+            self.tombstone_bytes -= len(key)
         elif before is not None:
             self.keys -= 1
             self.volatile -= deadline_of(before) != 0
         if type(after) is bytes:
             self.keys += 1
-        elif after is GONE:
-            self.gone += 1
-            self.gone_bytes += len(key)
+        elif after is DELETED:
+            self.tombstones += 1
+            self.tombstone_bytes += len(key)
         else:
             self.keys += 1
             self.volatile += deadline_of(after) != 0
@@ -196,9 +203,9 @@ class Tally:
     def forget(self, key: bytes, before: Stored) -> None:
         """Count that a range deletion has removed a key's entry from the map."""
         self._sure.discard(key)
-        if before is GONE:
-            self.gone -= 1
-            self.gone_bytes -= len(key)
+        if before is DELETED:
+            self.tombstones -= 1
+            self.tombstone_bytes -= len(key)
         else:
             self.keys -= 1
             self.volatile -= deadline_of(before) != 0
@@ -231,7 +238,7 @@ class Memtable:
         """Return a key's entry: a value, DELETED, or None if the memtable knows nothing of it."""
         entry = self.spaces[keyspace].map.get(key)
         if entry is None and self.ranges and self.ranges.cover(keyspace, key):
-            return GONE
+            return DELETED
         return entry
 
     def depend_on(self, entry: Stored) -> None:
@@ -391,7 +398,7 @@ def space_rows(
 def stored_of(row: VersionRow) -> Stored:
     """Convert a table's row to a memtable's entry: a value, or DELETED."""
     if row[4] == TOMBSTONE:
-        return GONE
+        return DELETED
     if row[3] or row[4]:
         return Entry(row[2], row[3], row[4])
     return row[2]
@@ -427,7 +434,7 @@ def is_seen(entry: Stored, now_ms: int) -> bool:
     """Whether a reader sees an entry: it is not DELETED, and has not expired at now_ms."""
     if isinstance(entry, bytes):
         return True
-    return entry is not GONE and not 0 < entry.deadline_ms <= now_ms
+    return entry is not DELETED and not 0 < entry.deadline_ms <= now_ms
 
 
 def row_of(keyspace: int, key: bytes, entry: Stored, sequence: int) -> VersionRow:

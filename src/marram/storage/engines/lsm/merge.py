@@ -49,7 +49,7 @@ from operator import itemgetter, ne
 from marram.errors import InvalidArgument
 from marram.storage.engines.lsm.chain import Chain, Part
 from marram.storage.engines.lsm.coverage import Coverage, stored_stop
-from marram.storage.engines.lsm.job import GONE_LIMIT
+from marram.storage.engines.lsm.job import EXPIRED_KEYS_LIMIT
 from marram.storage.engines.lsm.version import stop_after
 from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import SEQUENCE_LIMIT, TOMBSTONE, VersionRow, stored_key
@@ -131,8 +131,8 @@ def compact(
     sources: Iterable[Iterator[Part]],
     retention: Retention,
     ranges: Iterable[RangeDeletion] = (),
-    gone: list[bytes] | None = None,
-    gone_limit: int = GONE_LIMIT,
+    expired_keys: list[bytes] | None = None,
+    expired_limit: int = EXPIRED_KEYS_LIMIT,
 ) -> Iterator[RowWindow | CopiedWindow]:
     """Yield the rows that a compaction of the sources keeps.
 
@@ -152,7 +152,7 @@ def compact(
             yield window
             continue
         rows = _uncovered(window.versions(), coverage)
-        rows = _expired_as_tombstones(rows, retention.expired_ms, gone, gone_limit)
+        rows = _expired_as_tombstones(rows, retention.expired_ms, expired_keys, expired_limit)
         rows = _without_tombstones(rows, retention)
         if rows is window.versions():
             yield window
@@ -301,7 +301,7 @@ def _uncovered(rows: list[VersionRow], coverage: Coverage) -> list[VersionRow]:
 
 
 def _expired_as_tombstones(
-    rows: list[VersionRow], expired_ms: int, gone: list[bytes] | None, gone_limit: int
+    rows: list[VersionRow], expired_ms: int, expired_keys: list[bytes] | None, expired_limit: int
 ) -> list[VersionRow]:
     """Replace expired rows by tombstones, as long as their keys can be reported."""
     if not expired_ms or not any(map(_DEADLINE, rows)):
@@ -309,9 +309,9 @@ def _expired_as_tombstones(
     expired = [at for at, row in enumerate(rows) if 0 < row[3] <= expired_ms]
     if not expired:
         return rows
-    if gone is not None:
-        del expired[max(0, gone_limit - len(gone)) :]
-        gone += [stored_key(rows[at][0], rows[at][1]) for at in expired]
+    if expired_keys is not None:
+        del expired[max(0, expired_limit - len(expired_keys)) :]
+        expired_keys += [stored_key(rows[at][0], rows[at][1]) for at in expired]
     rows = list(rows)
     for at in expired:
         keyspace, key, _, _, _, sequence = rows[at]

@@ -21,7 +21,7 @@ job_bytes. That bounds the extra cost, however often writers stop and start.
 Every job takes the tables that job.py requires, so reads still find the newest row first.
 
 Without new writes, picking comes to an end: each job moves data down, removes rows, or replaces
-blobs by one without garbage. A merge may leave some expired rows (GONE_LIMIT), but never all,
+blobs by one without garbage. A merge may leave some expired rows (EXPIRED_KEYS_LIMIT), but never all,
 provided that it judges deadlines by a time no earlier than the one it was picked with.
 
 Not here: level targets (shape.py), what a job consists of (job.py), running it (compactor.py).
@@ -36,7 +36,15 @@ from dataclasses import replace
 
 from marram.errors import InvalidArgument
 from marram.storage.engines.lsm.coverage import stored_stop
-from marram.storage.engines.lsm.job import DROP, GONE_LIMIT, MERGE, MOVE, Boundary, Job, Reason
+from marram.storage.engines.lsm.job import (
+    DROP,
+    EXPIRED_KEYS_LIMIT,
+    MERGE,
+    MOVE,
+    Boundary,
+    Job,
+    Reason,
+)
 from marram.storage.engines.lsm.options import LevelOptions
 from marram.storage.engines.lsm.shape import Weights, shape_of
 from marram.storage.engines.lsm.version import LAST_LEVEL, BlobRef, TableMeta, Version
@@ -198,7 +206,7 @@ class _Picker:
                 not self._is_expired(n, added)
                 or self._version.overlaps_below(n, level.tables[at].start, added.stop)
                 or level.bytes_between(at, end + 1) > self._options.job_bytes
-                or rows > GONE_LIMIT
+                or rows > EXPIRED_KEYS_LIMIT
             ):
                 break
             end += 1

@@ -24,7 +24,7 @@ from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.memtable import (
-    GONE,
+    DELETED,
     Memtable,
     RangeSet,
     SpaceColumns,
@@ -107,7 +107,7 @@ class LsmPin:
         if entry is None:
             entry = self._behind(physical, key)
         self._check_pinned()
-        return None if entry is GONE else entry
+        return None if entry is DELETED else entry
 
     def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() for each key, in their order. Each block of a table is read once."""
@@ -247,7 +247,7 @@ def lay_under(
         older = find_many(tree.version, physical, [keys[at] for at in left])
         for at in left:
             found[at] = older.get(keys[at])
-    return [None if entry is GONE else entry for entry in found] if GONE in found else found
+    return [None if entry is DELETED else entry for entry in found] if DELETED in found else found
 
 
 def newest_rows(

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from marram.foundation.coding.entry import Stored, deadline_of, entry_of
 from marram.storage.engines.contract import ANY
-from marram.storage.engines.lsm.memtable import GONE, Tree
+from marram.storage.engines.lsm.memtable import DELETED, Tree
 from marram.storage.engines.lsm.recent import MemtableSpace
 from marram.storage.engines.lsm.tables import Tables
 from marram.storage.engines.lsm.version import TableMeta, Version
@@ -39,8 +39,8 @@ def live_bytes(engine: LsmEngine) -> int:
         in_memory = 0
         for memtable in tree.memtables:
             own, tally = memtable.spaces[space.number], memtable.tallies[space.number]
-            found += own.data_bytes - tally.gone_bytes
-            in_memory += len(own.map) - tally.gone
+            found += own.data_bytes - tally.tombstone_bytes
+            in_memory += len(own.map) - tally.tombstones
             if tally.cleared:
                 break
         else:
@@ -126,4 +126,4 @@ def _entry(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored |
     entry = tree.active.get(physical, key)
     if entry is None:
         entry = engine.behind(tree, 0, physical, key, False)
-    return None if entry is GONE else entry
+    return None if entry is DELETED else entry

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import DueFields, Rows
-from marram.storage.engines.lsm.memtable import GONE
+from marram.storage.engines.lsm.memtable import DELETED
 from marram.storage.engines.lsm.pin import count_rows, lay_under, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, some, weigh
 
@@ -77,7 +77,7 @@ class LsmSpace:
                 entry = engine.behind(tree, 0, self.number, key)
             else:  # the usual case, so it saves a call
                 entry = engine.tables.newest(tree.version, self.number, key)
-        return None if entry is GONE else entry
+        return None if entry is DELETED else entry
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() for each key, in their order. Each block of a table is read once."""

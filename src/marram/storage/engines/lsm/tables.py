@@ -37,7 +37,7 @@ from marram.storage.engines.lsm.cache import BlockCache, CacheStats, RowCache, T
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.compaction import check_table
 from marram.storage.engines.lsm.coverage import clip
-from marram.storage.engines.lsm.memtable import GONE, stored_of
+from marram.storage.engines.lsm.memtable import DELETED, stored_of
 from marram.storage.engines.lsm.merge import Source
 from marram.storage.engines.lsm.version import TableMeta, Version, stop_after
 from marram.storage.engines.sstable.block import TOMBSTONE, Columns, stored_key
@@ -241,7 +241,7 @@ class Tables:
         entry = rows.old.get(wanted)
         if entry is None:
             entry = self._find(version, wanted, keyspace, key)
-            if entry is not None and entry is not GONE:
+            if entry is not None and entry is not DELETED:
                 rows.offer(wanted, entry)
         else:
             rows.hits += 1
@@ -270,7 +270,7 @@ class Tables:
         if left:
             read = self.find_many(version, keyspace, left, False)
             for key, entry in read.items():
-                if entry is not GONE:
+                if entry is not DELETED:
                     rows.offer(prefix + key, entry)
             found.update(read)
         return self._all_valued(version, found) if version.blobs else found
@@ -305,7 +305,7 @@ class Tables:
                 if found is not None:
                     return found if isinstance(found, bytes) else stored_of(found)
                 if has_ranges and _covering(table.ranges, keyspace, key) >= 0:
-                    return GONE
+                    return DELETED
         return None
 
     def find_many(
@@ -374,7 +374,7 @@ class Tables:
             if said is not None:
                 found[row[1:]] = said if isinstance(said, bytes) else stored_of(said)
             elif meta.range_deletions and _covering(table.ranges, keyspace, row[1:]) >= 0:
-                found[row[1:]] = GONE
+                found[row[1:]] = DELETED
 
     def newest_sequence(self, version: Version, keyspace: int, key: bytes) -> int:
         """Return the sequence number of a key's newest row or range deletion; -1 for none."""
@@ -568,7 +568,7 @@ def _column(columns: Columns) -> Part:
     if deadlines is None and types is None:
         return keys, values  # type: ignore[return-value]
     entries: list[Stored] = [
-        (GONE if type_ == TOMBSTONE else Entry(value, deadline, type_))
+        (DELETED if type_ == TOMBSTONE else Entry(value, deadline, type_))
         if deadline or type_
         else value
         for value, deadline, type_ in zip(

@@ -400,15 +400,17 @@ def _unpack_task(message: dict[str, Any]) -> MergeTask:
 def _pack_outcome(outcome: MergeResult) -> list[Any]:
     return [
         _pack_tables(tuple((0, table) for table in outcome.tables)),
-        [_text(key) for key in outcome.gone],
+        [_text(key) for key in outcome.expired_keys],
         [outcome.rows_read, outcome.rows_written, outcome.bytes_read, outcome.bytes_written],
     ]
 
 
 def _unpack_outcome(message: list[Any]) -> MergeResult:
-    tables, gone, counts = message
+    tables, expired_keys, counts = message
     return MergeResult(
-        tuple(table for _, table in _unpack_tables(tables)), tuple(map(_bytes, gone)), *counts
+        tuple(table for _, table in _unpack_tables(tables)),
+        tuple(map(_bytes, expired_keys)),
+        *counts,
     )
 
 
