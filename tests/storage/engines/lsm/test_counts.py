@@ -116,22 +116,22 @@ def test_what_is_not_known_is_counted_once() -> None:
 
 def test_a_count_is_settled_only_where_nothing_is_unsure() -> None:
     memtable = memtable_with(k=b"2")
-    assert counts.settled([memtable], base_of((1, 0)), 0) is None
+    assert counts.exact_or_none([memtable], base_of((1, 0)), 0) is None
 
-    counts.settle(memtable, 0, b"k", b"1")
+    counts.resolve_key(memtable, 0, b"k", b"1")
 
-    assert counts.settled([memtable], base_of((1, 0)), 0) == (1, 0)
+    assert counts.exact_or_none([memtable], base_of((1, 0)), 0) == (1, 0)
 
 
 @pytest.mark.parametrize("known", [(-1, -1), (1, 2), (1, -1)])
 def test_numbers_that_cannot_be_are_not_known(known: tuple[int, int]) -> None:
-    assert counts.settled([], base_of(known), 0) is None
+    assert counts.exact_or_none([], base_of(known), 0) is None
 
 
 def test_keyspaces_are_counted_apart() -> None:
     memtable = memtable_with(a=b"1")
 
-    assert counts.settled([memtable], base_of((4, 0)), 1) == (4, 0)
+    assert counts.exact_or_none([memtable], base_of((4, 0)), 1) == (4, 0)
 
 
 def test_a_key_hidden_by_a_range_of_its_memtable_is_not_taken_off_again() -> None:
@@ -139,7 +139,7 @@ def test_a_key_hidden_by_a_range_of_its_memtable_is_not_taken_off_again() -> Non
     memtable = memtable_with(k=b"1")
     memtable.ranges = RangeSet((RangeDeletion(0, b"a", b"z", 1),))
 
-    counts.settle(memtable, 0, b"k", b"behind")
+    counts.resolve_key(memtable, 0, b"k", b"behind")
 
     assert memtable.tallies[0].keys == 1
 
@@ -147,7 +147,7 @@ def test_a_key_hidden_by_a_range_of_its_memtable_is_not_taken_off_again() -> Non
 def settled_with(**behind: Stored) -> Callable[[Memtable], Memtable]:
     def settle(memtable: Memtable) -> Memtable:
         for key, held in behind.items():
-            counts.settle(memtable, 0, key.encode(), held)
+            counts.resolve_key(memtable, 0, key.encode(), held)
         return memtable
 
     return settle
@@ -165,12 +165,12 @@ def test_an_expired_row_that_a_compaction_took_away_leaves_the_base() -> None:
 def test_who_took_the_row_off_already_gives_it_back() -> None:
     memtable = settled_with(k=TIMED)(memtable_with(k=b"new"))
     table_counts = base_of((1, 1))
-    before = counts.settled([memtable], table_counts, 0)
+    before = counts.exact_or_none([memtable], table_counts, 0)
 
     counts.take_expired([memtable], table_counts, stored_key(0, b"k"))
 
     assert before == (1, 0)
-    assert counts.settled([memtable], table_counts, 0) == (1, 0), (
+    assert counts.exact_or_none([memtable], table_counts, 0) == (1, 0), (
         "the key is there still, and counted once"
     )
 
@@ -192,7 +192,7 @@ def test_only_the_oldest_memtable_with_the_key_had_the_row_behind_it() -> None:
 
     assert newer.tallies[0].keys == 0
     assert older.tallies[0].keys == 1
-    assert counts.settled([newer, older], table_counts, 0) == (1, 0)
+    assert counts.exact_or_none([newer, older], table_counts, 0) == (1, 0)
 
 
 def test_behind_a_cleared_memtable_nothing_changes_in_front() -> None:

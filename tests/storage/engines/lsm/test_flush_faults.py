@@ -87,7 +87,7 @@ class Written(Exception):
 def test_counts_are_not_written_down_while_a_key_is_being_settled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # Once: LsmGeneration.switching() asks counts.settled() without the store's lock: in settle() a
+    # Once: LsmGeneration.switching() asks counts.exact_or_none() without the store's lock: in settle() a
     # key is no longer unsure before it is taken off the tally.
     db = open_lsm(MemoryEnv())
     db.put(b"k", b"1")

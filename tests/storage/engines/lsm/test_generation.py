@@ -186,7 +186,7 @@ def test_counts_are_written_down_exactly_where_few_keys_are_unsure() -> None:
 def test_counts_are_left_open_where_many_keys_are_unsure_and_nobody_asked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(generation, "_SETTLE_ALWAYS", 0)
+    monkeypatch.setattr(generation, "_RESOLVE_ALWAYS", 0)
     env = MemoryEnv()
     db = open_lsm(env)
     flush(db, a=b"1")

@@ -94,11 +94,11 @@ def test_a_table_says_something_of_rows_tombstones_and_ranges() -> None:
     tables, version = layers()
     newest, middle, _ = version.levels[0].tables
 
-    assert tables.says(newest, stored_key(0, b"deleted"))
-    assert tables.says(newest, stored_key(0, b"covered"))
-    assert not tables.says(newest, stored_key(0, b"a"))
-    assert tables.says(middle, stored_key(0, b"a"))
-    assert not tables.says(middle, stored_key(1, b"a"))
+    assert tables.has_entry(newest, stored_key(0, b"deleted"))
+    assert tables.has_entry(newest, stored_key(0, b"covered"))
+    assert not tables.has_entry(newest, stored_key(0, b"a"))
+    assert tables.has_entry(middle, stored_key(0, b"a"))
+    assert not tables.has_entry(middle, stored_key(1, b"a"))
 
 
 def test_a_row_is_held_as_the_engine_holds_it() -> None:

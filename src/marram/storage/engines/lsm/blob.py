@@ -110,7 +110,7 @@ class BlobWriter:
         self,
         env: Env,
         directory: str,
-        allot: Callable[[], int],
+        allocate: Callable[[], int],
         store_id: bytes,
         options: TableOptions,
         wrapped: Callable[[File], File] = lambda file: file,
@@ -121,7 +121,7 @@ class BlobWriter:
         """
         self._env = env
         self._directory = directory
-        self._allot = allot
+        self._allocate = allocate
         self._path = ""
         self._place = Place(0, store_id)
         self._compressor = options.compressor()
@@ -180,7 +180,7 @@ class BlobWriter:
                 self._env.remove(self._path)
 
     def _open(self) -> Output:
-        self._place = Place(self._allot(), self._place.store_id)
+        self._place = Place(self._allocate(), self._place.store_id)
         self._path = blob_path(self._directory, self._place.number)
         file = self._env.open(self._path, write=True, create=True, exclusive=True)
         self._is_made = True

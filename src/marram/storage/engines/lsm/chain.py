@@ -24,7 +24,7 @@ from collections.abc import Iterator
 
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import Rows
-from marram.storage.engines.lsm.memtable import is_seen, stored_of
+from marram.storage.engines.lsm.memtable import is_visible, stored_of
 from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import DataBlock, VersionRow
 from marram.storage.engines.sstable.frozen import Copies
@@ -119,7 +119,7 @@ class SourceCursor:
         else:
             version = self._version()
             key, entry = version[1], stored_of(version)
-        if type(entry) is bytes or is_seen(entry, now_ms):
+        if type(entry) is bytes or is_visible(entry, now_ms):
             rows.append((key, entry))
 
     def show_rest(self, rows: Rows, now_ms: int, most: int) -> bool:

@@ -25,7 +25,7 @@ from marram.foundation.coding.entry import Stored, deadline_of
 from marram.storage.engines.lsm.memtable import DELETED, Memtable
 from marram.storage.engines.lsm.version import Counts
 
-Behind = Callable[[int, bytes], Stored | None]
+GetOlder = Callable[[int, bytes], Stored | None]
 """get_older(n, key): a key's entry in what is older than memtable n; DELETED or None for none."""
 
 CountFrom = Callable[[int], tuple[int, int]]
@@ -54,7 +54,9 @@ def provisional(
     return (None if known is None else (keys + known[0], volatile + known[1])), unsure
 
 
-def settled(memtables: Sequence[Memtable], table_counts: Sequence[Counts], keyspace: int) -> Counts:
+def exact_or_none(
+    memtables: Sequence[Memtable], table_counts: Sequence[Counts], keyspace: int
+) -> Counts:
     """Return the count if no key is unsure and the numbers are plausible, else None."""
     counts, unsure = provisional(memtables, table_counts, keyspace)
     return None if unsure else plausible(counts)
@@ -69,7 +71,7 @@ def resolve(
     memtables: Sequence[Memtable],
     table_counts: list[Counts],
     keyspace: int,
-    behind: Behind,
+    get_older: GetOlder,
     count_from: CountFrom,
 ) -> tuple[int, int]:
     """Return the exact count: look up every unsure key, and scan where the count is unknown.
@@ -93,13 +95,13 @@ def resolve(
             tally.vague = False
         else:
             for key in sorted(tally.unsure()):
-                settle(memtables[number], keyspace, key, behind(number, key))
+                resolve_key(memtables[number], keyspace, key, get_older(number, key))
         keys += tally.keys
         volatile += tally.volatile
     return keys, volatile
 
 
-def settle(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | None) -> None:
+def resolve_key(memtable: Memtable, keyspace: int, key: bytes, entry: Stored | None) -> None:
     """Correct the tally for an unsure key, given its entry in what is older than the memtable."""
     tally = memtable.tallies[keyspace]
     if tally.is_unsure(key):

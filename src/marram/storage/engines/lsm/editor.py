@@ -100,7 +100,7 @@ class TreeEditor:
         with lock, engine.counting:
             active, frozen, _ = engine.tree
             for physical in range(KEYSPACES):
-                engine.table_counts[physical] = counts.settled(
+                engine.table_counts[physical] = counts.exact_or_none(
                     frozen, engine.table_counts, physical
                 )
             engine.tree = Tree(active, (), version)
@@ -176,6 +176,6 @@ class TreeEditor:
         for meta in version.holding(row):
             if meta.number in inputs:
                 return False
-            if self._engine.tables.says(meta, row):
+            if self._engine.tables.has_entry(meta, row):
                 return True
         return False

@@ -28,7 +28,7 @@ cdef class LsmEngine(EngineBase):
     cpdef apply(self, Batch batch, int64_t sequence)
     @cython.locals(space=LsmSpace)
     cdef _change(self, list changes, int64_t sequence)
-    cpdef behind(self, Tree tree, Py_ssize_t number, Py_ssize_t physical, bytes key,
+    cpdef get_older(self, Tree tree, Py_ssize_t number, Py_ssize_t physical, bytes key,
                  bint with_value=*)
     @cython.locals(tree=Tree)
     cpdef snapshot(self, position)

@@ -346,9 +346,9 @@ class LsmEngine(EngineBase):
         """Return a key's newest entry: a value, DELETED or None. Raises Corruption, OSError."""
         tree = self.tree
         entry = tree.active.get(physical, key)
-        return self.behind(tree, 0, physical, key) if entry is None else entry
+        return self.get_older(tree, 0, physical, key) if entry is None else entry
 
-    def behind(
+    def get_older(
         self, tree: Tree, number: int, physical: int, key: bytes, with_value: bool = True
     ) -> Stored | None:
         """Like get(), but look only at what is older than tree.memtables[number].
@@ -370,16 +370,18 @@ class LsmEngine(EngineBase):
                 tree.memtables,
                 self.table_counts,
                 physical,
-                lambda number, key: self.behind(tree, number, physical, key, False),
+                lambda number, key: self.get_older(tree, number, physical, key, False),
                 lambda number: count_rows(
                     self.tables, tree.memtables[number:], tree.version, physical
                 ),
             )
 
-    def settled_counts(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
+    def counts_after_flush(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
         """Return the counts that the tables will have once these memtables are flushed."""
         with self.counting:
-            return tuple(counts.settled(frozen, self.table_counts, n) for n in range(KEYSPACES))
+            return tuple(
+                counts.exact_or_none(frozen, self.table_counts, n) for n in range(KEYSPACES)
+            )
 
     def about(self, physical: int) -> tuple[int, int]:
         """Estimate count() without reading from disk."""

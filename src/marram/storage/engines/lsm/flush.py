@@ -54,7 +54,7 @@ def table_options(options: Options) -> TableOptions:
 class BlobPolicy(NamedTuple):
     """Values of least_bytes and more go to a blob. allocate() gives the blob its file number."""
 
-    allot: Callable[[], int]
+    allocate: Callable[[], int]
     least_bytes: int
 
 
@@ -100,9 +100,9 @@ def flush(
         table.close()
 
 
-def blob_policy(options: Options, allot: Callable[[], int]) -> BlobPolicy | None:
+def blob_policy(options: Options, allocate: Callable[[], int]) -> BlobPolicy | None:
     """Return which values go to a blob under these options, or None if none do."""
-    return BlobPolicy(allot, options.blob_bytes) if options.blob_bytes else None
+    return BlobPolicy(allocate, options.blob_bytes) if options.blob_bytes else None
 
 
 def remove_tables(env: Env, directory: str, numbers: Iterable[int]) -> None:
@@ -132,7 +132,7 @@ def _add_frozen(
     for keyspace, space in enumerate(memtable.spaces):
         if not space.map or keyspace in hidden:
             continue
-        rows = FrozenRows(space.map, table.least_apart, table.env.pause, memtable.last)
+        rows = FrozenRows(space.map, table.large_bytes, table.env.pause, memtable.last)
         at = 0
         while at < rows.count:
             check()
@@ -171,16 +171,16 @@ class TableFile:
         self._references = BlobReferences()
         try:
             if blob is not None:
-                self._values = BlobWriter(env, directory, self._allot_blob, store_id, options)
+                self._values = BlobWriter(env, directory, self._allocate_blob, store_id, options)
             self._writer = TableWriter(self._file, number, store_id, options)
         except BaseException:
             self._file.close()
             raise
 
-    def _allot_blob(self) -> int:
+    def _allocate_blob(self) -> int:
         """Allocate the blob's number, and remove any leftover file that has it."""
         assert self._blob is not None
-        number = self._blob.allot()
+        number = self._blob.allocate()
         remove_tables(self.env, self._directory, [number])
         return number
 
@@ -194,7 +194,7 @@ class TableFile:
         )  # fmt: skip
 
     @property
-    def least_apart(self) -> int:
+    def large_bytes(self) -> int:
         """Values of this size and more can't go through add_frozen(); in bytes."""
         return LARGE_BYTES if self._blob is None else min(LARGE_BYTES, self._blob.least_bytes)
 

@@ -38,8 +38,8 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.lsm")
 
-_SETTLE_KEYS = 64  # unsure keys looked up in one step; `counting` is held only to add them up
-_SETTLE_ALWAYS = 10_000  # up to so many are looked up even if the count was not asked for
+_RESOLVE_KEYS = 64  # unsure keys looked up in one step; `counting` is held only to add them up
+_RESOLVE_ALWAYS = 10_000  # up to so many are looked up even if the count was not asked for
 
 
 class LsmGeneration:
@@ -95,7 +95,7 @@ class LsmGeneration:
             if table is not None:
                 self._tables.append(table)
         try:
-            self._settle(check)
+            self._resolve_unsure(check)
         except (OSError, Corruption, UnsupportedFormat) as error:
             # Only the count needs the other tables. The flush goes on, and the count is unknown.
             _logger.warning("keys are not counted: %s", error)
@@ -109,7 +109,7 @@ class LsmGeneration:
             version = engine.tree.version.apply(
                 VersionEdit(tuple((0, table) for table in self._tables))
             )
-            table_counts = engine.settled_counts(self._memtables)
+            table_counts = engine.counts_after_flush(self._memtables)
             listing = Listing(
                 self._origin, self._spaces, version, engine.editor.next_table, table_counts
             )
@@ -136,26 +136,28 @@ class LsmGeneration:
         self._numbers.append(number)
         return number
 
-    def _settle(self, check: Callable[[], None]) -> None:
+    def _resolve_unsure(self, check: Callable[[], None]) -> None:
         """Look up the unsure keys, if they are few or the count is in use (counts.py)."""
         engine = self._engine
         tree = engine.tree
         unsure = sum(t.unsure_count for memtable in self._memtables for t in memtable.tallies)
-        if not (self._count_asked or unsure <= _SETTLE_ALWAYS):
+        if not (self._count_asked or unsure <= _RESOLVE_ALWAYS):
             return
         first = len(tree.frozen) - len(self._memtables)
         for keyspace in range(KEYSPACES):
             for number, memtable in enumerate(self._memtables, first + 1):
                 tally = memtable.tallies[keyspace]
                 keys = sorted(tally.unsure())
-                for at in range(0, len(keys), _SETTLE_KEYS):
+                for at in range(0, len(keys), _RESOLVE_KEYS):
                     check()
                     # Keep compactions out: one could remove a row that was just found.
                     with engine.editor.editing():
                         now = engine.tree
-                        some = keys[at : at + _SETTLE_KEYS]
-                        entries = [engine.behind(now, number, keyspace, key, False) for key in some]
+                        some = keys[at : at + _RESOLVE_KEYS]
+                        entries = [
+                            engine.get_older(now, number, keyspace, key, False) for key in some
+                        ]
                         with engine.counting:
                             for key, value in zip(some, entries, strict=True):
-                                counts.settle(memtable, keyspace, key, value)
+                                counts.resolve_key(memtable, keyspace, key, value)
                     self._context.env.pause()

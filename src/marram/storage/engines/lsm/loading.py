@@ -67,7 +67,7 @@ class BulkLoader:
         options: Options,
         store_id: bytes,
         sequence: int,
-        allot: Callable[[], int],
+        allocate: Callable[[], int],
     ) -> None:
         """sequence: the rows' sequence number. allocate: returns ascending file numbers."""
         self.tables: list[TableMeta] = []
@@ -78,7 +78,7 @@ class BulkLoader:
         self._options = options
         self._store_id = store_id
         self._sequence = sequence
-        self._allot = allot
+        self._allocate = allocate
         self._table: TableFile | None = None
         self._size_bytes = 0  # about the size of the rows in _table
         self._target_bytes = LevelOptions.for_memtable(
@@ -124,6 +124,6 @@ class BulkLoader:
                 self.tables.append(made)
 
     def _numbered(self) -> int:
-        number = self._allot()
+        number = self._allocate()
         self.numbers.append(number)
         return number

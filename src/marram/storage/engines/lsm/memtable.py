@@ -430,7 +430,7 @@ def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence:
     )
 
 
-def is_seen(entry: Stored, now_ms: int) -> bool:
+def is_visible(entry: Stored, now_ms: int) -> bool:
     """Whether a reader sees an entry: it is not DELETED, and has not expired at now_ms."""
     if isinstance(entry, bytes):
         return True

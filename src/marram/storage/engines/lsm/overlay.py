@@ -21,7 +21,7 @@ from functools import partial
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import SLICE_KEYS, Rows
 from marram.storage.engines.lsm.chain import Chain, Column, Part
-from marram.storage.engines.lsm.memtable import is_seen
+from marram.storage.engines.lsm.memtable import is_visible
 
 if False:  # seen by the compiler only
     import cython
@@ -76,7 +76,7 @@ def by_columns(sources: list[Iterator[Column]], now_ms: int, reverse: bool) -> I
         rows = list(zip(keys, entries, strict=True))
         # Find out in C whether all are plain strings, without a Python step for each row.
         if {*map(type, entries)} != _BYTES:
-            rows = [row for row in rows if row[1].__class__ is bytes or is_seen(row[1], now_ms)]
+            rows = [row for row in rows if row[1].__class__ is bytes or is_visible(row[1], now_ms)]
         if rows:
             yield rows[::-1] if reverse else rows
 

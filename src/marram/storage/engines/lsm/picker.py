@@ -21,8 +21,8 @@ job_bytes. That bounds the extra cost, however often writers stop and start.
 Every job takes the tables that job.py requires, so reads still find the newest row first.
 
 Without new writes, picking comes to an end: each job moves data down, removes rows, or replaces
-blobs by one without garbage. A merge may leave some expired rows (EXPIRED_KEYS_LIMIT), but never all,
-provided that it judges deadlines by a time no earlier than the one it was picked with.
+blobs by one without garbage. A merge may leave some expired rows (EXPIRED_KEYS_LIMIT), but never
+all, provided that it judges deadlines by a time no earlier than the one it was picked with.
 
 Not here: level targets (shape.py), what a job consists of (job.py), running it (compactor.py).
 

@@ -21,14 +21,14 @@ cdef class LsmPin:
     cpdef let_go(self)
     cpdef get(self, Py_ssize_t keyspace, bytes key)
     @cython.locals(tree=Tree)
-    cdef _behind(self, Py_ssize_t physical, bytes key)
+    cdef _get_older(self, Py_ssize_t physical, bytes key)
 
 @cython.locals(
     low=bytes, high=bytes, first=Py_ssize_t, is_short=bint, is_plain=bint, memtable=Memtable,
     spaces=list, space=MemtableSpace, older=MemtableSpace, ranges=RangeSet, version=Version, largest=Py_ssize_t,
     share=Py_ssize_t, sources=list
 )
-cpdef seen(
+cpdef scan_rows(
     Tables tables, Tree tree, LsmPin pin, Py_ssize_t physical, bytes start, bytes stop, now_ms,
     lock, Py_ssize_t wanted, bint reverse
 )

@@ -105,7 +105,7 @@ class LsmPin:
         if entry is None and self.ranges and self.ranges.cover(physical, key):
             return None
         if entry is None:
-            entry = self._behind(physical, key)
+            entry = self._get_older(physical, key)
         self._check_pinned()
         return None if entry is DELETED else entry
 
@@ -117,7 +117,9 @@ class LsmPin:
             first = [space.get_at(key, position) for key in keys]
         else:
             first = [None] * len(keys)
-        found = lay_under(self._tables.find_many, keys, first, self.ranges, self._tree, physical)
+        found = fill_from_older(
+            self._tables.find_many, keys, first, self.ranges, self._tree, physical
+        )
         self._check_pinned()
         return found
 
@@ -155,8 +157,8 @@ class LsmPin:
         """Yield the rows of a range that have not expired at now_ms, in lists of 1 to `chunk`."""
         physical = self.numbers[keyspace]
         tables, tree = self._tables, self._tree
-        found = seen(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
-        return _valued(tables, tree.version, found, chunk) if tree.version.blobs else found
+        found = scan_rows(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
+        return _with_values(tables, tree.version, found, chunk) if tree.version.blobs else found
 
     # -- what was written since --------------------------------------------------------------------
 
@@ -214,7 +216,7 @@ class LsmPin:
         if self._tree is _RELEASED:
             raise InvalidArgument("the snapshot is closed")
 
-    def _behind(self, physical: int, key: bytes) -> Stored | None:
+    def _get_older(self, physical: int, key: bytes) -> Stored | None:
         tree = self._tree
         for memtable in tree.frozen:
             entry = memtable.get(physical, key)
@@ -223,7 +225,7 @@ class LsmPin:
         return self._tables.find(tree.version, physical, key)
 
 
-def lay_under(
+def fill_from_older(
     find_many: Callable[[Version, int, list[bytes]], dict[bytes, Stored]],
     keys: Sequence[bytes],
     found: list[Stored | None],
@@ -268,7 +270,7 @@ def newest_rows(
         return []
     found: Rows = []
     version = tree.version
-    for rows in seen(tables, tree, None, physical, start, stop, 0, _NO_LOCK, limit, reverse):
+    for rows in scan_rows(tables, tree, None, physical, start, stop, 0, _NO_LOCK, limit, reverse):
         if version.blobs and not keys_only:
             for portion in tables.with_values(version, rows[: limit - len(found)], limit):
                 found += portion
@@ -280,7 +282,7 @@ def newest_rows(
     return found
 
 
-def seen(
+def scan_rows(
     tables: Tables,
     tree: Tree,
     pin: LsmPin | None,
@@ -319,7 +321,7 @@ def seen(
         newest = space_rows(
             space, physical, start, stop, position, _NEWEST, lock, reverse=reverse, first=first
         )
-        merge = merged(
+        merge = _merge_rows(
             tables, tree, physical, start, stop, now_ms, lock,
             first=newest, ranges=ranges.within(physical, start, stop), reverse=reverse,
             short=is_short,
@@ -351,7 +353,7 @@ def count_rows(
     keys = volatile = 0
     newest = memtables[0] if memtables else Memtable(0)
     first = space_rows(newest.spaces[physical], physical, b"", None, None, _NEWEST, _NO_LOCK)
-    for rows in merged(
+    for rows in _merge_rows(
         tables, Tree(newest, tuple(memtables[1:]), version), physical, b"", None, now_ms, _NO_LOCK,
         first=first, ranges=newest.ranges.deletions, reverse=False, short=False,
     ):  # fmt: skip
@@ -360,7 +362,7 @@ def count_rows(
     return keys, volatile
 
 
-def merged(
+def _merge_rows(
     tables: Tables,
     tree: Tree,
     physical: int,
@@ -398,7 +400,9 @@ def merged(
     return merge_versions(sources, now_ms, coverage=coverage, reverse=reverse)
 
 
-def _valued(tables: Tables, version: Version, found: Iterator[Rows], chunk: int) -> Iterator[Rows]:
+def _with_values(
+    tables: Tables, version: Version, found: Iterator[Rows], chunk: int
+) -> Iterator[Rows]:
     """Replace the pointers in rows by their values; yield lists of 1 to `chunk`."""
     for rows in found:
         yield from tables.with_values(version, rows, chunk)

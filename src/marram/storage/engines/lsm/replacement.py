@@ -45,7 +45,7 @@ class LsmReplacement:
             context.options,
             origin.store_id,
             origin.sequence,
-            self._allot,
+            self._allocate,
         )
         self._version = Version()
         self._is_attempted = False
@@ -100,6 +100,6 @@ class LsmReplacement:
         if not self._is_attempted:
             remove_tables(self._context.env, self._context.directory, self._loader.numbers)
 
-    def _allot(self) -> int:
+    def _allocate(self) -> int:
         with self._engine.editor.editing():
             return self._engine.editor.allocate(1)

@@ -45,8 +45,8 @@ def live_bytes(engine: LsmEngine) -> int:
                 break
         else:
             if engine.table_counts[space.number] != (0, 0):
-                behind = engine.count(space.number)[0] - in_memory
-                found += max(0, behind) * row_bytes(tree.version)
+                get_older = engine.count(space.number)[0] - in_memory
+                found += max(0, get_older) * row_bytes(tree.version)
     return found
 
 
@@ -125,5 +125,5 @@ def _entry(engine: LsmEngine, tree: Tree, physical: int, key: bytes) -> Stored |
     """Return a key's entry, or None. A value in a blob is not read."""
     entry = tree.active.get(physical, key)
     if entry is None:
-        entry = engine.behind(tree, 0, physical, key, False)
+        entry = engine.get_older(tree, 0, physical, key, False)
     return None if entry is DELETED else entry

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.memtable import DELETED
-from marram.storage.engines.lsm.pin import count_rows, lay_under, newest_rows
+from marram.storage.engines.lsm.pin import count_rows, fill_from_older, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, some, weigh
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class LsmSpace:
             if active.ranges.deletions and active.ranges.cover(self.number, key):
                 return None
             if tree.frozen:
-                entry = engine.behind(tree, 0, self.number, key)
+                entry = engine.get_older(tree, 0, self.number, key)
             else:  # the usual case, so it saves a call
                 entry = engine.tables.newest(tree.version, self.number, key)
         return None if entry is DELETED else entry
@@ -85,7 +85,9 @@ class LsmSpace:
         tree = engine.tree
         active = tree.active
         first = list(map(active.spaces[self.number].map.get, keys))
-        return lay_under(engine.tables.newest_many, keys, first, active.ranges, tree, self.number)
+        return fill_from_older(
+            engine.tables.newest_many, keys, first, active.ranges, tree, self.number
+        )
 
     def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
         """Up to `limit` keys of [start, stop) in order, expired ones included."""

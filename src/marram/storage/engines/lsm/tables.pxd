@@ -20,7 +20,7 @@ cdef class Tables:
     cpdef find(self, Version version, Py_ssize_t keyspace, bytes key, bint with_value=*)
     @cython.locals(level=Level, table=Table, open_tables=dict)
     cdef _find(self, Version version, bytes wanted, Py_ssize_t keyspace, bytes key)
-    cdef _valued(self, Version version, entry)
+    cdef _with_value(self, Version version, entry)
     cdef RowCache _new_rows(self, Version version)
     @cython.locals(found=list, run=tuple, rows=Py_ssize_t, whole=Py_ssize_t, share=Py_ssize_t,
                    rows_of_run=RunRows)

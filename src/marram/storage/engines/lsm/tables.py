@@ -237,7 +237,7 @@ class Tables:
         entry = rows.young.get(wanted)
         if entry is not None:
             rows.hits += 1
-            return entry if type(entry) is bytes else self._valued(version, entry)
+            return entry if type(entry) is bytes else self._with_value(version, entry)
         entry = rows.old.get(wanted)
         if entry is None:
             entry = self._find(version, wanted, keyspace, key)
@@ -246,7 +246,7 @@ class Tables:
         else:
             rows.hits += 1
             rows.put(wanted, entry)
-        return entry if type(entry) is bytes or entry is None else self._valued(version, entry)
+        return entry if type(entry) is bytes or entry is None else self._with_value(version, entry)
 
     def newest_many(
         self, version: Version, keyspace: int, keys: Sequence[bytes]
@@ -273,7 +273,7 @@ class Tables:
                 if entry is not DELETED:
                     rows.offer(prefix + key, entry)
             found.update(read)
-        return self._all_valued(version, found) if version.blobs else found
+        return self._with_values(version, found) if version.blobs else found
 
     def find(
         self, version: Version, keyspace: int, key: bytes, with_value: bool = True
@@ -288,7 +288,7 @@ class Tables:
         entry = self._find(version, stored_key(keyspace, key), keyspace, key)
         if entry is None or type(entry) is bytes or not with_value:
             return entry
-        return self._valued(version, entry)
+        return self._with_value(version, entry)
 
     def _find(self, version: Version, wanted: bytes, keyspace: int, key: bytes) -> Stored | None:
         """find(), without reading a value from a blob. wanted: the stored key."""
@@ -335,7 +335,7 @@ class Tables:
                         rows, probes = _unfound(rows, probes, found)
             if level.ordered:
                 rows, probes = _unfound(rows, probes, found)
-        return self._all_valued(version, found) if with_values and version.blobs else found
+        return self._with_values(version, found) if with_values and version.blobs else found
 
     def with_values(self, version: Version, rows: Rows, limit: int) -> Iterator[Rows]:
         """Replace the pointers in rows by their values, and yield lists of 1 to `limit` rows.
@@ -344,11 +344,11 @@ class Tables:
         """
         return self._open_blobs.portions(version.blobs, rows, limit)
 
-    def _valued(self, version: Version, entry: Stored) -> Stored:
+    def _with_value(self, version: Version, entry: Stored) -> Stored:
         """Return the entry, with its value read from a blob if it is a pointer."""
         return self._open_blobs.stored(version.blobs, entry) if is_pointed(entry) else entry
 
-    def _all_valued(self, version: Version, found: dict[bytes, Stored]) -> dict[bytes, Stored]:
+    def _with_values(self, version: Version, found: dict[bytes, Stored]) -> dict[bytes, Stored]:
         """Replace the pointers in `found` by their values, in place."""
         pointed = [(key, entry) for key, entry in found.items() if is_pointed(entry)]
         for rows in self._open_blobs.portions(version.blobs, pointed, len(pointed) or 1):
@@ -370,9 +370,9 @@ class Tables:
     ) -> None:
         """Add a table's entries for ascending stored keys to `found`."""
         table = self._cache.get(meta.number)
-        for row, said in zip(rows, table.look_many(rows, probes), strict=True):
-            if said is not None:
-                found[row[1:]] = said if isinstance(said, bytes) else stored_of(said)
+        for row, entry in zip(rows, table.look_many(rows, probes), strict=True):
+            if entry is not None:
+                found[row[1:]] = entry if isinstance(entry, bytes) else stored_of(entry)
             elif meta.range_deletions and _covering(table.ranges, keyspace, row[1:]) >= 0:
                 found[row[1:]] = DELETED
 
@@ -408,7 +408,7 @@ class Tables:
                         if row[5] > sequence:
                             yield row[1]
 
-    def says(self, meta: TableMeta, row: bytes) -> bool:
+    def has_entry(self, meta: TableMeta, row: bytes) -> bool:
         """Whether a table has a row of a stored key, or a range deletion over it."""
         keyspace, key = row[0], row[1:]
         table = self._cache.get(meta.number)
