@@ -293,11 +293,11 @@ def test_a_change_that_comes_late_ends_the_job_that_took_its_row() -> None:
     env.advance(2000)
     late = [expire(0, b"k", 0)]  # of one who looked when it had not expired
 
-    def on_idle(done: int, total: int) -> None:
+    def come(done: int, total: int) -> None:
         if late:
             db.commit([late.pop()])
 
-    compactor_of(db).compact(b"\0", None, on_idle)
+    compactor_of(db).compact(b"\0", None, come)
 
     assert compactor_of(db).totals.expired_rows == 0
     assert env.list_dir(TABLES) == listed(db), "what the first job wrote is gone"

@@ -87,8 +87,8 @@ class Written(Exception):
 def test_counts_are_not_written_down_while_a_key_is_being_settled(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    # Once: LsmGeneration.switching() asks counts.exact_or_none() without the store's lock: in settle() a
-    # key is no longer unsure before it is taken off the tally.
+    # Once: LsmGeneration.switching() asks counts.exact_or_none() without the store's lock: in
+    # resolve_key() a key is no longer unsure before it is taken off the tally.
     db = open_lsm(MemoryEnv())
     db.put(b"k", b"1")
     db.checkpoint()

@@ -644,7 +644,7 @@ PARENT = """
 import sys, threading
 sys.path.insert(0, sys.argv[1])
 from pathlib import Path
-from marram.storage.engines.lsm.worker import Runner
+from marram.storage.engines.lsm.worker import MergeRunner
 from tests.storage.engines.lsm.test_worker import ENV, slow_task
 runs = MergeRunner(ENV)
 thread = threading.Thread(target=runs.run, args=(slow_task(Path(sys.argv[2])),), daemon=True)

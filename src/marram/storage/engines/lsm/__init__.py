@@ -1,42 +1,72 @@
-"""The lsm engine: memtables, and a leveled tree of sorted tables below them.
+"""The lsm engine: a log-structured merge tree, for stores that are larger than memory.
 
-Writes go to a memtable, which is flushed whole into one table of level 0; compactions move tables
-down and drop what is hidden. A table has a key once. Large values are in blobs, which tables point
-into, and which compactions leave alone until they are mostly garbage. A snapshot holds the version
-it began with, and a file stays while a version that is alive names it; so nothing else is kept for
-it.
+The life of a write. The store logs a batch, and engine.py applies it to the active memtable. When
+that is full it is frozen, and generation.py flushes it to one table of level 0; large values go to
+a blob beside the table. editor.py installs the table with a new manifest, and the old log is no
+longer needed. In the background, compactor.py has picker.py choose tables, and has a helper process
+merge them into the next level. A merge drops overwritten, deleted and expired rows, and leaves the
+values in a blob alone until the blob is mostly garbage. The result is appended to the manifest.
 
-The policy and the rules are pure: no files, no clock, no randomness, no threads. What runs jobs and
-makes their edits durable calls them, never the other way around.
+The life of a read. space.py takes the engine's current Tree, which is replaced but never changed,
+and looks in the active memtable, then in the frozen ones. Then tables.py tries the row cache, the
+tables of level 0 from the newest on, and one table on each deeper level. The first entry found is
+the newest. A scan (pin.py) merges all of these sources instead. A snapshot holds on to its Tree,
+and a file stays for as long as a live version names it.
 
-version.py     the tables by level, immutable
-edit.py        the bytes of a change of them
-coverage.py    range deletions side by side
-options.py     how a tree is kept in shape
-shape.py       what each level should hold, how far it is past that, what is owed
-job.py         one thing to do: its tables, its output, where the output is cut
-picker.py      a version -> the next job
-merge.py       sorted sources -> what a reader sees, what a compaction keeps
+The format of a table is in sstable/. The files here, in reading order:
 
-The rest touches files, through env, or memory that several threads share.
+The engine
+    engine.py         applies batches, takes snapshots, and ties the parts together
+    space.py          one keyspace, as the layers above see it
+    budget.py         divides the memory limit among memtables and caches
 
-manifest.py    the manifest file: which tables there are, as a listing and the edits after it
-cache.py       open tables and their blocks, within limits
-blob.py        the file of large values, and the pointer to one
-blobs.py       the ways of values: into blobs, to readers, through a merge
-tables.py      look-ups and scans over a version, and when a file may go
-compaction.py  runs a job: table files -> table files
-worker.py      the helper process that does it
-rest.py        when nobody writes, so that there is time for more than is due
-compactor.py   when jobs are picked, run and installed
-memtable.py    what was written since the last flush
-flush.py       a memtable -> a table
-generation.py  the order of a flush: memtables, tables, a new manifest
-counts.py      exact counts of keys
-pin.py         scans over memtables and tables; a snapshot's view
-space.py       one keyspace, as the layers above see it
-engine.py      the newest state and how it changes: all of this as one map
-budget.py      the shares of one memory budget
-stats.py       the figures
-verify.py      the checks of a tree's files
+The memtable
+    memtable.py       the writes since the last flush; the Tree of memtables and tables
+    recent.py         one keyspace of a memtable: a dict and a sorted index
+    order.py          that index, a sorted set of keys
+
+Which tables exist
+    version.py        the tables by level, immutable
+    edit.py           the encoding of a change of them
+    manifest.py       the file that records them: a listing, and the edits after it
+    editor.py         installs the results of flushes, compactions and replacements
+
+Reading
+    tables.py         lookups in a version's tables; removing obsolete files
+    cache.py          the caches of blocks, rows and open tables
+    pin.py            snapshots and range scans
+    overlay.py        the merge for a scan without range deletions
+    merge.py          the merge for other scans and for compactions: which rows survive
+    chain.py          the merging iterator that both use when compiled
+    coverage.py       finds the newest range deletion over a key
+
+Writing tables
+    generation.py     the steps of a flush
+    flush.py          writes a memtable to a table
+    window.py         rows on their way into a table
+    loading.py        bulk loading of sorted rows
+    replacement.py    replaces all data by another store's rows
+
+Choosing compactions: pure functions, without files, clock, randomness or threads
+    options.py        the numbers of the policy
+    shape.py          the target size of each level, and the back pressure on writers
+    job.py            the description of one compaction
+    picker.py         chooses the next job
+
+Running compactions
+    compactor.py      the background loop: pick, run, install
+    compaction.py     runs one merge, from table files to table files
+    worker.py         the helper process in which it runs
+    idle.py           detects that the store is idle, to compact early
+    read_priority.py  decides when a merge pauses for reads
+
+Large values
+    blob.py           the format of a blob, and of a pointer into one
+    blobs.py          moves values into blobs, to readers, and through merges
+
+Counts, statistics and checks
+    counts.py         exact counts of keys, without a read for each write
+    sampling.py       random keys and size estimates, for eviction
+    stats.py          the engine's part of stats()
+    verify.py         checks the manifest, the tables and the blobs
 """

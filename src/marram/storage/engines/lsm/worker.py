@@ -263,7 +263,7 @@ class MergeRunner:
 
 
 def main() -> None:
-    """The helper process: run tasks until the parent is gone."""
+    """The helper process: run tasks until the parent has exited."""
     channel = parent_channel()
     with suppress(_Died):
         serve(parent_env(), channel)
