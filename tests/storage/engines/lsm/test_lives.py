@@ -115,6 +115,7 @@ def test_verify_beside_flushes_and_compactions_finds_nothing_wrong() -> None:
     held = db.store.generations.held
 
     def then_others_flush() -> Any:
+        del db.store.generations.held  # only once: a checkpoint calls it too
         flush(db, b"2")
         flush(db, b"3")
         return held()
