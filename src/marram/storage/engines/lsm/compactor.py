@@ -94,12 +94,12 @@ class Compactor:
         self._runner = MergeRunner(context.env)
         self._idle = IdleDetector(context, self.poke)
         self._read_priority = ReadPriority(context.env, self._block_reads)
-        self._turn = threading.Lock()  # held while a job is picked and run
-        self._gate = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
-        self._task: Task | None = None  # guarded by _gate
-        self._pending = False  # guarded by _gate
-        self._busy = False  # guarded by _gate
-        self._holds = 0  # guarded by _gate
+        self._job_lock = threading.Lock()  # held while a job is picked and run
+        self._state_lock = threading.RLock()  # reentrant: a finalizer may poke() during a poke()
+        self._task: Task | None = None  # guarded by _state_lock
+        self._pending = False  # guarded by _state_lock
+        self._busy = False  # guarded by _state_lock
+        self._holds = 0  # guarded by _state_lock
         self._closing = False
         self._broken = False
         self._retry_at_ns = 0
@@ -114,7 +114,7 @@ class Compactor:
 
     def poke(self) -> None:
         """Check in the background whether there is a job. Never blocks for long."""
-        with self._gate:
+        with self._state_lock:
             self._pending = True
             if self._busy or self._closing:
                 return
@@ -153,13 +153,13 @@ class Compactor:
     @contextlib.contextmanager
     def stopped(self) -> Iterator[None]:
         """Run no job during a `with` block. A running job is cancelled."""
-        with self._gate:
+        with self._state_lock:
             self._holds += 1
         try:
-            with self._turn:
+            with self._job_lock:
                 yield
         finally:
-            with self._gate:
+            with self._state_lock:
                 self._holds -= 1
             self.poke()
 
@@ -172,12 +172,12 @@ class Compactor:
     def close(self) -> None:
         """Cancel what runs, and start nothing more; idempotent."""
         self._idle.close()
-        with self._gate:
+        with self._state_lock:
             self._closing = True
             task = self._task
         if task is not None:
             task.join()
-        with self._turn:
+        with self._job_lock:
             self._runner.close()
 
     def compact(self, start: bytes, stop: bytes | None, progress: Progress | None = None) -> None:
@@ -200,7 +200,7 @@ class Compactor:
         while True:
             while self._holds and not self._closing:  # a stopped() block goes first
                 self._context.env.wait(_HELD_WAIT_S)
-            with self._turn:
+            with self._job_lock:
                 self._check()
                 expired_ms = self._expired_ms()
                 job = pick_in_range(
@@ -255,11 +255,11 @@ class Compactor:
     def _in_background(self) -> None:
         try:
             while True:
-                with self._gate:
+                with self._state_lock:
                     self._pending = False
                 self._work()
                 self._tidy(lambda: self._pending)
-                with self._gate:
+                with self._state_lock:
                     if not self._pending or self._closing:
                         self._busy = False
                         return
@@ -290,7 +290,7 @@ class Compactor:
                 return
             job: Job | None = None
             try:
-                with self._turn:
+                with self._job_lock:
                     expired_ms = self._expired_ms()
                     job = self._pick(expired_ms) or self._pick_when_idle(expired_ms)
                     if job is None or self._is_stopped():
@@ -306,7 +306,7 @@ class Compactor:
                     self._idle.note_cancelled()
                 return
             except Exception as error:  # a bug too: without the delay it would recur in a loop
-                self._note(error)
+                self._note_failure(error)
                 return
 
     def _pick(self, expired_ms: int) -> Job | None:
@@ -352,7 +352,7 @@ class Compactor:
             else:
                 task = self._task_of(job, expired_ms)
                 result = self._merge(task, progress)
-                added = tuple(self._described(job, table) for table in result.tables)
+                added = tuple(self._with_covered_bytes(job, table) for table in result.tables)
                 try:
                     with engine.editor.editing():
                         self._install(job.edit(added), result.expired_keys, expired_ms)
@@ -409,7 +409,7 @@ class Compactor:
             self._fail(error)
             raise StoreFailed(f"the manifest could not be written: {error}") from error
 
-    def _described(self, job: Job, table: TableMeta) -> TableMeta:
+    def _with_covered_bytes(self, job: Job, table: TableMeta) -> TableMeta:
         """Return the table with covered_bytes: how much its range deletions hide below."""
         if not table.range_deletions:
             return table
@@ -426,7 +426,7 @@ class Compactor:
         totals.rows_written += result.rows_written
         totals.expired_rows += len(result.expired_keys)
 
-    def _note(self, error: Exception) -> None:
+    def _note_failure(self, error: Exception) -> None:
         self.totals.failures += 1
         self.error = str(error) or type(error).__name__
         self._retry_at_ns = self._context.env.monotonic_ns() + _RETRY_NS

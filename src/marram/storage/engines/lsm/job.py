@@ -136,13 +136,13 @@ class OutputCuts:
     * without a boundary at twice the target, or at the target if no boundaries are left.
     """
 
-    __slots__ = ("_crossed", "_job", "_met_bytes", "_next")
+    __slots__ = ("_crossed", "_job", "_next", "_overlap_bytes")
 
     def __init__(self, job: Job) -> None:
         self._job = job
         self._next = 0  # the boundary that comes next
         self._crossed = 0  # boundaries inside the current output
-        self._met_bytes = 0  # the size of the tables below that the current output overlaps
+        self._overlap_bytes = 0  # the size of the tables below that the current output overlaps
 
     @property
     def next_key(self) -> bytes | None:
@@ -167,22 +167,22 @@ class OutputCuts:
         """
         boundaries = self._job.boundaries
         first = self._next
-        met_bytes = self._met_bytes
+        overlap_bytes = self._overlap_bytes
         while self._next < len(boundaries) and boundaries[self._next].key <= key:
-            met_bytes += boundaries[self._next].size_bytes
+            overlap_bytes += boundaries[self._next].size_bytes
             self._next += 1
         crossed = self._next - first
-        is_full = size_bytes > 0 and self._is_full(size_bytes, met_bytes, crossed > 0)
+        is_full = size_bytes > 0 and self._is_full(size_bytes, overlap_bytes, crossed > 0)
         if is_full or size_bytes == 0:
             # A new output begins. It overlaps the table below that started last.
             self._crossed = 0
-            self._met_bytes = boundaries[self._next - 1].size_bytes if self._next else 0
+            self._overlap_bytes = boundaries[self._next - 1].size_bytes if self._next else 0
         else:
             self._crossed += crossed
-            self._met_bytes = met_bytes
+            self._overlap_bytes = overlap_bytes
         return is_full
 
-    def _is_full(self, size_bytes: int, met_bytes: int, crossing: bool) -> bool:
+    def _is_full(self, size_bytes: int, overlap_bytes: int, crossing: bool) -> bool:
         target = self._job.target_bytes
         if not target:
             return False
@@ -194,4 +194,4 @@ class OutputCuts:
         # miss the target by more than this one does.
         expected_bytes = size_bytes + size_bytes // (self._crossed + 1)
         nearest = size_bytes + expected_bytes >= 2 * target
-        return nearest or met_bytes > self._job.grandparent_bytes
+        return nearest or overlap_bytes > self._job.grandparent_bytes

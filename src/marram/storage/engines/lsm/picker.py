@@ -85,14 +85,14 @@ def pick(
     deletions: the range deletions of the version's tables, or some of them.
     kept_after: see Job.
     """
-    choice = _Picker(version, options, now_ms, kept_after)
+    picker = _Picker(version, options, now_ms, kept_after)
     return (
-        choice.dead()
-        or choice.covered(deletions)
-        or choice.expired()
-        or choice.due()
-        or choice.garbage()
-        or choice.blobs()
+        picker.dead()
+        or picker.covered(deletions)
+        or picker.expired()
+        or picker.due()
+        or picker.garbage()
+        or picker.blobs()
     )
 
 
@@ -129,8 +129,8 @@ def pick_in_range(
     """
     if stop is not None and start >= stop:
         raise InvalidArgument(f"no keys from {start[:32]!r} to {stop[:32]!r}")
-    choice = _Picker(version, options, now_ms, kept_after)
-    return choice.in_range(start, stop, upto_sequence, blobs_below)
+    picker = _Picker(version, options, now_ms, kept_after)
+    return picker.in_range(start, stop, upto_sequence, blobs_below)
 
 
 class _Picker:
@@ -226,7 +226,7 @@ class _Picker:
             return None
         n = min(urgency, key=lambda n: (-urgency[n], n))
         if n == 0:
-            return self._level0_with(self._version.levels[0].tables[-1], "level0")
+            return self._level0_job(self._version.levels[0].tables[-1], "level0")
         return self._from_level(n)
 
     def garbage(self) -> Job | None:
@@ -237,12 +237,12 @@ class _Picker:
                 continue
             for at, table in enumerate(level.tables):
                 share = self._garbage_share(table)
-                if share >= self._options.garbage_ratio and self._pays(n, table, share):
+                if share >= self._options.garbage_ratio and self._is_worth_moving(n, table, share):
                     candidates.append((-share * table.size_bytes, n, at))
         if not candidates:
             return None
         _, n, at = min(candidates)
-        return self._cleaned(n, at, at + 1, "garbage")
+        return self._garbage_job(n, at, at + 1, "garbage")
 
     def blobs(self) -> Job | None:
         """Move the live values out of blobs that are mostly garbage."""
@@ -250,7 +250,7 @@ class _Picker:
         gain = sum(ref.garbage_bytes for ref in victims)
         if not victims or gain < self._worth_bytes():
             return None
-        return self._collecting(victims, b"", None)
+        return self._next_blob_job(victims, b"", None)
 
     def in_range(
         self, start: bytes, stop: bytes | None, upto: int | None, blobs_below: int | None
@@ -263,35 +263,35 @@ class _Picker:
                 if (upto is None or table.min_sequence <= upto) and self._can_improve(n, table)
             ]
             if wanted:
-                return self._wide(n, wanted) if n else self._level0_with(wanted[0], "range")
+                return self._range_job(n, wanted) if n else self._level0_job(wanted[0], "range")
         victims = [
             ref
             for ref in self._mostly_garbage(_RANGE_BLOB_GARBAGE)
             if blobs_below is None or ref.number < blobs_below
         ]
-        return self._collecting(victims, start, stop)
+        return self._next_blob_job(victims, start, stop)
 
     # -- from level 0 -----------------------------------------------------------------------------
 
     def when_idle(self) -> Job | None:
         """Compact tables of level 0 before they are due, if that is cheap."""
         for table in reversed(self._version.levels[0].tables):
-            job = self._level0_with(table, "rest")
+            job = self._level0_job(table, "rest")
             leaving = sum(t.size_bytes for n, tables in job.inputs if n == 0 for t in tables)
             limit = min(IDLE_COST * leaving, self._options.job_bytes)
             if job.kind != MERGE or job.input_bytes <= limit:
                 return job
         return None
 
-    def _level0_with(self, seed: TableMeta, reason: Reason) -> Job:
+    def _level0_job(self, seed: TableMeta, reason: Reason) -> Job:
         """Compact a level 0 table into the base level, with the others that should come along."""
         level, base = self._version.levels[0], self._version.levels[self._shape.base_level]
         chosen = self._with_older(seed)
         grows = True
         while grows:
             grows = False
-            start, stop = _hull(chosen)
-            met = base.span(start, stop)
+            start, stop = _key_range(chosen)
+            overlap = base.span(start, stop)
             for table in reversed(level.tables):
                 if table in chosen:
                     continue
@@ -299,12 +299,15 @@ class _Picker:
                 size_bytes = sum(t.size_bytes for t in union)
                 # Level 0 is cheap to compact when many of its tables share one rewrite of the base
                 # level. A table that fits into the same output and adds no overlap comes for free.
-                fits = size_bytes <= self._options.table_bytes and base.span(*_hull(union)) == met
+                fits = (
+                    size_bytes <= self._options.table_bytes
+                    and base.span(*_key_range(union)) == overlap
+                )
                 if fits or (table.overlaps(start, stop) and size_bytes <= self._options.job_bytes):
                     chosen, grows = union, True
                     break
         tables = tuple(table for table in level.tables if table in chosen)
-        return self._down(0, tables, self._shape.base_level, reason)
+        return self._job_down_to(0, tables, self._shape.base_level, reason)
 
     def _with_older(self, table: TableMeta) -> list[TableMeta]:
         """Return a level 0 table and, transitively, the older ones that overlap it (job.py)."""
@@ -322,12 +325,12 @@ class _Picker:
         level, below = self._version.levels[n], self._version.levels[n + 1]
         costs = []
         for at, table in enumerate(level.tables):
-            met_bytes = below.bytes_between(*below.span(table.start, table.stop))
-            costs.append((met_bytes / self._weights.table(n, table), at))
-        first, end = self._grown(n, min(costs)[1])
-        return self._down(n, level.tables[first:end], n + 1, "size")
+            overlap_bytes = below.bytes_between(*below.span(table.start, table.stop))
+            costs.append((overlap_bytes / self._weights.table(n, table), at))
+        first, end = self._with_neighbours(n, min(costs)[1])
+        return self._job_down_to(n, level.tables[first:end], n + 1, "size")
 
-    def _grown(self, n: int, at: int) -> tuple[int, int]:
+    def _with_neighbours(self, n: int, at: int) -> tuple[int, int]:
         """Return the indexes [first, end) of a table and the neighbours that should move with it.
 
         A neighbour comes along if it adds no overlap with the next level. While this level is over
@@ -342,18 +345,20 @@ class _Picker:
             return below.span(level.tables[first].start, level.tables[end - 1].stop)
 
         first, end = at, at + 1
-        met = span(first, end)
-        if met[0] == met[1]:
+        overlap = span(first, end)
+        if overlap[0] == overlap[1]:
             return first, end  # a move: more tables would only leave the level emptier
-        most = _NEIGHBOUR_COST * below.bytes_between(*met) / level.bytes_between(first, end)
+        most = _NEIGHBOUR_COST * below.bytes_between(*overlap) / level.bytes_between(first, end)
 
         def fits(first: int, end: int, taken_bytes: int) -> bool:
             if first < 0 or end > len(level):
                 return False
             wider = span(first, end)
-            size_bytes, met_bytes = level.bytes_between(first, end), below.bytes_between(*wider)
-            is_worth = taken_bytes < excess_bytes and met_bytes <= most * size_bytes
-            return (is_worth or wider == met) and size_bytes + met_bytes <= self._options.job_bytes
+            size_bytes, overlap_bytes = level.bytes_between(first, end), below.bytes_between(*wider)
+            is_worth = taken_bytes < excess_bytes and overlap_bytes <= most * size_bytes
+            return (
+                is_worth or wider == overlap
+            ) and size_bytes + overlap_bytes <= self._options.job_bytes
 
         while True:
             taken_bytes = level.bytes_between(first, end)
@@ -363,23 +368,23 @@ class _Picker:
                 end += 1
             else:
                 return first, end
-            met = span(first, end)
+            overlap = span(first, end)
 
-    def _wide(self, n: int, wanted: list[TableMeta]) -> Job:
+    def _range_job(self, n: int, wanted: list[TableMeta]) -> Job:
         """Return a job for the first wanted table and its wanted successors, up to job_bytes."""
         level = self._version.levels[n]
         below = self._version.levels[min(n + 1, LAST_LEVEL)]
         table, numbers = wanted[0], {other.number for other in wanted}
         first, end = level.span(table.start, table.stop)
         while end < len(level) and level.tables[end].number in numbers:
-            met = below.span(table.start, level.tables[end].stop)
-            size_bytes = level.bytes_between(first, end + 1) + below.bytes_between(*met)
+            overlap = below.span(table.start, level.tables[end].stop)
+            size_bytes = level.bytes_between(first, end + 1) + below.bytes_between(*overlap)
             if size_bytes > self._options.job_bytes:
                 break
             end += 1
-        return self._cleaned(n, first, end, "range")
+        return self._garbage_job(n, first, end, "range")
 
-    def _cleaned(self, n: int, first: int, end: int, reason: Reason) -> Job:
+    def _garbage_job(self, n: int, first: int, end: int, reason: Reason) -> Job:
         """Return a job that removes the garbage from the tables [first, end) of level n.
 
         If nothing is below them, they are rewritten on their level. Otherwise they go down one
@@ -387,7 +392,7 @@ class _Picker:
         """
         tables = self._version.levels[n].tables[first:end]
         if self._version.overlaps_below(n, tables[0].start, tables[-1].stop):
-            return self._down(n, tables, n + 1, reason)
+            return self._job_down_to(n, tables, n + 1, reason)
         return self._merge(((n, tables),), n, reason)
 
     # -- blobs ------------------------------------------------------------------------------------
@@ -407,17 +412,19 @@ class _Picker:
         tables = sum(t.size_bytes for n in self._version.levels for t in n.tables if t.blobs)
         return min(_PASS_GAIN * tables, int(_BLOB_GARBAGE * sum(ref.data_bytes for ref in blobs)))
 
-    def _collecting(self, victims: list[BlobRef], start: bytes, stop: bytes | None) -> Job | None:
+    def _next_blob_job(
+        self, victims: list[BlobRef], start: bytes, stop: bytes | None
+    ) -> Job | None:
         """Return the next job that moves values of keys in [start, stop) out of these blobs."""
         numbers = {ref.number for ref in victims}
         for victim in victims:
             for n, level in enumerate(self._version.levels):
                 for table in level.overlapping(start, stop):
                     if any(ref.number == victim.number for ref in table.blobs):
-                        return self._collected(n, table, numbers)
+                        return self._blob_job(n, table, numbers)
         return None
 
-    def _collected(self, n: int, table: TableMeta, victims: set[int]) -> Job:
+    def _blob_job(self, n: int, table: TableMeta, victims: set[int]) -> Job:
         """Return a job that collects the victims' values from a table and its successors.
 
         Successors are added while the values to move stay within a quarter of job_bytes.
@@ -439,20 +446,20 @@ class _Picker:
 
     # -- jobs -------------------------------------------------------------------------------------
 
-    def _down(
+    def _job_down_to(
         self, n: int, tables: tuple[TableMeta, ...], output_level: int, reason: Reason
     ) -> Job:
         """Return a job that takes tables of level n to a deeper level: a move, or else a merge."""
-        start, stop = _hull(tables)
-        met = self._version.levels[output_level].overlapping(start, stop)
-        if met:
-            return self._merge(((n, tables), (output_level, met)), output_level, reason)
+        start, stop = _key_range(tables)
+        overlap = self._version.levels[output_level].overlapping(start, stop)
+        if overlap:
+            return self._merge(((n, tables), (output_level, overlap)), output_level, reason)
         # Range deletions are never just moved: a merge trims them to what is left to hide.
         is_move = (n > 0 or len(tables) == 1) and not any(t.range_deletions for t in tables)
         if is_move and output_level < LAST_LEVEL:
             after = self._version.levels[output_level + 1]
-            met_bytes = after.bytes_between(*after.span(start, stop))
-            is_move = met_bytes <= self._options.grandparent_bytes
+            overlap_bytes = after.bytes_between(*after.span(start, stop))
+            is_move = overlap_bytes <= self._options.grandparent_bytes
         if not is_move:
             return self._merge(((n, tables),), output_level, reason)
         return Job(MOVE, reason, ((n, tables),), output_level)
@@ -464,7 +471,7 @@ class _Picker:
         reason: Reason,
     ) -> Job:
         tables = [table for _, taken in inputs for table in taken]
-        start, stop = _hull(tables)
+        start, stop = _key_range(tables)
         boundaries: tuple[Boundary, ...] = ()
         if 0 < output_level < LAST_LEVEL:
             after = self._version.levels[output_level + 1].overlapping(start, stop)
@@ -510,7 +517,7 @@ class _Picker:
             garbage += table.tombstones + table.range_deletions
         return garbage / (table.rows + table.range_deletions)
 
-    def _pays(self, n: int, table: TableMeta, share: float) -> bool:
+    def _is_worth_moving(self, n: int, table: TableMeta, share: float) -> bool:
         """Whether moving a table's garbage down frees enough for the bytes that it rewrites.
 
         If not, the table waits until its level is due. The level's score counts what it hides.
@@ -518,9 +525,9 @@ class _Picker:
         below = self._version.levels[min(n + 1, LAST_LEVEL)]
         if n == LAST_LEVEL or not below.overlaps(table.start, table.stop):
             return True
-        met_bytes = below.bytes_between(*below.span(table.start, table.stop))
+        overlap_bytes = below.bytes_between(*below.span(table.start, table.stop))
         gain = self._weights.table(n, table) - (1 - share) * table.size_bytes
-        return gain >= self._options.garbage_ratio * met_bytes
+        return gain >= self._options.garbage_ratio * overlap_bytes
 
     def _can_improve(self, n: int, table: TableMeta) -> bool:
         """Whether a manual compaction can move this table down or remove garbage from it."""
@@ -529,7 +536,7 @@ class _Picker:
         return self._version.overlaps_below(n, table.start, table.stop)
 
 
-def _hull(tables: Iterable[TableMeta]) -> tuple[bytes, bytes]:
+def _key_range(tables: Iterable[TableMeta]) -> tuple[bytes, bytes]:
     """Return the smallest key range that contains all of these tables."""
     tables = tuple(tables)
     return min(t.start for t in tables), max(t.stop for t in tables)
