@@ -69,4 +69,7 @@ Counts, statistics and checks
     sampling.py       random keys and size estimates, for eviction
     stats.py          the engine's part of stats()
     verify.py         checks the manifest, the tables and the blobs
+
+Threading: reads from any thread, writes under the store's lock. Flushes and compactions run in the
+background; engine.py has the order of the locks.
 """

@@ -461,7 +461,7 @@ class LsmEngine(EngineBase):
         return LsmReplacement(self, context, number, origin)
 
     def take_over(self, listing: Listing) -> None:
-        """Replace all data by the tables of a listing. For the editor, under the store's lock."""
+        """Replace all data with the tables of a listing. For the editor, under the store's lock."""
         version = listing.version
         if listing.origin.store_id != self.store_id:  # this store was empty, so it has no tables
             tables, self.tables = self.tables, self._no_tables(listing.origin.store_id)
