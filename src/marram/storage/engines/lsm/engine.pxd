@@ -29,7 +29,7 @@ cdef class LsmEngine(EngineBase):
     @cython.locals(space=LsmSpace)
     cdef _change(self, list changes, int64_t sequence)
     cpdef get_older(self, Tree tree, Py_ssize_t number, Py_ssize_t physical, bytes key,
-                 bint with_value=*)
+                    bint with_value=*)
     @cython.locals(tree=Tree)
     cpdef snapshot(self, position)
     @cython.locals(memtable=Memtable)

@@ -25,8 +25,8 @@ cdef class LsmPin:
 
 @cython.locals(
     low=bytes, high=bytes, first=Py_ssize_t, is_short=bint, is_plain=bint, memtable=Memtable,
-    spaces=list, space=MemtableSpace, older=MemtableSpace, ranges=RangeSet, version=Version, largest=Py_ssize_t,
-    share=Py_ssize_t, sources=list
+    spaces=list, space=MemtableSpace, older=MemtableSpace, ranges=RangeSet, version=Version,
+    largest=Py_ssize_t, share=Py_ssize_t, sources=list
 )
 cpdef scan_rows(
     Tables tables, Tree tree, LsmPin pin, Py_ssize_t physical, bytes start, bytes stop, now_ms,
