@@ -16,28 +16,28 @@ from marram.foundation.coding.batch import Batch, put
 from marram.foundation.env import posix_env
 from marram.foundation.env.posix import PosixFile
 from marram.foundation.options import Options
-from marram.server.commit import SHORT_NS, Committer, Waiter
+from marram.server.commit import SHORT_NS, Committer, PendingReplies
 from marram.storage.store.store import Store
 from tests.server.serving import GatedEnv
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
 
 
-class Listener(Waiter):
+class Listener(PendingReplies):
     """A waiter that notes what it is told."""
 
-    def __init__(self, waits_at: int, told: list[tuple[str, int]]) -> None:
-        super().__init__(waits_at)
-        self._told = told
+    def __init__(self, waits_for_position: int, events: list[tuple[str, int]]) -> None:
+        super().__init__(waits_for_position)
+        self._events = events
 
     def release(self, committed: int) -> None:
-        self._told.append(("released", self.waits_at))
+        self._events.append(("released", self.waits_for_position))
 
     def fail(self) -> None:
-        self._told.append(("failed", self.waits_at))
+        self._events.append(("failed", self.waits_for_position))
 
     def give_up(self, first: int, last: int) -> None:
-        self._told.append(("given up", self.waits_at))
+        self._events.append(("given up", self.waits_for_position))
 
 
 def on_a_store(
@@ -68,14 +68,14 @@ def write(store: Store, key: bytes = b"k") -> int:
 
 
 def test_waiters_are_released_in_order_once_committed(tmp_path: Path) -> None:
-    told: list[tuple[str, int]] = []
+    events: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
         for _ in range(3):
-            committer.hold(Listener(write(store), told))
-        assert not told
+            committer.hold(Listener(write(store), events))
+        assert not events
         await committer.wait(store.last)
-        assert told == [("released", 1), ("released", 2), ("released", 3)]
+        assert events == [("released", 1), ("released", 2), ("released", 3)]
         assert store.positions.group_count == 1
 
     on_a_store(tmp_path, scenario)
@@ -106,7 +106,7 @@ def test_who_would_wait_anyway_is_synced_on_the_loop(tmp_path: Path) -> None:
 
         async def turn(*clients: object) -> str:
             for client in clients:
-                committer.note(client)
+                committer.note_client(client)
                 position = write(store)
             committer.wake()
             await committer.wait(position)
@@ -164,15 +164,15 @@ def test_what_another_thread_commits_releases_waiters_too(tmp_path: Path) -> Non
 
 
 def test_a_position_committed_between_look_and_hold_is_released(tmp_path: Path) -> None:
-    told: list[tuple[str, int]] = []
+    events: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
         position = write(store)
         store.wait(position)  # as another thread would, just before hold()
-        committer.hold(Listener(position, told))
-        while not told:
+        committer.hold(Listener(position, events))
+        while not events:
             await asyncio.sleep(0)
-        assert told == [("released", position)]
+        assert events == [("released", position)]
 
     on_a_store(tmp_path, scenario)
 
@@ -198,31 +198,31 @@ def test_checkpoints_beside_writers_hold_nobody_up_for_ever(tmp_path: Path) -> N
 @pytest.mark.parametrize("alone", [False, True])
 def test_a_failure_fails_everyone_who_waits_or_will(tmp_path: Path, alone: bool) -> None:
     env = FaultyEnv(posix_env())
-    told: list[tuple[str, int]] = []
+    events: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
         for number in range(12):
-            committer.note(committer if alone else number)
+            committer.note_client(committer if alone else number)
             await committer.wait(write(store))
         env.add(Fault("sync_data", "*logfile*", times=None))
-        settled = store.committed
-        committer.hold(Listener(settled, told))
-        committer.hold(Listener(write(store), told))
+        committed = store.committed
+        committer.hold(Listener(committed, events))
+        committer.hold(Listener(write(store), events))
         with pytest.raises(OutcomeUnknown):
             await committer.wait(store.last)
-        assert told == [("released", settled), ("failed", settled + 1)]
-        committer.hold(Listener(store.last, told))
-        assert told[-1] == ("failed", settled + 1)
+        assert events == [("released", committed), ("failed", committed + 1)]
+        committer.hold(Listener(store.last, events))
+        assert events[-1] == ("failed", committed + 1)
         with pytest.raises(OutcomeUnknown):
             await committer.wait(store.last)
-        await committer.wait(settled)
+        await committer.wait(committed)
         assert committer.group_commit.failure is not None
 
     on_a_store(tmp_path, scenario, env)
 
 
 def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path) -> None:
-    told: list[tuple[str, int]] = []
+    events: list[tuple[str, int]] = []
     advanced: list[int] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
@@ -236,39 +236,39 @@ def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path)
         committer.audience = SimpleNamespace(is_there=True, advanced=on_advance)
         store.group_commit.set_bound(0)
         for _ in range(2):
-            committer.hold(Listener(write(store), told))
+            committer.hold(Listener(write(store), events))
         await durable.wait()
-        assert (store.committed, told) == (0, [])
+        assert (store.committed, events) == (0, [])
         store.group_commit.set_bound(1)
         committer.advance()
-        assert told == [("released", 1)]
+        assert events == [("released", 1)]
         store.group_commit.set_bound(None)
         committer.advance()
-        assert told == [("released", 1), ("released", 2)]
+        assert events == [("released", 1), ("released", 2)]
         assert advanced == sorted(advanced)
 
     on_a_store(tmp_path, scenario)
 
 
 def test_who_is_given_up_is_told_and_the_others_wait_on(tmp_path: Path) -> None:
-    told: list[tuple[str, int]] = []
+    events: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:
         store.group_commit.set_bound(0)
         for _ in range(3):
-            committer.hold(Listener(write(store), told))
+            committer.hold(Listener(write(store), events))
         futures = [asyncio.ensure_future(committer.wait(position)) for position in (1, 2)]
         await asyncio.sleep(0)
         committer.give_up(2, 2)
         # A listener of another position than was meant looks for itself whether it is.
-        assert told == [("given up", 1), ("given up", 2)]
+        assert events == [("given up", 1), ("given up", 2)]
         with pytest.raises(OutcomeUnknown, match="still replicating"):
             await futures[1]
         store.group_commit.set_bound(None)
         committer.advance()  # all of it may be durable already
         await futures[0]
         await committer.wait(3)
-        assert told[-1] == ("released", 3)
+        assert events[-1] == ("released", 3)
 
     on_a_store(tmp_path, scenario)
 

@@ -5,9 +5,9 @@ from marram.storage.store.positions cimport LogPositions
 from marram.storage.store.wait_queue cimport Waiter as LogWaiter
 
 
-cdef class Waiter:
-    cdef public long long waits_at
-    cdef public long long waits_for
+cdef class PendingReplies:
+    cdef public long long waits_for_position
+    cdef public long long waits_for_heartbeat
 
     cpdef release(self, long long committed)
     cpdef fail(self)
@@ -18,7 +18,7 @@ cdef class Committer:
     cdef readonly LogPositions positions
     cdef readonly GroupCommit group_commit
     cdef public object audience
-    cdef public long long moment
+    cdef public long long next_heartbeat
     cdef public long long confirmed
     cdef public long long leased_until_ns
     cdef public object on_doubt
@@ -31,14 +31,14 @@ cdef class Committer:
     cdef LogWaiter _log_waiter
     cdef public object client
     cdef public bint is_alone
-    cdef Py_ssize_t _alone
+    cdef Py_ssize_t _alone_streak
     cdef public bint has_answered
-    cdef Py_ssize_t _writers
+    cdef Py_ssize_t _writers_streak
     cdef object _jobs
     cdef object _task
 
-    cpdef long long moment_now(self)
-    cpdef note(self, client)
+    cpdef long long heartbeat_to_wait_for(self)
+    cpdef note_client(self, client)
 
     @cython.locals(positions=LogPositions, group_commit=GroupCommit)
     cpdef write(self)
@@ -46,18 +46,18 @@ cdef class Committer:
     cpdef wake(self)
 
     @cython.locals(committed="long long")
-    cpdef hold(self, Waiter waiter)
+    cpdef hold(self, PendingReplies pending)
 
     cdef _arm(self)
     cdef _advanced(self)
 
-    @cython.locals(committed="long long", waiter=Waiter, waiting=list)
+    @cython.locals(committed="long long", pending=PendingReplies, waiting=list)
     cdef _release(self)
 
-    @cython.locals(waiter=Waiter, waiting=list)
+    @cython.locals(pending=PendingReplies, waiting=list)
     cdef _fail(self)
 
 
-cdef class _Future(Waiter):
+cdef class _PendingResponse(PendingReplies):
     cdef Committer committer
     cdef readonly object future

@@ -7,8 +7,8 @@ M2  after the log failed every waiter, present and future, is failed: its outcom
 M3  the loop blocks on a sync only while everybody at work waits for it anyway: one client alone, or
     any number that only write, if the last syncs took less than SHORT_NS and no replica is behind.
 M4  on the leader of a group a reply that reveals data leaves once the group has confirmed, after
-    the data was read, that this server still leads: `confirmed` has reached the `moment` that the
-    reply was given. All that is read before the next pulse shares it. Elsewhere `moment` is 0.
+    the data was read, that this server still leads: `confirmed` has reached the `heartbeat` that the
+    reply was given. All that is read before the next pulse shares it. Elsewhere `heartbeat` is 0.
 
 All batches that come while one group is being written share the next one. A group is written on the
 loop itself where that costs nobody anything (M3): it spares two thread switches, and what comes
@@ -39,21 +39,30 @@ STILL_REPLICATING: Final = (
     "this is still replicating: too few replicas had it in time; it may yet reach them, or be lost"
 )
 
-_SURE_AFTER: Final = 8
+_STREAK_GROUPS: Final = 8
 """Groups in a row before one client counts as alone, or all as writers."""
 SHORT_NS: Final = 2_000_000
 """As long as the loop may do anything that others have to wait for."""
 
 
-class Waiter:
-    """Whoever holds something back until a position is committed, `waits_at`, and a moment is
-    confirmed, `waits_for` (M4)."""
+class PendingReplies:
+    """Whoever holds something back until a position is committed, `waits_for_position`, and a moment is
+    confirmed, `waits_for_heartbeat` (M4)."""
 
-    __slots__ = ("waits_at", "waits_for")
+    __slots__ = ("waits_for_heartbeat", "waits_for_position")
 
-    def __init__(self, waits_at: int = 0, waits_for: int = 0) -> None:
-        self.waits_at: int = waits_at
-        self.waits_for: int = waits_for
+    def __init__(self, waits_for_position: int = 0, waits_for_heartbeat: int = 0) -> None:
+        self.waits_for_position: int = waits_for_position
+        self.waits_for_heartbeat: int = waits_for_heartbeat
+
+    @property
+    def waits_at(self) -> int:
+        """Another name for waits_for_position."""
+        return self.waits_for_position
+
+    @waits_at.setter
+    def waits_at(self, position: int) -> None:
+        self.waits_for_position = position
 
     def release(self, committed: int) -> None:
         """Everything up to `committed` may go; what still waits registers anew with hold()."""
@@ -75,7 +84,7 @@ class Audience(Protocol):
         ...
 
 
-class _Nobody:
+class _NoAudience:
     is_there = False
 
     def advanced(self) -> None:
@@ -83,57 +92,49 @@ class _Nobody:
 
 
 class Committer:
-    """The one driver of a store's commits. `client` says who caused work; see note()."""
+    """The one driver of a store's commits. `client` says who caused work; see note_client()."""
 
     __slots__ = (
-        "_alone",
-        "_jobs",
-        "_log_waiter",
-        "_loop",
-        "_store",
-        "_task",
-        "_waiting",
-        "_writers",
-        "_writing",
-        "audience",
-        "client",
-        "confirmed",
-        "group_commit",
-        "has_answered",
-        "in_turn",
-        "is_alone",
-        "is_armed",
-        "leased_until_ns",
-        "moment",
-        "on_doubt",
-        "positions",
+        "_alone_streak", "_jobs", "_log_waiter", "_loop", "_store", "_task", "_waiting",
+        "_writers_streak", "_writing", "audience", "client", "confirmed", "group_commit",
+        "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns", "next_heartbeat",
+        "on_doubt", "positions",
     )  # fmt: skip
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
-        self.audience: Audience = _Nobody()
-        self.moment: int = 0  # what is read now has to wait for, ...
+        self.audience: Audience = _NoAudience()
+        self.next_heartbeat: int = 0  # what is read now has to wait for, ...
         self.confirmed: int = 0  # ... and how far the group has come
         self.leased_until_ns: int = 0  # until then nothing waits for it
-        self.on_doubt: Callable[[], None] = _nobody
+        self.on_doubt: Callable[[], None] = _do_nothing
         """Called where something waits for a moment: the group has to be asked."""
         self.positions: LogPositions = store.positions  # HOT: connections read `committed`
         self.group_commit: GroupCommit = store.group_commit
         self._store = store
         self._loop = loop
-        self._waiting: list[Waiter] = []
+        self._waiting: list[PendingReplies] = []
         self.in_turn: bool = False  # clients' commands run, and write() comes after them
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
         self._log_waiter = LogWaiter(0, True)
         self.client: object = None  # who ran commands last, ...
         self.is_alone: bool = False  # ... and whether nobody else did since the last group
-        self._alone = 0  # groups in a row that one client caused
+        self._alone_streak = 0  # groups in a row that one client caused
         self.has_answered: bool = False  # without waiting, since the last group: a sync holds it up
-        self._writers = 0  # groups in a row without that
+        self._writers_streak = 0  # groups in a row without that
         self._jobs: SimpleQueue[int | None] = SimpleQueue()
         self._task: Task = env.start("marram-commit", self._write_groups)
 
-    def note(self, client: object) -> None:
+    @property
+    def moment(self) -> int:
+        """Another name for next_heartbeat."""
+        return self.next_heartbeat
+
+    @moment.setter
+    def moment(self, heartbeat: int) -> None:
+        self.next_heartbeat = heartbeat
+
+    def note_client(self, client: object) -> None:
         """Say whose commands run now, so that a client alone is known as such (M3)."""
         if client is not self.client:
             self.client = client
@@ -149,11 +150,11 @@ class Committer:
         if self._writing:
             return  # _written() goes on
         positions, group_commit = self.positions, self.group_commit
-        self._alone = self._alone + 1 if self.is_alone else 0
-        self._writers = 0 if self.has_answered else self._writers + 1
+        self._alone_streak = self._alone_streak + 1 if self.is_alone else 0
+        self._writers_streak = 0 if self.has_answered else self._writers_streak + 1
         self.is_alone, self.has_answered = True, False
-        may_sync = self._alone >= _SURE_AFTER or (
-            self._writers >= _SURE_AFTER
+        may_sync = self._alone_streak >= _STREAK_GROUPS or (
+            self._writers_streak >= _STREAK_GROUPS
             and group_commit.figures.recent_sync_ns < SHORT_NS
             and positions.committed == positions.durable  # else replicas may answer any time
         )
@@ -170,11 +171,14 @@ class Committer:
         if self.positions.last != self.positions.durable:
             self._arm()
 
-    def moment_now(self) -> int:
+    def heartbeat_to_wait_for(self) -> int:
         """What a reply waits for that reveals what was read up to now; 0 for nothing (M4)."""
-        if self.moment <= self.confirmed or self.group_commit.monotonic_ns() < self.leased_until_ns:
+        if (
+            self.next_heartbeat <= self.confirmed
+            or self.group_commit.monotonic_ns() < self.leased_until_ns
+        ):
             return 0
-        return self.moment
+        return self.next_heartbeat
 
     def advance(self) -> None:
         """`committed` or `confirmed` moved without a group being written: others answered."""
@@ -183,20 +187,23 @@ class Committer:
     def give_up(self, first: int, last: int) -> None:
         """Tell those who wait for a position of [first, last] that its outcome is unknown."""
         waiting, self._waiting = self._waiting, []
-        for waiter in waiting:
-            if waiter.waits_at <= last:
-                waiter.give_up(first, last)
+        for pending in waiting:
+            if pending.waits_for_position <= last:
+                pending.give_up(first, last)
             else:
-                self._waiting.append(waiter)
+                self._waiting.append(pending)
 
-    def hold(self, waiter: Waiter) -> None:
-        """Release `waiter` when all it waits for has come, or fail it."""
-        if waiter.waits_for > self.confirmed:
+    def hold(self, pending: PendingReplies) -> None:
+        """Release `pending` when all it waits for has come, or fail it."""
+        if pending.waits_for_heartbeat > self.confirmed:
             self.on_doubt()
-        if self.group_commit.failure is not None and waiter.waits_at > self.positions.committed:
-            waiter.fail()
+        if (
+            self.group_commit.failure is not None
+            and pending.waits_for_position > self.positions.committed
+        ):
+            pending.fail()
         else:
-            self._waiting.append(waiter)
+            self._waiting.append(pending)
             # Whatever `last` says: another thread may have committed it after the caller looked,
             # and nobody else would look again.
             self._arm()
@@ -206,11 +213,11 @@ class Committer:
 
         Raises OutcomeUnknown.
         """
-        moment = self.moment_now()
-        if position > self.positions.committed or moment:
-            waiter = _Future(self, position, moment, self._loop.create_future())
-            self.hold(waiter)
-            await waiter.future
+        heartbeat = self.heartbeat_to_wait_for()
+        if position > self.positions.committed or heartbeat:
+            pending = _PendingResponse(self, position, heartbeat, self._loop.create_future())
+            self.hold(pending)
+            await pending.future
 
     def close(self) -> None:
         """End the sync thread, after the job it has."""
@@ -250,11 +257,14 @@ class Committer:
         committed = self.positions.committed
         waiting, self._waiting = self._waiting, []
         keep = self._waiting.append
-        for waiter in waiting:
-            if waiter.waits_at <= committed and waiter.waits_for <= self.confirmed:
-                waiter.release(committed)
+        for pending in waiting:
+            if (
+                pending.waits_for_position <= committed
+                and pending.waits_for_heartbeat <= self.confirmed
+            ):
+                pending.release(committed)
             else:
-                keep(waiter)
+                keep(pending)
         if self.group_commit.failure is not None:
             self._fail()
 
@@ -264,19 +274,19 @@ class Committer:
             _logger, logging.ERROR, "store failed",
             error=str(self.group_commit.failure), replies_in_doubt=len(waiting),
         )  # fmt: skip
-        for waiter in waiting:
-            waiter.fail()
+        for pending in waiting:
+            pending.fail()
 
 
-class _Future(Waiter):
+class _PendingResponse(PendingReplies):
     """A waiter that is a future; for requests that are coroutines anyway."""
 
     __slots__ = ("committer", "future")
 
     def __init__(
-        self, committer: Committer, position: int, moment: int, future: asyncio.Future[None]
+        self, committer: Committer, position: int, heartbeat: int, future: asyncio.Future[None]
     ) -> None:
-        super().__init__(position, moment)
+        super().__init__(position, heartbeat)
         self.committer = committer
         self.future = future
 
@@ -291,12 +301,17 @@ class _Future(Waiter):
             )
 
     def give_up(self, first: int, last: int) -> None:
-        in_doubt = first <= self.waits_at or self.waits_for > self.committer.confirmed
-        if in_doubt and self.waits_at <= last and not self.future.done():
+        in_doubt = (
+            first <= self.waits_for_position or self.waits_for_heartbeat > self.committer.confirmed
+        )
+        if in_doubt and self.waits_for_position <= last and not self.future.done():
             self.future.set_exception(OutcomeUnknown(STILL_REPLICATING))
         elif not self.future.done():
             self.committer.hold(self)
 
 
-def _nobody() -> None:
+def _do_nothing() -> None:
     """Nothing is to be told to anybody."""
+
+
+Waiter = PendingReplies

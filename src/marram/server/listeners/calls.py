@@ -93,7 +93,7 @@ class Call:
         has its reply. Raises Refused after end().
         """
         node, session = self._node, self._session
-        self._committer.note(self._client)
+        self._committer.note_client(self._client)
         node.begin_turn()
         replies: list[Any] = []
         for args in commands:
@@ -111,7 +111,7 @@ class Call:
                 self.has_waited = True
                 reply = await self._awaited
                 self.position = max(self.position, later.waits_for)
-                self._committer.note(self._client)
+                self._committer.note_client(self._client)
                 node.begin_turn()
             replies.append(reply)
         self._committer.wake()

@@ -1,11 +1,11 @@
 cimport cython
 from marram.server.node.node cimport Node, Traffic
 from marram.server.node.session cimport Session
-from marram.server.commit cimport Committer, Waiter
+from marram.server.commit cimport Committer, PendingReplies
 from marram.storage.store.positions cimport LogPositions
 
 
-cdef class Connection(Waiter):
+cdef class Connection(PendingReplies):
     cdef readonly Session session
     cdef object _clients
     cdef Node _node
@@ -42,10 +42,10 @@ cdef class Connection(Waiter):
     cpdef bytes _too_many(self)
     cpdef _push(self, reply, long long position)
     cpdef _limits(self)
-    @cython.locals(held=list, first=tuple, position="long long", moment="long long", data=bytes)
+    @cython.locals(held=list, first=tuple, position="long long", heartbeat="long long", data=bytes)
     cpdef release(self, long long committed)
     @cython.locals(
-        held=list, parts=list, position="long long", moment="long long", confirmed="long long",
+        held=list, parts=list, position="long long", heartbeat="long long", confirmed="long long",
         data=bytes,
     )
     cdef _write_held(self, long long committed)
@@ -57,13 +57,13 @@ cdef class Connection(Waiter):
 
     @cython.locals(
         out=list, size=Py_ssize_t, replies=Py_ssize_t, data=bytes, position="long long",
-        moment="long long",
+        heartbeat="long long",
     )
     cpdef flush(self)
 
     cdef _write(self, bytes data)
 
-    cdef _hold(self, long long position, long long moment, bytes data, Py_ssize_t replies)
+    cdef _hold(self, long long position, long long heartbeat, bytes data, Py_ssize_t replies)
     cdef _queue_push(self, bytes data, long long position)
     cpdef _resume(self, int reason)
     cdef _end_with_reply(self)

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, cast
 
-from marram.server.commit import STILL_REPLICATING, Committer, Waiter
+from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
 from marram.server.listeners.presence import is_connected
 from marram.server.logs import event
@@ -111,7 +111,7 @@ class Clients:
             connection.tick()  # a second after the last time
 
 
-class Connection(Waiter):
+class Connection(PendingReplies):
     """What RESP and the framed protocol have in common. Subclasses parse, run and encode.
 
     An asyncio.Protocol by its methods; a compiled class cannot inherit from that one.
@@ -150,8 +150,8 @@ class Connection(Waiter):
 
     session: Session
 
-    waits_at: int
-    waits_for: int
+    waits_for_position: int
+    waits_for_heartbeat: int
 
     def __init__(self, clients: Clients) -> None:
         super().__init__()
@@ -178,7 +178,7 @@ class Connection(Waiter):
         self._out_position = 0  # that they wait for
         self._out_since = 0  # the newest batch before any of them was found out
         self._flushing = False  # a _flush_pushes() is scheduled
-        # (position, moment, bytes, replies in them), in order; `waits_at` and `waits_for` are the
+        # (position, moment, bytes, replies in them), in order; `waits_for_position` and `waits_for_heartbeat` are the
         # first one's.
         self._held: list[tuple[int, int, bytes, int]] = []
         self._held_bytes = 0
@@ -290,7 +290,7 @@ class Connection(Waiter):
         else:
             self._write_held(committed)
         if held:
-            self.waits_at, self.waits_for = held[0][0], held[0][1]
+            self.waits_for_position, self.waits_for_heartbeat = held[0][0], held[0][1]
             self._committer.hold(self)
         if self._stalled & HELD and self._held_bytes <= HELD_HIGH_BYTES // 2:
             self._resume(HELD)
@@ -301,8 +301,8 @@ class Connection(Waiter):
         held = self._held
         parts = []
         confirmed = self._committer.confirmed
-        for position, moment, data, _ in held:
-            if position > committed or moment > confirmed:
+        for position, heartbeat, data, _ in held:
+            if position > committed or heartbeat > confirmed:
                 break
             self._held_bytes -= len(data)
             parts.append(data)
@@ -314,8 +314,8 @@ class Connection(Waiter):
         """Nothing held will ever be committed: the outcome of each is unknown."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
         parts = [
-            data if position <= committed and moment <= confirmed else self._in_doubt(replies)
-            for position, moment, data, replies in self._held
+            data if position <= committed and heartbeat <= confirmed else self._in_doubt(replies)
+            for position, heartbeat, data, replies in self._held
         ]
         self._held.clear()
         self._held_bytes = 0
@@ -326,8 +326,10 @@ class Connection(Waiter):
     def give_up(self, first: int, last: int) -> None:
         """What was held for a position of [first, last] is in doubt; it keeps its place."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
-        for at, (position, moment, data, replies) in enumerate(self._held):
-            if (max(first, committed + 1) <= position or moment > confirmed) and position <= last:
+        for at, (position, heartbeat, data, replies) in enumerate(self._held):
+            if (
+                max(first, committed + 1) <= position or heartbeat > confirmed
+            ) and position <= last:
                 doubt = self._in_doubt(replies, STILL_REPLICATING)
                 self._held[at] = (0, 0, doubt, replies)
                 self._held_bytes += len(doubt) - len(data)
@@ -422,16 +424,16 @@ class Connection(Waiter):
         it was found out, or it could not be committed: no moment has to be confirmed.
         """
         out, size, replies = self._out, self._out_bytes, self._out_replies
-        position, moment = self._out_position, 0
+        position, heartbeat = self._out_position, 0
         if not out:
             return
         self._out_bytes = self._out_replies = self._out_position = 0
-        if self._committer.moment and not self._out_since < position:
-            moment = self._committer.moment_now()
-        if position > self._positions.committed or moment or self._held:
+        if self._committer.next_heartbeat and not self._out_since < position:
+            heartbeat = self._committer.heartbeat_to_wait_for()
+        if position > self._positions.committed or heartbeat or self._held:
             data = b"".join(out)
             out.clear()
-            self._hold(position, moment, data, replies)
+            self._hold(position, heartbeat, data, replies)
             return
         if replies and not position:
             self._committer.has_answered = True
@@ -446,12 +448,12 @@ class Connection(Waiter):
         self._traffic.sent_bytes += len(data)
         self._transport.write(data)
 
-    def _hold(self, position: int, moment: int, data: bytes, replies: int) -> None:
+    def _hold(self, position: int, heartbeat: int, data: bytes, replies: int) -> None:
         held = self._held
-        held.append((position, moment, data, replies))
+        held.append((position, heartbeat, data, replies))
         self._held_bytes += len(data)
         if len(held) == 1:
-            self.waits_at, self.waits_for = position, moment
+            self.waits_for_position, self.waits_for_heartbeat = position, heartbeat
             self._committer.hold(self)
         if self._held_bytes > HELD_HIGH_BYTES:
             self._stalled |= HELD

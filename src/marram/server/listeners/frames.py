@@ -74,7 +74,7 @@ class FrameConnection(Connection):
             take_over(self._node, transport, requests[0], peer)
             return
         self._has_asked = self._has_asked or bool(requests)
-        self._committer.note(self)
+        self._committer.note_client(self)
         self._go_on(requests)
 
     def _run(self, requests: list[FrameRequest]) -> None:

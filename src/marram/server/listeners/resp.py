@@ -178,7 +178,7 @@ class RespConnection(Connection):
             wire is None
             or self._out_position > self._positions.committed
             or self._held
-            or self._committer.moment
+            or self._committer.next_heartbeat
             or self._out_bytes >= _GATHER_BYTES
         ):
             Connection.flush(self)
