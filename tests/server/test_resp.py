@@ -20,8 +20,8 @@ from marram.server.listeners.connection import (
     HELD_HIGH_BYTES,
     OUT_HIGH_BYTES,
     WRITE_HIGH_BYTES,
-    Clients,
     Connection,
+    ConnectionRegistry,
 )
 from tests.server.serving import Client, GatedEnv, Running, serving, wire
 
@@ -513,7 +513,7 @@ def test_every_connection_is_looked_at_once_a_second(count: int) -> None:
         def tick(self) -> None:
             self.times += 1
 
-    clients = Clients(*[None] * 4)  # type: ignore[arg-type]
+    clients = ConnectionRegistry(*[None] * 4)  # type: ignore[arg-type]
     clients.connections = {Looked() for _ in range(count)}  # type: ignore[misc]
     for second in range(1, 4):
         for _ in range(10):

@@ -7,7 +7,7 @@ from marram.storage.store.positions cimport LogPositions
 
 cdef class Connection(PendingReplies):
     cdef readonly Session session
-    cdef object _clients
+    cdef object _registry
     cdef Node _node
     cdef Committer _committer
     cdef LogPositions _positions

@@ -64,7 +64,7 @@ GATHER_BYTES: Final = 64 << 10
 _GATHER_PIECES: Final = 8
 
 
-class Clients:
+class ConnectionRegistry:
     """What the connections of all listeners share: who is there, and the counters."""
 
     def __init__(
@@ -79,7 +79,7 @@ class Clients:
         self.config = config
         self.loop = loop
         self.connections: set[Connection] = set()
-        self.strangers: dict[Connection, None] = {}
+        self.unauthenticated: dict[Connection, None] = {}
         """Those that had not logged in when they came, oldest first; they may have since."""
         self.accepted = 0
         self.timed_out = 0
@@ -90,11 +90,11 @@ class Clients:
         self._share = 0
         self._ticks = 0
 
-    def make_room(self) -> bool:
+    def evict_unauthenticated(self) -> bool:
         """End the oldest connection that has not logged in; False where all have."""
-        while self.strangers:
-            oldest = next(iter(self.strangers))
-            del self.strangers[oldest]
+        while self.unauthenticated:
+            oldest = next(iter(self.unauthenticated))
+            del self.unauthenticated[oldest]
             if not oldest.session.authenticated:
                 oldest.give_way()
                 return True
@@ -119,7 +119,6 @@ class Connection(PendingReplies):
 
     __slots__ = (
         "_age_s",
-        "_clients",
         "_committer",
         "_eof",
         "_flushing",
@@ -138,6 +137,7 @@ class Connection(PendingReplies):
         "_positions",
         "_reading",
         "_reads_on",
+        "_registry",
         "_slow_s",
         "_stalled",
         "_todo",
@@ -153,13 +153,13 @@ class Connection(PendingReplies):
     waits_for_position: int
     waits_for_heartbeat: int
 
-    def __init__(self, clients: Clients) -> None:
+    def __init__(self, registry: ConnectionRegistry) -> None:
         super().__init__()
-        self._clients = clients
-        self._node = clients.node
-        self._committer = clients.committer
-        self._positions = clients.committer.positions
-        self._traffic = clients.node.traffic
+        self._registry = registry
+        self._node = registry.node
+        self._committer = registry.committer
+        self._positions = registry.committer.positions
+        self._traffic = registry.node.traffic
         self._transport: asyncio.Transport = cast(asyncio.Transport, None)
         self._stalled = 0
         self._reading = True
@@ -218,16 +218,16 @@ class Connection(PendingReplies):
         """A client came; it may be one too many."""
         self._transport = cast(asyncio.Transport, transport)
         self._is_encrypted = transport.get_extra_info("sslcontext") is not None
-        clients = self._clients
-        clients.accepted += 1
-        is_full = len(clients.connections) >= self._node.settings.maxclients
-        if clients.closing or (is_full and not clients.make_room()):
+        registry = self._registry
+        registry.accepted += 1
+        is_full = len(registry.connections) >= self._node.settings.maxclients
+        if registry.closing or (is_full and not registry.evict_unauthenticated()):
             self._traffic.rejected_connections += 1
             self._stalled = CLOSING
             self._transport.write(self._too_many())
             self._transport.close()
             return
-        clients.connections.add(self)
+        registry.connections.add(self)
         self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
         _keep_alive(self._transport, self._node.settings.tcp_keepalive_s)
         self.session = self._node.open_session(
@@ -239,14 +239,14 @@ class Connection(PendingReplies):
         self.session.buffers = self._buffers
         self.session.is_connected = self._is_connected
         if not self.session.authenticated:
-            clients.strangers[self] = None
+            registry.unauthenticated[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:
         """It is over, whoever ended it."""
-        clients = self._clients
-        clients.strangers.pop(self, None)
-        if self in clients.connections:
-            clients.connections.discard(self)
+        registry = self._registry
+        registry.unauthenticated.pop(self, None)
+        if self in registry.connections:
+            registry.connections.discard(self)
             self._node.close_session(self.session)
         self._take_no_more()
         self._held.clear()
@@ -337,8 +337,8 @@ class Connection(PendingReplies):
 
     def take_over(self) -> tuple[asyncio.Transport, str]:
         """Give the connection away, with its peer's address: it is no client's any more."""
-        self._clients.strangers.pop(self, None)
-        self._clients.connections.discard(self)
+        self._registry.unauthenticated.pop(self, None)
+        self._registry.connections.discard(self)
         self._node.close_session(self.session)
         self._take_no_more()
         return self._transport, self.session.address
@@ -359,14 +359,14 @@ class Connection(PendingReplies):
         elif not self._stalled & CLOSING:
             self._stalled |= LAST
             _join_end(self._transport)
-            self._clients.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
+            self._registry.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
 
     def close_when_sent(self) -> None:
         """Take no more requests; close once the replies are out (N3)."""
         self._take_no_more()
         if not self._flushing:  # what runs now may still produce the last reply
             self._flushing = True
-            self._clients.loop.call_soon(self._flush_pushes)
+            self._registry.loop.call_soon(self._flush_pushes)
 
     def give_way(self) -> None:
         """Close at once and say nothing."""
@@ -388,7 +388,7 @@ class Connection(PendingReplies):
 
     def tick(self) -> None:
         """Every second: the timeouts, and the soft output limit."""
-        config = self._clients.config
+        config = self._registry.config
         self._age_s += 1
         self._idle_s += 1
         timeout_s = self._idle_limit_s()
@@ -397,10 +397,10 @@ class Connection(PendingReplies):
             if self._slow_s > CLOSE_GRACE_S:
                 self.abort("it did not take its last replies")
         elif not self.session.authenticated and 0 < config.handshake_timeout_s < self._age_s:
-            self._clients.timed_out += 1
+            self._registry.timed_out += 1
             self.abort("it did not authenticate in time")
         elif 0 < timeout_s < self._idle_s:
-            self._clients.timed_out += 1
+            self._registry.timed_out += 1
             self.close_when_sent()
         else:
             self._check_output()
@@ -465,7 +465,7 @@ class Connection(PendingReplies):
         self._add(data, position, 0)
         if not self._flushing:
             self._flushing = True
-            self._clients.loop.call_soon(self._flush_pushes)
+            self._registry.loop.call_soon(self._flush_pushes)
         if 0 < self._limits().hard_bytes < self.unsent_bytes():
             self._cut_off(_UNREAD_OUTPUT)
 
@@ -531,7 +531,7 @@ class Connection(PendingReplies):
             self._reading = False
             self._transport.pause_reading()
             self._untaken = self._transport.get_write_buffer_size()
-            self._patience = self._clients.loop.call_later(PATIENCE_S, self._look_at_client)
+            self._patience = self._registry.loop.call_later(PATIENCE_S, self._look_at_client)
 
     def _look_at_client(self) -> None:
         """Reading has been paused for a while: does the client wait for us to go on? (N4)"""
@@ -545,7 +545,7 @@ class Connection(PendingReplies):
             self._reads_on = True
             self._start_reading()
         else:
-            self._patience = self._clients.loop.call_later(PATIENCE_S, self._look_at_client)
+            self._patience = self._registry.loop.call_later(PATIENCE_S, self._look_at_client)
 
     def _start_reading(self) -> None:
         self._stop_waiting()
@@ -579,7 +579,7 @@ class Connection(PendingReplies):
                 answer(reply)
                 self._committer.wake()
                 # Later: the command that ended the wait may be one of an EXEC, which goes on.
-                self._clients.loop.call_soon(self._deferred_over)
+                self._registry.loop.call_soon(self._deferred_over)
 
         deferred.on_done(done)
         if self._eof:
@@ -587,7 +587,7 @@ class Connection(PendingReplies):
 
     def _deferred_over(self) -> None:
         """The reply that was late is there: go on, unless it was the last one."""
-        if self._is_finishing or self._clients.closing:
+        if self._is_finishing or self._registry.closing:
             self.close_when_sent()
         self._resume(DEFERRED)
 
@@ -595,7 +595,7 @@ class Connection(PendingReplies):
         """It had its share: the rest in the next turn of the loop."""
         self._todo = rest
         self._stalled |= TURN
-        self._clients.loop.call_soon(self._resume, TURN)
+        self._registry.loop.call_soon(self._resume, TURN)
 
     def _close_if_done(self) -> None:
         """Close where that was decided, or the client has left, and all replies are out."""
@@ -616,7 +616,7 @@ class Connection(PendingReplies):
             self._cut_off(_UNREAD_OUTPUT)
 
     def _cut_off(self, reason: str) -> None:
-        self._clients.cut_off += 1
+        self._registry.cut_off += 1
         self.abort(reason)
 
     def _is_connected(self) -> bool:
@@ -664,3 +664,5 @@ def _address(transport: asyncio.BaseTransport, which: str) -> str:
 
 Factory = Callable[[], Connection]
 """What a listener makes its connections with."""
+
+Clients = ConnectionRegistry

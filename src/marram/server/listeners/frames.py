@@ -30,8 +30,8 @@ from marram.server.listeners.connection import (
     LOG_FAILED,
     OUT_HIGH_BYTES,
     TURN_REQUESTS,
-    Clients,
     Connection,
+    ConnectionRegistry,
 )
 from marram.server.node.deferred import Deferred
 
@@ -56,9 +56,12 @@ class FrameConnection(Connection):
     __slots__ = ("_has_asked", "_is_logged_in", "_max_frame_bytes", "_parser", "_stats")
 
     def __init__(
-        self, clients: Clients, max_frame_bytes: int, stats: Callable[[], dict[str, Any]]
+        self,
+        registry: ConnectionRegistry,
+        max_frame_bytes: int,
+        stats: Callable[[], dict[str, Any]],
     ) -> None:
-        super().__init__(clients)
+        super().__init__(registry)
         self._parser = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
         self._max_frame_bytes = max_frame_bytes
         self._is_logged_in = False  # as the parser was told
@@ -166,7 +169,7 @@ class FrameConnection(Connection):
             self._parser.allow(self._max_frame_bytes)
             self._run(self._parser.feed(b""))
         if self._parser.error is not None and not self._stalled:
-            self._clients.protocol_errors += 1
+            self._registry.protocol_errors += 1
             data = encode_error(f"ERR Protocol error: {self._parser.error}")
             self._add(data, 0, 1)
             self.flush()

@@ -20,7 +20,7 @@ from typing import Any
 
 from marram.foundation.env.processes import owner_of, uid_of
 from marram.foundation.protocol.resp import RespLimits
-from marram.server.listeners.connection import Clients
+from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.resp import RespConnection
 
 
@@ -29,9 +29,9 @@ class LocalConnection(RespConnection):
 
     __slots__ = ("_socket", "_store_node")
 
-    def __init__(self, clients: Clients, limits: RespLimits) -> None:
-        super().__init__(clients, limits)
-        self._store_node = clients.node
+    def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
+        super().__init__(registry, limits)
+        self._store_node = registry.node
 
     def connection_made(self, transport: Any) -> None:
         """Accept a client, unless it runs as another user."""

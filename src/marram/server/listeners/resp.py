@@ -47,8 +47,8 @@ from marram.server.listeners.connection import (
     OUT_HIGH_BYTES,
     TURN_REQUESTS,
     WRITES,
-    Clients,
     Connection,
+    ConnectionRegistry,
 )
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
@@ -87,8 +87,8 @@ class RespConnection(Connection):
 
     __slots__ = ("_authenticated", "_parser", "_wire")
 
-    def __init__(self, clients: Clients, limits: RespLimits) -> None:
-        super().__init__(clients)
+    def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
+        super().__init__(registry)
         self._parser = RequestParser(limits)
         self._authenticated = False  # as the parser was told
         self._wire: Wire | None = None  # the transport, if it has turns
@@ -198,7 +198,7 @@ class RespConnection(Connection):
             self._authenticated = parser.authenticated = self.session.authenticated
             self._run(parser.feed(b""))
         if parser.error is not None and not self._stalled:
-            self._clients.protocol_errors += 1
+            self._registry.protocol_errors += 1
             event(
                 _logger, logging.INFO, "protocol error",
                 client=self.session.address, error=parser.error,

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
-from marram.server.listeners.connection import Clients, Connection, Factory
+from marram.server.listeners.connection import Connection, ConnectionRegistry, Factory
 
 _READ_BYTES: Final = 64 << 10
 
@@ -42,11 +42,11 @@ class Listener(Protocol):
         ...
 
 
-class Bystanders:
+class BusyResponder:
     """Serves RESP and frame connections in place of the blocked event loop."""
 
-    def __init__(self, clients: Clients) -> None:
-        self._clients = clients
+    def __init__(self, registry: ConnectionRegistry) -> None:
+        self._registry = registry
         self._listeners: list[tuple[socket.socket, Factory]] = []
         self._selector: selectors.BaseSelector | None = None
         self._served: list[tuple[Connection, _DirectTransport]] = []
@@ -67,7 +67,7 @@ class Bystanders:
     def serve(self) -> None:
         """Answer the requests that arrived since the last call."""
         if self._selector is None:
-            self._begin(self._clients.node.scripts.caller)
+            self._begin(self._registry.node.scripts.caller)
         assert self._selector is not None
         for key, _ in self._selector.select(0):
             key.data()
@@ -80,13 +80,13 @@ class Bystanders:
         self._selector = None
         served, self._served = self._served, []
         for connection, direct in served:
-            direct.hand_over(connection, self._clients.loop)
+            direct.hand_over(connection, self._registry.loop)
 
     # -- private -----------------------------------------------------------------------------------
 
     def _begin(self, caller: Any) -> None:
         self._selector = selectors.DefaultSelector()
-        for connection in list(self._clients.connections):
+        for connection in list(self._registry.connections):
             transport = connection.speak_through(None)
             sock = transport.get_extra_info("socket")
             is_plain = transport.get_extra_info("sslcontext") is None
@@ -232,3 +232,6 @@ _adoptions: set[asyncio.Task[Any]] = set()  # the loop refers to its tasks only 
 
 def _bound(call: Callable[..., None], *args: Any) -> Callable[[], None]:
     return lambda: call(*args)
+
+
+Bystanders = BusyResponder
