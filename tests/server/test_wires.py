@@ -14,7 +14,7 @@ import pytest
 from marram.foundation.protocol.replies import OK
 from marram.foundation.protocol.resp import RespLimits
 from marram.server.app import Server
-from marram.server.listeners.resp import HAVE_EPOLL, RespConnection, Wires
+from marram.server.listeners.resp import HAVE_EPOLL, EpollListener, RespConnection
 from tests.e2e.process import Replies, ServerProcess, command
 from tests.server.serving import Client, serving
 
@@ -22,10 +22,10 @@ from tests.server.serving import Client, serving
 class Faulty(RespConnection):
     """One with a fault of ours in it."""
 
-    def _take(self, data: bytes) -> None:
+    def handle_input(self, data: bytes) -> None:
         if b"boom" in data:
             raise ZeroDivisionError
-        super()._take(data)
+        super().handle_input(data)
 
 
 class Full(socket.socket):
@@ -50,20 +50,20 @@ def test_a_fault_ends_one_client_alone_and_no_room_for_clients_passes(tmp_path: 
         sock.listen()
         sock.setblocking(False)
 
-        def listen(server: Server) -> Wires:
+        def listen(server: Server) -> EpollListener:
             loop = asyncio.get_running_loop()
             loop.set_exception_handler(lambda _, context: errors.append(context["exception"]))
             make = lambda: Faulty(server.clients, RespLimits())  # noqa: E731
-            return Wires(sock, make, 10, server._committer, loop)
+            return EpollListener(sock, make, 10, server._committer, loop)
 
         address = sock.getsockname()
-        wires = running.call(listen)
+        listener = running.call(listen)
         with Client(address) as other, Client(address) as faulty:
             assert other.ask(b"SET", b"k", b"v") == OK
             faulty.send(b"boom\r\n")
             assert faulty.rest() == b""
             assert other.ask(b"GET", b"k") == b"v"
-            running.call(lambda _: wires.close())
+            running.call(lambda _: listener.close())
             assert other.ask(b"GET", b"k") == b"v"  # who is there goes on
         assert [type(error) for error in errors] == [OSError, ZeroDivisionError]
 

@@ -12,8 +12,8 @@ cdef class Connection(PendingReplies):
     cdef Committer _committer
     cdef LogPositions _positions
     cdef Traffic _traffic
-    cdef object _transport
-    cdef int _stalled
+    cdef object transport
+    cdef int stalled
     cdef bint _reading
     cdef bint _reads_on
     cdef object _patience
@@ -36,7 +36,7 @@ cdef class Connection(PendingReplies):
     cdef Py_ssize_t _slow_s
 
     cpdef data_received(self, bytes data)
-    cpdef _take(self, bytes data)
+    cpdef handle_input(self, bytes data)
     cpdef _run(self, list requests)
     cpdef bytes _in_doubt(self, Py_ssize_t replies, why=*)
     cpdef bytes _too_many(self)
@@ -68,7 +68,7 @@ cdef class Connection(PendingReplies):
     cpdef _resume(self, int reason)
     cdef _end_with_reply(self)
     cdef _take_last(self, bytes data)
-    cdef _keep(self, bytes data)
+    cdef buffer_input(self, bytes data)
     cdef _start_reading(self)
     cdef _stop_waiting(self)
     cdef _take_no_more(self)

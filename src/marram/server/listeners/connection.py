@@ -139,13 +139,13 @@ class Connection(PendingReplies):
         "_reads_on",
         "_registry",
         "_slow_s",
-        "_stalled",
         "_todo",
         "_traffic",
-        "_transport",
         "_unread",
         "_untaken",
         "session",
+        "stalled",
+        "transport",
     )
 
     session: Session
@@ -160,8 +160,8 @@ class Connection(PendingReplies):
         self._committer = registry.committer
         self._positions = registry.committer.positions
         self._traffic = registry.node.traffic
-        self._transport: asyncio.Transport = cast(asyncio.Transport, None)
-        self._stalled = 0
+        self.transport: asyncio.Transport = cast(asyncio.Transport, None)
+        self.stalled = 0
         self._reading = True
         self._reads_on = False  # beyond READ_AHEAD_BYTES (N4)
         self._patience: asyncio.TimerHandle | None = None  # runs while reading is paused
@@ -188,7 +188,7 @@ class Connection(PendingReplies):
 
     # -- what subclasses do ------------------------------------------------------------------------
 
-    def _take(self, data: bytes) -> None:
+    def handle_input(self, data: bytes) -> None:
         """Parse bytes of requests and run those that are whole."""
         raise AssertionError(_ABSTRACT)
 
@@ -216,23 +216,23 @@ class Connection(PendingReplies):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """A client came; it may be one too many."""
-        self._transport = cast(asyncio.Transport, transport)
+        self.transport = cast(asyncio.Transport, transport)
         self._is_encrypted = transport.get_extra_info("sslcontext") is not None
         registry = self._registry
         registry.accepted += 1
         is_full = len(registry.connections) >= self._node.settings.maxclients
         if registry.closing or (is_full and not registry.evict_unauthenticated()):
             self._traffic.rejected_connections += 1
-            self._stalled = CLOSING
-            self._transport.write(self._too_many())
-            self._transport.close()
+            self.stalled = CLOSING
+            self.transport.write(self._too_many())
+            self.transport.close()
             return
         registry.connections.add(self)
-        self._transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
-        _keep_alive(self._transport, self._node.settings.tcp_keepalive_s)
+        self.transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
+        _keep_alive(self.transport, self._node.settings.tcp_keepalive_s)
         self.session = self._node.open_session(
-            _address(self._transport, "peername"),
-            _address(self._transport, "sockname"),
+            _address(self.transport, "peername"),
+            _address(self.transport, "sockname"),
             self._push,
             self.close_when_sent,
         )
@@ -254,22 +254,22 @@ class Connection(PendingReplies):
 
     def data_received(self, data: bytes) -> None:
         """Bytes of requests; while none are run, they are kept."""
-        if self._stalled:
-            self._keep(data)
+        if self.stalled:
+            self.buffer_input(data)
         else:
-            self._take(data)
+            self.handle_input(data)
 
     def eof_received(self) -> bool:
         """The client sends no more; it still gets its replies."""
         self._eof = True
-        if not self._stalled & CLOSING:
+        if not self.stalled & CLOSING:
             self._node.clients.give_up(self.session)
         self._close_if_done()
         return not self._is_encrypted  # TLS knows no half that stays open
 
     def pause_writing(self) -> None:
         """The transport's buffer is full: the client reads slower than it asks."""
-        self._stalled |= WRITES
+        self.stalled |= WRITES
 
     def resume_writing(self) -> None:
         """The client caught up."""
@@ -292,9 +292,9 @@ class Connection(PendingReplies):
         if held:
             self.waits_for_position, self.waits_for_heartbeat = held[0][0], held[0][1]
             self._committer.hold(self)
-        if self._stalled & HELD and self._held_bytes <= HELD_HIGH_BYTES // 2:
+        if self.stalled & HELD and self._held_bytes <= HELD_HIGH_BYTES // 2:
             self._resume(HELD)
-        if self._eof or self._stalled & CLOSING:
+        if self._eof or self.stalled & CLOSING:
             self._close_if_done()
 
     def _write_held(self, committed: int) -> None:
@@ -341,11 +341,11 @@ class Connection(PendingReplies):
         self._registry.connections.discard(self)
         self._node.close_session(self.session)
         self._take_no_more()
-        return self._transport, self.session.address
+        return self.transport, self.session.address
 
     def speak_through(self, transport: Any) -> Any:
         """Have replies leave another way; gives the one they took (bystanders.py)."""
-        before, self._transport = self._transport, transport
+        before, self.transport = self.transport, transport
         return before
 
     def finish(self) -> None:
@@ -354,11 +354,11 @@ class Connection(PendingReplies):
         A client that is at work has its next request on its way. Closed without an answer to that,
         it could not know whether a write was made. So the connection ends right behind this answer.
         """
-        if self._stalled & DEFERRED:
+        if self.stalled & DEFERRED:
             self._end_with_reply()
-        elif not self._stalled & CLOSING:
-            self._stalled |= LAST
-            _join_end(self._transport)
+        elif not self.stalled & CLOSING:
+            self.stalled |= LAST
+            _join_end(self.transport)
             self._registry.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
 
     def close_when_sent(self) -> None:
@@ -371,20 +371,20 @@ class Connection(PendingReplies):
     def give_way(self) -> None:
         """Close at once and say nothing."""
         self._take_no_more()
-        self._transport.abort()
+        self.transport.abort()
 
     def abort(self, reason: str) -> None:
         """Close at once, dropping what was not sent."""
-        if not self._transport.is_closing():
+        if not self.transport.is_closing():
             event(
                 _logger, logging.WARNING, "client cut off",
-                reason=reason, client=_address(self._transport, "peername"),
+                reason=reason, client=_address(self.transport, "peername"),
             )  # fmt: skip
         self.give_way()
 
     def unsent_bytes(self) -> int:
         """Output the client has not been sent, bytes."""
-        return self._out_bytes + self._held_bytes + self._transport.get_write_buffer_size()
+        return self._out_bytes + self._held_bytes + self.transport.get_write_buffer_size()
 
     def tick(self) -> None:
         """Every second: the timeouts, and the soft output limit."""
@@ -392,7 +392,7 @@ class Connection(PendingReplies):
         self._age_s += 1
         self._idle_s += 1
         timeout_s = self._idle_limit_s()
-        if self._stalled & CLOSING:
+        if self.stalled & CLOSING:
             self._slow_s += 1
             if self._slow_s > CLOSE_GRACE_S:
                 self.abort("it did not take its last replies")
@@ -439,14 +439,14 @@ class Connection(PendingReplies):
             self._committer.has_answered = True
         self._traffic.sent_bytes += size
         if size >= GATHER_BYTES and len(out) <= _GATHER_PIECES:
-            self._transport.writelines(out)  # a large value is not copied
+            self.transport.writelines(out)  # a large value is not copied
         else:
-            self._transport.write(b"".join(out))
+            self.transport.write(b"".join(out))
         out.clear()
 
     def _write(self, data: bytes) -> None:
         self._traffic.sent_bytes += len(data)
-        self._transport.write(data)
+        self.transport.write(data)
 
     def _hold(self, position: int, heartbeat: int, data: bytes, replies: int) -> None:
         held = self._held
@@ -456,11 +456,11 @@ class Connection(PendingReplies):
             self.waits_for_position, self.waits_for_heartbeat = position, heartbeat
             self._committer.hold(self)
         if self._held_bytes > HELD_HIGH_BYTES:
-            self._stalled |= HELD
+            self.stalled |= HELD
 
     def _queue_push(self, data: bytes, position: int) -> None:
         """Something that no request of this client asked for now; in order with its replies."""
-        if self._transport.is_closing():
+        if self.transport.is_closing():
             return
         self._add(data, position, 0)
         if not self._flushing:
@@ -476,10 +476,10 @@ class Connection(PendingReplies):
 
     def _resume(self, reason: int) -> None:
         """End one reason; with the last, go on where the requests were left."""
-        if not self._stalled & reason:
+        if not self.stalled & reason:
             return
-        self._stalled &= ~reason
-        if self._stalled:
+        self.stalled &= ~reason
+        if self.stalled:
             return
         self._untaken = _WENT_ON
         self._reads_on = False
@@ -487,10 +487,10 @@ class Connection(PendingReplies):
         if reason == TURN and not todo and self._unread:  # not in the midst of other requests
             piece = bytes(self._unread[:_READ_BYTES])
             del self._unread[:_READ_BYTES]
-            self._take(piece)
+            self.handle_input(piece)
         else:
             self._go_on(todo)
-        if self._stalled:
+        if self.stalled:
             return
         if self._unread:
             self._end_turn([])
@@ -504,22 +504,22 @@ class Connection(PendingReplies):
 
     def _take_last(self, data: bytes) -> None:
         """See finish()."""
-        self._stalled = 0
-        self._take(data)
-        if self._stalled & DEFERRED:
+        self.stalled = 0
+        self.handle_input(data)
+        if self.stalled & DEFERRED:
             self._end_with_reply()
         elif self._unparsed_bytes():
-            self._stalled |= LAST  # the rest of the request is to come
+            self.stalled |= LAST  # the rest of the request is to come
         else:
             self._take_no_more()
             self._close_if_done()
 
-    def _keep(self, data: bytes) -> None:
+    def buffer_input(self, data: bytes) -> None:
         """Bytes that come while no requests are run (N2, N4)."""
-        if self._stalled == LAST:
+        if self.stalled == LAST:
             self._take_last(data)
             return
-        if self._stalled & CLOSING:
+        if self.stalled & CLOSING:
             return
         self._idle_s = 0
         self._unread += data
@@ -529,16 +529,16 @@ class Connection(PendingReplies):
                 self._cut_off("its requests behind unread replies passed the limit")
         elif size > READ_AHEAD_BYTES and self._reading:
             self._reading = False
-            self._transport.pause_reading()
-            self._untaken = self._transport.get_write_buffer_size()
+            self.transport.pause_reading()
+            self._untaken = self.transport.get_write_buffer_size()
             self._patience = self._registry.loop.call_later(PATIENCE_S, self._look_at_client)
 
     def _look_at_client(self) -> None:
         """Reading has been paused for a while: does the client wait for us to go on? (N4)"""
-        before, self._untaken = self._untaken, self._transport.get_write_buffer_size()
-        waits_for_client = self._stalled & WRITES or (
+        before, self._untaken = self._untaken, self.transport.get_write_buffer_size()
+        waits_for_client = self.stalled & WRITES or (
             # It may end by what the client does on another connection; not while the store stalls.
-            self._stalled & DEFERRED and not self._node.clients.stalled
+            self.stalled & DEFERRED and not self._node.clients.stalled
         )
         is_stuck = waits_for_client and _WENT_ON < before <= self._untaken
         if is_stuck and self.session.authenticated:
@@ -549,9 +549,9 @@ class Connection(PendingReplies):
 
     def _start_reading(self) -> None:
         self._stop_waiting()
-        if not self._transport.is_closing():
+        if not self.transport.is_closing():
             self._reading = True
-            self._transport.resume_reading()
+            self.transport.resume_reading()
 
     def _stop_waiting(self) -> None:
         if self._patience is not None:
@@ -560,7 +560,7 @@ class Connection(PendingReplies):
 
     def _take_no_more(self) -> None:
         """Drop the requests that are left, and all that come."""
-        self._stalled |= CLOSING
+        self.stalled |= CLOSING
         self._todo = []
         self._unread.clear()
         self._stop_waiting()
@@ -572,10 +572,10 @@ class Connection(PendingReplies):
 
     def _defer_to(self, deferred: Deferred, answer: Callable[[Any], None]) -> None:
         """answer(reply) once it is there; nothing more of this client runs until then."""
-        self._stalled |= DEFERRED
+        self.stalled |= DEFERRED
 
         def done(reply: Any) -> None:
-            if not self._transport.is_closing():
+            if not self.transport.is_closing():
                 answer(reply)
                 self._committer.wake()
                 # Later: the command that ended the wait may be one of an EXEC, which goes on.
@@ -594,15 +594,15 @@ class Connection(PendingReplies):
     def _end_turn(self, rest: list[Any]) -> None:
         """It had its share: the rest in the next turn of the loop."""
         self._todo = rest
-        self._stalled |= TURN
+        self.stalled |= TURN
         self._registry.loop.call_soon(self._resume, TURN)
 
     def _close_if_done(self) -> None:
         """Close where that was decided, or the client has left, and all replies are out."""
-        if self._held or self._out or self._todo or self._unread or self._transport.is_closing():
+        if self._held or self._out or self._todo or self._unread or self.transport.is_closing():
             return
-        if self._stalled & CLOSING or (self._eof and not self._stalled):
-            self._transport.close()
+        if self.stalled & CLOSING or (self._eof and not self.stalled):
+            self.transport.close()
 
     def _idle_limit_s(self) -> int:
         """Seconds of silence after which to close; 0 for never."""
@@ -621,7 +621,7 @@ class Connection(PendingReplies):
 
     def _is_connected(self) -> bool:
         """Whether the client can still take a reply; it may have ended unnoticed."""
-        return not self._stalled & CLOSING and is_connected(self._transport)
+        return not self.stalled & CLOSING and is_connected(self.transport)
 
     def _unparsed_bytes(self) -> int:
         """Bytes of an incomplete request."""

@@ -8,5 +8,5 @@ cdef class FrameConnection(Connection):
     cdef bint _has_asked
     cdef bint _is_logged_in
 
-    cpdef _take(self, bytes data)
+    cpdef handle_input(self, bytes data)
 

@@ -68,7 +68,7 @@ class FrameConnection(Connection):
         self._has_asked = False
         self._stats = stats
 
-    def _take(self, data: bytes) -> None:
+    def handle_input(self, data: bytes) -> None:
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
         requests = self._parser.feed(data)
@@ -96,8 +96,8 @@ class FrameConnection(Connection):
                 self._out_since = since
                 if self._out_bytes > OUT_HIGH_BYTES:
                     self.flush()  # it may stall: the transport has enough
-            if self._stalled:
-                if not self._stalled & CLOSING:
+            if self.stalled:
+                if not self.stalled & CLOSING:
                     self._todo += requests[index + 1 :]
                 break
         self.flush()
@@ -164,11 +164,11 @@ class FrameConnection(Connection):
 
     def _go_on(self, todo: list[Any]) -> None:
         self._run(todo)
-        if not self._is_logged_in and self.session.authenticated and not self._stalled:
+        if not self._is_logged_in and self.session.authenticated and not self.stalled:
             self._is_logged_in = True
             self._parser.allow(self._max_frame_bytes)
             self._run(self._parser.feed(b""))
-        if self._parser.error is not None and not self._stalled:
+        if self._parser.error is not None and not self.stalled:
             self._registry.protocol_errors += 1
             data = encode_error(f"ERR Protocol error: {self._parser.error}")
             self._add(data, 0, 1)

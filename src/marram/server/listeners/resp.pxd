@@ -29,20 +29,20 @@ cdef bytes _OK_WIRE
 cdef class RespConnection(Connection):
     cdef RequestParser _parser
     cdef bint _authenticated
-    cdef Wire _wire
+    cdef EpollTransport _epoll_transport
 
     @cython.locals(parser=RequestParser, committer=Committer)
-    cpdef _take(self, bytes data)
+    cpdef handle_input(self, bytes data)
 
     @cython.locals(
         node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t, at=Py_ssize_t,
-        expected=Py_ssize_t, position="long long", wire=Wire,
+        expected=Py_ssize_t, position="long long", transport=EpollTransport,
     )
     cpdef _run(self, list requests)
 
     cdef answer(self)
 
-    @cython.locals(wire=Wire, out=list, size=Py_ssize_t)
+    @cython.locals(transport=EpollTransport, out=list, size=Py_ssize_t)
     cpdef flush(self)
 
     cdef _look_at_parser(self)
@@ -50,12 +50,12 @@ cdef class RespConnection(Connection):
 
 
 @cython.final
-cdef class Wire:
-    cdef Wires wires
-    cdef long long _round
+cdef class EpollTransport:
+    cdef EpollListener listener
+    cdef long long last_round
     cdef object _sock
     cdef int _fd
-    cdef RespConnection _owner
+    cdef RespConnection _connection
     cdef int _watched
     cdef bint _is_reading
     cdef bint _is_closing
@@ -74,8 +74,8 @@ cdef class Wire:
     cpdef bint is_closing(self) except -1
     cpdef abort(self)
 
-    @cython.locals(data=bytes, owner=RespConnection)
-    cdef take(self, int events)
+    @cython.locals(data=bytes, connection=RespConnection)
+    cdef handle_events(self, int events)
 
     @cython.locals(took=Py_ssize_t)
     cdef _send_more(self)
@@ -88,7 +88,7 @@ cdef class Wire:
 
 
 @cython.final
-cdef class Wires:
+cdef class EpollListener:
     cdef readonly tuple sockets
     cdef readonly object loop
     cdef list answered
@@ -101,10 +101,10 @@ cdef class Wires:
     cdef Py_ssize_t _came
     cdef bint _is_crowd
     cdef bint _is_open
-    cdef object _set
+    cdef object _epoll
 
     @cython.locals(
-        by_fd=dict, committer=Committer, positions=LogPositions, wire=Wire, answered=list, events=int,
+        by_fd=dict, committer=Committer, positions=LogPositions, transport=EpollTransport, answered=list, events=int,
         now_ns="long long", connection=RespConnection,
     )
     cpdef turn(self)
@@ -115,4 +115,4 @@ cdef class Wires:
     cdef watch(self, int fd, int before, int wanted)
     cdef forget(self, int fd)
     cdef _close_if_unused(self)
-    cdef _report(self, wire, error)
+    cdef _report(self, transport, error)

@@ -85,27 +85,27 @@ _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
 class RespConnection(Connection):
     """One client that speaks RESP."""
 
-    __slots__ = ("_authenticated", "_parser", "_wire")
+    __slots__ = ("_authenticated", "_epoll_transport", "_parser")
 
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry)
         self._parser = RequestParser(limits)
         self._authenticated = False  # as the parser was told
-        self._wire: Wire | None = None  # the transport, if it has turns
+        self._epoll_transport: EpollTransport | None = None  # the transport, if it has turns
 
     def connection_made(self, transport: Any) -> None:
         """A client came."""
-        self._wire = transport if type(transport) is Wire else None
+        self._epoll_transport = transport if type(transport) is EpollTransport else None
         super().connection_made(transport)
-        if not self._stalled & CLOSING:
+        if not self.stalled & CLOSING:
             self._authenticated = self._parser.authenticated = self.session.authenticated
 
     def speak_through(self, transport: Any) -> Any:
         """See Connection."""
-        self._wire = transport if type(transport) is Wire else None
+        self._epoll_transport = transport if type(transport) is EpollTransport else None
         return super().speak_through(transport)
 
-    def _take(self, data: bytes) -> None:
+    def handle_input(self, data: bytes) -> None:
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
         committer = self._committer
@@ -125,7 +125,7 @@ class RespConnection(Connection):
         count = len(requests)
         at = 0
         expected = 0 if count > 1 else count  # those up to there are on their way from memory
-        while at < count and at < _TURN_REQUESTS and not self._stalled:
+        while at < count and at < _TURN_REQUESTS and not self.stalled:
             if at == expected:
                 expected = session.view.expect(requests, at)
             reply: Any = node.execute(session, requests[at])
@@ -150,16 +150,16 @@ class RespConnection(Connection):
                 self._out_replies += 1
                 if self._out_bytes > _OUT_HIGH_BYTES:
                     self.flush()  # it may stall: the transport has enough
-        if at < count and not self._stalled:
+        if at < count and not self.stalled:
             self._end_turn(requests[at:])
-        elif at < count and not self._stalled & _CLOSING:
+        elif at < count and not self.stalled & _CLOSING:
             self._todo += requests[at:]
-        wire = self._wire
-        if wire is not None and self._committer.in_turn:
+        transport = self._epoll_transport
+        if transport is not None and self._committer.in_turn:
             if out:
                 if not self._out_position:
                     self._committer.has_answered = True
-                wire.wires.answered.append(self)
+                transport.listener.answered.append(self)
             return
         self.answer()
         if positions.last != positions.committed:
@@ -168,14 +168,14 @@ class RespConnection(Connection):
     def answer(self) -> None:
         """The turn is over, and what was written in it is in the log: send the replies (W2)."""
         self.flush()
-        if self._eof or self._stalled & _CLOSING:
+        if self._eof or self.stalled & _CLOSING:
             self._close_if_done()
 
     def flush(self) -> None:
         """See Connection."""
-        wire, out = self._wire, self._out
+        transport, out = self._epoll_transport, self._out
         if (
-            wire is None
+            transport is None
             or self._out_position > self._positions.committed
             or self._held
             or self._committer.next_heartbeat
@@ -188,16 +188,16 @@ class RespConnection(Connection):
             size = self._out_bytes
             self._out_bytes = self._out_replies = self._out_position = 0
             self._traffic.sent_bytes += size
-            wire.write_all(out, size)
+            transport.write_all(out, size)
             out.clear()
 
     def _look_at_parser(self) -> None:
         """After a run: a login changes what the parser takes, or it gave up."""
         parser = self._parser
-        while self._authenticated != self.session.authenticated and not self._stalled:
+        while self._authenticated != self.session.authenticated and not self.stalled:
             self._authenticated = parser.authenticated = self.session.authenticated
             self._run(parser.feed(b""))
-        if parser.error is not None and not self._stalled:
+        if parser.error is not None and not self.stalled:
             self._registry.protocol_errors += 1
             event(
                 _logger, logging.INFO, "protocol error",
@@ -240,27 +240,40 @@ class RespConnection(Connection):
     def _idle_limit_s(self) -> int:
         # Subscribers and clients that wait for a reply are silent by nature.
         session = self.session
-        if session.subscriptions or session.monitoring or self._stalled & (DEFERRED | WRITES):
+        if session.subscriptions or session.monitoring or self.stalled & (DEFERRED | WRITES):
             return 0
         return Connection._idle_limit_s(self)
 
 
-class Wire:
+class EpollTransport:
     """One client's socket."""
 
     __slots__ = (
-        "_fd", "_high", "_is_closing", "_is_full", "_is_over", "_is_reading", "_owner", "_round",
-        "_sock", "_unsent", "_unsent_bytes", "_watched", "wires",
+        "_connection",
+        "_fd",
+        "_high",
+        "_is_closing",
+        "_is_full",
+        "_is_over",
+        "_is_reading",
+        "_sock",
+        "_unsent",
+        "_unsent_bytes",
+        "_watched",
+        "last_round",
+        "listener",
     )  # fmt: skip
 
-    def __init__(self, wires: Wires, sock: socket.socket, owner: RespConnection) -> None:
-        self.wires: Wires = wires
+    def __init__(
+        self, listener: EpollListener, sock: socket.socket, connection: RespConnection
+    ) -> None:
+        self.listener: EpollListener = listener
         self._sock = sock
         self._fd = sock.fileno()
-        self._owner = owner
+        self._connection = connection
         self._watched = 0  # what the set has it for
         self._is_reading = True
-        self._round = 0  # the last one in which it came
+        self.last_round: int = 0  # the last one in which it came
         self._is_closing = False
         self._is_over = False  # nothing more is sent, and the owner is about to be told
         self._is_full = False  # the owner was told to pause
@@ -358,7 +371,7 @@ class Wire:
 
     # -- what the turn does ------------------------------------------------------------------------
 
-    def take(self, events: int) -> None:
+    def handle_events(self, events: int) -> None:
         """The socket is ready for some of what it is watched for."""
         if events & (_WRITE | _BROKEN) and self._unsent_bytes:
             self._send_more()
@@ -366,9 +379,9 @@ class Wire:
             if self._is_full and not self._is_over and self._unsent_bytes <= self._high >> 2:
                 # Only here: a write() must not have the owner run requests in the midst of others.
                 self._is_full = False
-                self._owner.resume_writing()
+                self._connection.resume_writing()
         if events & (_READ | _BROKEN) and self._is_reading and not self._is_closing:
-            owner = self._owner
+            connection = self._connection
             try:
                 data = receive(self._fd, _RECEIVE_BYTES)
             except (BlockingIOError, InterruptedError):
@@ -378,14 +391,14 @@ class Wire:
                 return
             if data:
                 # What data_received() does, without a call.
-                if owner._stalled:
-                    owner._keep(data)
+                if connection.stalled:
+                    connection.buffer_input(data)
                 else:
-                    owner._take(data)
+                    connection.handle_input(data)
             else:
                 self._is_reading = False
                 self.watch()
-                if not owner.eof_received():
+                if not connection.eof_received():
                     self.close()
 
     def watch(self) -> None:
@@ -394,7 +407,7 @@ class Wire:
         if self._unsent_bytes:
             wanted |= _WRITE
         if wanted != self._watched and self._fd >= 0:
-            self.wires.watch(self._fd, self._watched, wanted)
+            self.listener.watch(self._fd, self._watched, wanted)
             self._watched = wanted
 
     def end(self, error: Exception | None) -> None:
@@ -405,9 +418,12 @@ class Wire:
         self.watch()
         fd, self._fd = self._fd, -1
         self._sock.close()
-        owner, self._owner = self._owner, cast(RespConnection, None)  # no cycle is to be collected
-        owner.connection_lost(error)
-        self.wires.forget(fd)
+        connection, self._connection = (
+            self._connection,
+            cast(RespConnection, None),
+        )  # no cycle is to be collected
+        connection.connection_lost(error)
+        self.listener.forget(fd)
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -436,7 +452,7 @@ class Wire:
         self.watch()
         if self._unsent_bytes > self._high and not self._is_full:
             self._is_full = True
-            self._owner.pause_writing()
+            self._connection.pause_writing()
         if self._is_closing and not self._unsent_bytes:
             self._lose(None)
 
@@ -447,15 +463,26 @@ class Wire:
             self._unsent.clear()
             self._unsent_bytes = 0
             self.watch()
-            self.wires.loop.call_soon(self.end, error)
+            self.listener.loop.call_soon(self.end, error)
 
 
-class Wires:
+class EpollListener:
     """The clients of one listener."""
 
     __slots__ = (
-        "_backlog", "_by_fd", "_came", "_committer", "_factory", "_is_crowd", "_is_open", "_round",
-        "_round_ns", "_set", "answered", "loop", "sockets",
+        "_backlog",
+        "_by_fd",
+        "_came",
+        "_committer",
+        "_epoll",
+        "_factory",
+        "_is_crowd",
+        "_is_open",
+        "_round",
+        "_round_ns",
+        "answered",
+        "loop",
+        "sockets",
     )  # fmt: skip
 
     def __init__(
@@ -473,15 +500,15 @@ class Wires:
         self._factory = factory
         self._backlog = backlog
         self._committer = committer
-        self._by_fd: dict[int, Wire] = {}
+        self._by_fd: dict[int, EpollTransport] = {}
         self._is_open = True
         # A round (W4) ends when one of its clients comes again.
         self._round = 0
         self._round_ns = 0  # when it began
         self._came = 0  # clients, in this round
         self._is_crowd = False  # the last one was quick, and of many clients
-        self._set = select.epoll()
-        loop.add_reader(self._set.fileno(), self.turn)
+        self._epoll = select.epoll()
+        loop.add_reader(self._epoll.fileno(), self.turn)
         loop.add_reader(sock.fileno(), self._accept)
 
     def close(self) -> None:
@@ -499,17 +526,17 @@ class Wires:
         try:
             now_ns = ask(committer.group_commit.monotonic_ns)
             for fd, events in self._gather(now_ns):
-                wire = by_fd.get(fd)
-                if wire is not None:
-                    if wire._round == self._round:
+                transport = by_fd.get(fd)
+                if transport is not None:
+                    if transport.last_round == self._round:
                         self._is_crowd = self._came >= _CROWD and self._is_quick(now_ns)
                         self._round, self._round_ns, self._came = self._round + 1, now_ns, 0
-                    wire._round = self._round
+                    transport.last_round = self._round
                     self._came += 1
                     try:
-                        wire.take(events)
+                        transport.handle_events(events)
                     except Exception as error:
-                        self._report(wire, error)
+                        self._report(transport, error)
         finally:
             committer.in_turn = False
             answered, self.answered = self.answered, []
@@ -522,14 +549,14 @@ class Wires:
                     try:
                         connection.answer()
                     except Exception as error:
-                        self._report(connection._transport, error)
+                        self._report(connection.transport, error)
 
     def _gather(self, now_ns: int) -> list[tuple[int, int]]:
         """Who is ready, and for what; it may wait for more (W4)."""
-        found = ready(self._set)
+        found = ready(self._epoll)
         if self._is_crowd and len(found) < _FEW and self._is_quick(now_ns):
             pause(_GATHER_NS)
-            return ready(self._set)
+            return ready(self._epoll)
         return found
 
     def _is_quick(self, now_ns: int) -> bool:
@@ -539,12 +566,12 @@ class Wires:
     def watch(self, fd: int, before: int, wanted: int) -> None:
         """Watch a socket for other events than before; 0 for none."""
         if not before:
-            self._set.register(fd, wanted)
+            self._epoll.register(fd, wanted)
         elif wanted:
-            self._set.modify(fd, wanted)
+            self._epoll.modify(fd, wanted)
         else:
             # Also of one that is only paused: its end would be an event, over and over again.
-            self._set.unregister(fd)
+            self._epoll.unregister(fd)
 
     def forget(self, fd: int) -> None:
         """A client's socket was closed."""
@@ -564,32 +591,35 @@ class Wires:
             sock.setblocking(False)
             if sock.family != socket.AF_UNIX:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            owner = self._factory()
-            wire = self._by_fd[sock.fileno()] = Wire(self, sock, owner)
+            connection = self._factory()
+            transport = self._by_fd[sock.fileno()] = EpollTransport(self, sock, connection)
             try:
-                owner.connection_made(wire)
+                connection.connection_made(transport)
             except Exception as error:
-                self._report(wire, error)
+                self._report(transport, error)
 
     def _pause(self, error: OSError) -> None:
         """Too many files are open: whoever waits is taken later."""
         self._tell("accepting clients pauses: the system has no room", error)
         self.loop.remove_reader(self.sockets[0].fileno())
-        self.loop.call_later(_RETRY_S, self._go_on)
+        self.loop.call_later(_RETRY_S, self._resume_accepting)
 
-    def _go_on(self) -> None:
+    def _resume_accepting(self) -> None:
         if self._is_open:
             self.loop.add_reader(self.sockets[0].fileno(), self._accept)
 
-    def _report(self, wire: Any, error: Exception) -> None:
+    def _report(self, transport: Any, error: Exception) -> None:
         """A fault of ours: it ends this client alone."""
         self._tell("a connection failed in a way it must not", error)
-        wire.abort()
+        transport.abort()
 
     def _tell(self, message: str, error: Exception) -> None:
         self.loop.call_exception_handler({"message": message, "exception": error})
 
     def _close_if_unused(self) -> None:
-        if not self._is_open and not self._by_fd and not self._set.closed:
-            self.loop.remove_reader(self._set.fileno())
-            self._set.close()
+        if not self._is_open and not self._by_fd and not self._epoll.closed:
+            self.loop.remove_reader(self._epoll.fileno())
+            self._epoll.close()
+
+
+Wires = EpollListener
