@@ -15,9 +15,9 @@ cdef class Connection(PendingReplies):
     cdef object transport
     cdef int stalled
     cdef bint _reading
-    cdef bint _reads_on
-    cdef object _patience
-    cdef Py_ssize_t _untaken
+    cdef bint _reads_past_limit
+    cdef object _deadlock_timer
+    cdef Py_ssize_t _unsent_before
     cdef bint _eof
     cdef bint _is_finishing
     cdef bint _is_encrypted
@@ -38,7 +38,7 @@ cdef class Connection(PendingReplies):
     cpdef data_received(self, bytes data)
     cpdef handle_input(self, bytes data)
     cpdef _run(self, list requests)
-    cpdef bytes _in_doubt(self, Py_ssize_t replies, why=*)
+    cpdef bytes _unknown_outcome(self, Py_ssize_t replies, why=*)
     cpdef bytes _too_many(self)
     cpdef _push(self, reply, long long position)
     cpdef _limits(self)
@@ -67,12 +67,12 @@ cdef class Connection(PendingReplies):
     cdef _queue_push(self, bytes data, long long position)
     cpdef _resume(self, int reason)
     cdef _end_with_reply(self)
-    cdef _take_last(self, bytes data)
+    cdef _handle_last_request(self, bytes data)
     cdef buffer_input(self, bytes data)
     cdef _start_reading(self)
-    cdef _stop_waiting(self)
-    cdef _take_no_more(self)
-    cpdef _go_on(self, list todo)
+    cdef _cancel_deadlock_check(self)
+    cdef _stop_requests(self)
+    cpdef _run_rest(self, list todo)
     cdef _deferred_over(self)
     cdef _end_turn(self, list rest)
     cdef _close_if_done(self)

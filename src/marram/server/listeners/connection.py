@@ -53,9 +53,9 @@ LOG_FAILED: Final = (
 _UNREAD_OUTPUT: Final = "its unread output passed the limit"
 CLOSE_GRACE_S: Final = 10  # for taking the last replies
 LAST_REQUEST_S: Final = 0.02  # for one that was on its way when the server began to stop
-PATIENCE_S: Final = 0.05  # a client that takes no byte for so long does not read (N4)
+DEADLOCK_CHECK_S: Final = 0.05  # a client that takes no byte for so long does not read (N4)
 _READ_BYTES: Final = 256 << 10  # of the requests that were kept, run in one go
-_WENT_ON: Final = -1
+_RESUMED: Final = -1
 _NOT_KNOWN: Final = 1 << 62  # later than every batch
 _TICKS_A_SECOND: Final = 10
 _ABSTRACT: Final = "every protocol has its own"
@@ -96,7 +96,7 @@ class ConnectionRegistry:
             oldest = next(iter(self.unauthenticated))
             del self.unauthenticated[oldest]
             if not oldest.session.authenticated:
-                oldest.give_way()
+                oldest.abort_silently()
                 return True
         return False
 
@@ -120,6 +120,7 @@ class Connection(PendingReplies):
     __slots__ = (
         "_age_s",
         "_committer",
+        "_deadlock_timer",
         "_eof",
         "_flushing",
         "_held",
@@ -133,16 +134,15 @@ class Connection(PendingReplies):
         "_out_position",
         "_out_replies",
         "_out_since",
-        "_patience",
         "_positions",
         "_reading",
-        "_reads_on",
+        "_reads_past_limit",
         "_registry",
         "_slow_s",
         "_todo",
         "_traffic",
         "_unread",
-        "_untaken",
+        "_unsent_before",
         "session",
         "stalled",
         "transport",
@@ -163,9 +163,9 @@ class Connection(PendingReplies):
         self.transport: asyncio.Transport = cast(asyncio.Transport, None)
         self.stalled = 0
         self._reading = True
-        self._reads_on = False  # beyond READ_AHEAD_BYTES (N4)
-        self._patience: asyncio.TimerHandle | None = None  # runs while reading is paused
-        self._untaken = _WENT_ON  # output that the client had not taken when it was set
+        self._reads_past_limit = False  # beyond READ_AHEAD_BYTES (N4)
+        self._deadlock_timer: asyncio.TimerHandle | None = None  # runs while reading is paused
+        self._unsent_before = _RESUMED  # output that the client had not taken when it was set
         self._eof = False
         self._is_finishing = False  # it ends with the reply that is to come
         self._is_encrypted = False
@@ -196,7 +196,7 @@ class Connection(PendingReplies):
         """Run requests in order, until the end or until stalled; the rest goes to _todo."""
         raise AssertionError(_ABSTRACT)
 
-    def _in_doubt(self, replies: int, why: str = LOG_FAILED) -> bytes:
+    def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
         """The bytes of that many errors saying that a write's outcome is unknown."""
         raise AssertionError(_ABSTRACT)
 
@@ -248,7 +248,7 @@ class Connection(PendingReplies):
         if self in registry.connections:
             registry.connections.discard(self)
             self._node.close_session(self.session)
-        self._take_no_more()
+        self._stop_requests()
         self._held.clear()
         self._out.clear()
 
@@ -314,7 +314,9 @@ class Connection(PendingReplies):
         """Nothing held will ever be committed: the outcome of each is unknown."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
         parts = [
-            data if position <= committed and heartbeat <= confirmed else self._in_doubt(replies)
+            data
+            if position <= committed and heartbeat <= confirmed
+            else self._unknown_outcome(replies)
             for position, heartbeat, data, replies in self._held
         ]
         self._held.clear()
@@ -330,7 +332,7 @@ class Connection(PendingReplies):
             if (
                 max(first, committed + 1) <= position or heartbeat > confirmed
             ) and position <= last:
-                doubt = self._in_doubt(replies, STILL_REPLICATING)
+                doubt = self._unknown_outcome(replies, STILL_REPLICATING)
                 self._held[at] = (0, 0, doubt, replies)
                 self._held_bytes += len(doubt) - len(data)
         self.release(committed)
@@ -340,10 +342,10 @@ class Connection(PendingReplies):
         self._registry.unauthenticated.pop(self, None)
         self._registry.connections.discard(self)
         self._node.close_session(self.session)
-        self._take_no_more()
+        self._stop_requests()
         return self.transport, self.session.address
 
-    def speak_through(self, transport: Any) -> Any:
+    def swap_transport(self, transport: Any) -> Any:
         """Have replies leave another way; gives the one they took (bystanders.py)."""
         before, self.transport = self.transport, transport
         return before
@@ -358,19 +360,19 @@ class Connection(PendingReplies):
             self._end_with_reply()
         elif not self.stalled & CLOSING:
             self.stalled |= LAST
-            _join_end(self.transport)
+            _cork(self.transport)
             self._registry.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
 
     def close_when_sent(self) -> None:
         """Take no more requests; close once the replies are out (N3)."""
-        self._take_no_more()
+        self._stop_requests()
         if not self._flushing:  # what runs now may still produce the last reply
             self._flushing = True
             self._registry.loop.call_soon(self._flush_pushes)
 
-    def give_way(self) -> None:
+    def abort_silently(self) -> None:
         """Close at once and say nothing."""
-        self._take_no_more()
+        self._stop_requests()
         self.transport.abort()
 
     def abort(self, reason: str) -> None:
@@ -380,7 +382,7 @@ class Connection(PendingReplies):
                 _logger, logging.WARNING, "client cut off",
                 reason=reason, client=_address(self.transport, "peername"),
             )  # fmt: skip
-        self.give_way()
+        self.abort_silently()
 
     def unsent_bytes(self) -> int:
         """Output the client has not been sent, bytes."""
@@ -481,15 +483,15 @@ class Connection(PendingReplies):
         self.stalled &= ~reason
         if self.stalled:
             return
-        self._untaken = _WENT_ON
-        self._reads_on = False
+        self._unsent_before = _RESUMED
+        self._reads_past_limit = False
         todo, self._todo = self._todo, []
         if reason == TURN and not todo and self._unread:  # not in the midst of other requests
             piece = bytes(self._unread[:_READ_BYTES])
             del self._unread[:_READ_BYTES]
             self.handle_input(piece)
         else:
-            self._go_on(todo)
+            self._run_rest(todo)
         if self.stalled:
             return
         if self._unread:
@@ -502,7 +504,7 @@ class Connection(PendingReplies):
         self._is_finishing = True
         self._node.clients.unblock(self.session, with_error=False)
 
-    def _take_last(self, data: bytes) -> None:
+    def _handle_last_request(self, data: bytes) -> None:
         """See finish()."""
         self.stalled = 0
         self.handle_input(data)
@@ -511,61 +513,65 @@ class Connection(PendingReplies):
         elif self._unparsed_bytes():
             self.stalled |= LAST  # the rest of the request is to come
         else:
-            self._take_no_more()
+            self._stop_requests()
             self._close_if_done()
 
     def buffer_input(self, data: bytes) -> None:
         """Bytes that come while no requests are run (N2, N4)."""
         if self.stalled == LAST:
-            self._take_last(data)
+            self._handle_last_request(data)
             return
         if self.stalled & CLOSING:
             return
         self._idle_s = 0
         self._unread += data
         size = len(self._unread)
-        if self._reads_on:
+        if self._reads_past_limit:
             if size > max(self._node.settings.max_request_bytes, READ_AHEAD_BYTES):
                 self._cut_off("its requests behind unread replies passed the limit")
         elif size > READ_AHEAD_BYTES and self._reading:
             self._reading = False
             self.transport.pause_reading()
-            self._untaken = self.transport.get_write_buffer_size()
-            self._patience = self._registry.loop.call_later(PATIENCE_S, self._look_at_client)
+            self._unsent_before = self.transport.get_write_buffer_size()
+            self._deadlock_timer = self._registry.loop.call_later(
+                DEADLOCK_CHECK_S, self._check_deadlock
+            )
 
-    def _look_at_client(self) -> None:
+    def _check_deadlock(self) -> None:
         """Reading has been paused for a while: does the client wait for us to go on? (N4)"""
-        before, self._untaken = self._untaken, self.transport.get_write_buffer_size()
+        before, self._unsent_before = self._unsent_before, self.transport.get_write_buffer_size()
         waits_for_client = self.stalled & WRITES or (
             # It may end by what the client does on another connection; not while the store stalls.
             self.stalled & DEFERRED and not self._node.clients.stalled
         )
-        is_stuck = waits_for_client and _WENT_ON < before <= self._untaken
+        is_stuck = waits_for_client and _RESUMED < before <= self._unsent_before
         if is_stuck and self.session.authenticated:
-            self._reads_on = True
+            self._reads_past_limit = True
             self._start_reading()
         else:
-            self._patience = self._registry.loop.call_later(PATIENCE_S, self._look_at_client)
+            self._deadlock_timer = self._registry.loop.call_later(
+                DEADLOCK_CHECK_S, self._check_deadlock
+            )
 
     def _start_reading(self) -> None:
-        self._stop_waiting()
+        self._cancel_deadlock_check()
         if not self.transport.is_closing():
             self._reading = True
             self.transport.resume_reading()
 
-    def _stop_waiting(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def _cancel_deadlock_check(self) -> None:
+        if self._deadlock_timer is not None:
+            self._deadlock_timer.cancel()
+            self._deadlock_timer = None
 
-    def _take_no_more(self) -> None:
+    def _stop_requests(self) -> None:
         """Drop the requests that are left, and all that come."""
         self.stalled |= CLOSING
         self._todo = []
         self._unread.clear()
-        self._stop_waiting()
+        self._cancel_deadlock_check()
 
-    def _go_on(self, todo: list[Any]) -> None:
+    def _run_rest(self, todo: list[Any]) -> None:
         """Run what was left; subclasses look at their parser's state as well."""
         self._run(todo)
         self._close_if_done()
@@ -641,7 +647,7 @@ def _keep_alive(transport: asyncio.Transport, seconds: int) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
-def _join_end(transport: asyncio.Transport) -> None:
+def _cork(transport: asyncio.Transport) -> None:
     """Have what is sent from now on leave together with the connection's end, where it fits.
 
     A client that gets the last reply earlier may send another request before it sees the end.

@@ -53,7 +53,7 @@ _LINKS: Final = (Op.REPLICATE, Op.MEET)
 class FrameConnection(Connection):
     """One client that speaks the framed protocol. stats: what op Stats answers, plain values."""
 
-    __slots__ = ("_has_asked", "_is_logged_in", "_max_frame_bytes", "_parser", "_stats")
+    __slots__ = ("_has_requests", "_is_logged_in", "_max_frame_bytes", "_parser", "_stats")
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class FrameConnection(Connection):
         self._parser = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
         self._max_frame_bytes = max_frame_bytes
         self._is_logged_in = False  # as the parser was told
-        self._has_asked = False
+        self._has_requests = False
         self._stats = stats
 
     def handle_input(self, data: bytes) -> None:
@@ -76,9 +76,9 @@ class FrameConnection(Connection):
             transport, peer = self.take_over()
             take_over(self._node, transport, requests[0], peer)
             return
-        self._has_asked = self._has_asked or bool(requests)
+        self._has_requests = self._has_requests or bool(requests)
         self._committer.note_client(self)
-        self._go_on(requests)
+        self._run_rest(requests)
 
     def _run(self, requests: list[FrameRequest]) -> None:
         since = self._positions.last
@@ -108,7 +108,7 @@ class FrameConnection(Connection):
         return (
             self._is_trusted
             and len(requests) == 1
-            and not self._has_asked
+            and not self._has_requests
             and not self._parser.buffered_bytes
             and self._parser.error is None
         )
@@ -162,7 +162,7 @@ class FrameConnection(Connection):
 
         self._defer_to(deferred, answer)
 
-    def _go_on(self, todo: list[Any]) -> None:
+    def _run_rest(self, todo: list[Any]) -> None:
         self._run(todo)
         if not self._is_logged_in and self.session.authenticated and not self.stalled:
             self._is_logged_in = True
@@ -182,7 +182,7 @@ class FrameConnection(Connection):
     def _unparsed_bytes(self) -> int:
         return self._parser.buffered_bytes
 
-    def _in_doubt(self, replies: int, why: str = LOG_FAILED) -> bytes:
+    def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
         return encode_error(f"OUTCOMEUNKNOWN {why}") * replies
 
     def _too_many(self) -> bytes:

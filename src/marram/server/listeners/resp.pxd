@@ -45,7 +45,7 @@ cdef class RespConnection(Connection):
     @cython.locals(transport=EpollTransport, out=list, size=Py_ssize_t)
     cpdef flush(self)
 
-    cdef _look_at_parser(self)
+    cdef _check_parser(self)
     cdef _reply(self, reply, long long position)
 
 
@@ -59,7 +59,7 @@ cdef class EpollTransport:
     cdef int _watched
     cdef bint _is_reading
     cdef bint _is_closing
-    cdef bint _is_over
+    cdef bint _is_lost
     cdef bint _is_full
     cdef object _unsent
     cdef Py_ssize_t _unsent_bytes
@@ -83,7 +83,7 @@ cdef class EpollTransport:
     @cython.locals(wanted=int)
     cdef watch(self)
 
-    cdef _look_at_rest(self)
+    cdef _check_unsent(self)
     cdef _lose(self, error)
 
 
@@ -91,20 +91,20 @@ cdef class EpollTransport:
 cdef class EpollListener:
     cdef readonly tuple sockets
     cdef readonly object loop
-    cdef list answered
+    cdef list to_answer
     cdef object _factory
     cdef Py_ssize_t _backlog
     cdef Committer _committer
     cdef dict _by_fd
     cdef long long _round
     cdef long long _round_ns
-    cdef Py_ssize_t _came
+    cdef Py_ssize_t _round_clients
     cdef bint _is_crowd
     cdef bint _is_open
     cdef object _epoll
 
     @cython.locals(
-        by_fd=dict, committer=Committer, positions=LogPositions, transport=EpollTransport, answered=list, events=int,
+        by_fd=dict, committer=Committer, positions=LogPositions, transport=EpollTransport, to_answer=list, events=int,
         now_ns="long long", connection=RespConnection,
     )
     cpdef turn(self)

@@ -100,10 +100,10 @@ class RespConnection(Connection):
         if not self.stalled & CLOSING:
             self._authenticated = self._parser.authenticated = self.session.authenticated
 
-    def speak_through(self, transport: Any) -> Any:
+    def swap_transport(self, transport: Any) -> Any:
         """See Connection."""
         self._epoll_transport = transport if type(transport) is EpollTransport else None
-        return super().speak_through(transport)
+        return super().swap_transport(transport)
 
     def handle_input(self, data: bytes) -> None:
         self._idle_s = 0
@@ -115,7 +115,7 @@ class RespConnection(Connection):
         parser = self._parser
         self._run(parser.feed(data))
         if parser.error is not None or self._authenticated != self.session.authenticated:
-            self._look_at_parser()
+            self._check_parser()
 
     def _run(self, requests: list[list[bytes]]) -> None:
         node, session, positions, out = self._node, self.session, self._positions, self._out
@@ -159,7 +159,7 @@ class RespConnection(Connection):
             if out:
                 if not self._out_position:
                     self._committer.has_answered = True
-                transport.listener.answered.append(self)
+                transport.listener.to_answer.append(self)
             return
         self.answer()
         if positions.last != positions.committed:
@@ -191,7 +191,7 @@ class RespConnection(Connection):
             transport.write_all(out, size)
             out.clear()
 
-    def _look_at_parser(self) -> None:
+    def _check_parser(self) -> None:
         """After a run: a login changes what the parser takes, or it gave up."""
         parser = self._parser
         while self._authenticated != self.session.authenticated and not self.stalled:
@@ -206,9 +206,9 @@ class RespConnection(Connection):
             self._reply(ErrorReply("ERR " + parser.error), 0)
             self.close_when_sent()
 
-    def _go_on(self, todo: list[Any]) -> None:
+    def _run_rest(self, todo: list[Any]) -> None:
         self._run(todo)
-        self._look_at_parser()
+        self._check_parser()
         self._close_if_done()
 
     def _defer(self, deferred: Deferred) -> None:
@@ -223,7 +223,7 @@ class RespConnection(Connection):
     def _push(self, reply: Any, position: int) -> None:
         self._queue_push(encode(reply, self.session.protocol), position)
 
-    def _in_doubt(self, replies: int, why: str = LOG_FAILED) -> bytes:
+    def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
         return encode(ErrorReply(f"OUTCOMEUNKNOWN {why}"), 2) * replies
 
     def _too_many(self) -> bytes:
@@ -254,7 +254,7 @@ class EpollTransport:
         "_high",
         "_is_closing",
         "_is_full",
-        "_is_over",
+        "_is_lost",
         "_is_reading",
         "_sock",
         "_unsent",
@@ -275,7 +275,7 @@ class EpollTransport:
         self._is_reading = True
         self.last_round: int = 0  # the last one in which it came
         self._is_closing = False
-        self._is_over = False  # nothing more is sent, and the owner is about to be told
+        self._is_lost = False  # nothing more is sent, and the owner is about to be told
         self._is_full = False  # the owner was told to pause
         self._unsent: deque[bytes | memoryview] = deque()  # what the system did not take
         self._unsent_bytes = 0
@@ -288,7 +288,7 @@ class EpollTransport:
         """write() of several, which have `size` bytes; they are joined only if that is needed."""
         # HOT: every turn of a client.
         took = 0
-        if self._is_over:
+        if self._is_lost:
             return
         if not self._unsent_bytes:
             try:
@@ -302,7 +302,7 @@ class EpollTransport:
             data = b"".join(pieces)
             self._unsent.append(memoryview(data)[took:] if took else data)
             self._unsent_bytes += size - took
-            self._look_at_rest()
+            self._check_unsent()
 
     def write(self, data: bytes) -> None:
         """Send it, or what the system takes of it; the rest follows."""
@@ -310,14 +310,14 @@ class EpollTransport:
 
     def writelines(self, pieces: list[bytes]) -> None:
         """Send them, without joining them first."""
-        if self._is_over:
+        if self._is_lost:
             return
         is_first = not self._unsent_bytes
         self._unsent.extend([piece for piece in pieces if piece])
         self._unsent_bytes += sum(map(len, pieces))
         if is_first:
             self._send_more()
-        self._look_at_rest()
+        self._check_unsent()
 
     def get_write_buffer_size(self) -> int:
         """What was written and not sent, bytes."""
@@ -346,7 +346,7 @@ class EpollTransport:
         self._is_closing = True
         if self._unsent_bytes:
             self.watch()
-        elif not self._is_over:
+        elif not self._is_lost:
             # The end follows the last reply at once: else a client could send another request.
             with suppress(OSError):
                 self._sock.shutdown(socket.SHUT_WR)
@@ -375,8 +375,8 @@ class EpollTransport:
         """The socket is ready for some of what it is watched for."""
         if events & (_WRITE | _BROKEN) and self._unsent_bytes:
             self._send_more()
-            self._look_at_rest()
-            if self._is_full and not self._is_over and self._unsent_bytes <= self._high >> 2:
+            self._check_unsent()
+            if self._is_full and not self._is_lost and self._unsent_bytes <= self._high >> 2:
                 # Only here: a write() must not have the owner run requests in the midst of others.
                 self._is_full = False
                 self._connection.resume_writing()
@@ -445,9 +445,9 @@ class EpollTransport:
                 return
             took -= len(first)
 
-    def _look_at_rest(self) -> None:
+    def _check_unsent(self) -> None:
         """Something was sent, or was not."""
-        if self._is_over:
+        if self._is_lost:
             return
         self.watch()
         if self._unsent_bytes > self._high and not self._is_full:
@@ -458,8 +458,8 @@ class EpollTransport:
 
     def _lose(self, error: Exception | None) -> None:
         """It is over: the owner is told in the next callback."""
-        if not self._is_over:
-            self._is_over = self._is_closing = True
+        if not self._is_lost:
+            self._is_lost = self._is_closing = True
             self._unsent.clear()
             self._unsent_bytes = 0
             self.watch()
@@ -472,17 +472,17 @@ class EpollListener:
     __slots__ = (
         "_backlog",
         "_by_fd",
-        "_came",
         "_committer",
         "_epoll",
         "_factory",
         "_is_crowd",
         "_is_open",
         "_round",
+        "_round_clients",
         "_round_ns",
-        "answered",
         "loop",
         "sockets",
+        "to_answer",
     )  # fmt: skip
 
     def __init__(
@@ -496,7 +496,7 @@ class EpollListener:
         """sock: one that listens; backlog: clients that are accepted at once, at most."""
         self.sockets: tuple[socket.socket] = (sock,)
         self.loop: asyncio.AbstractEventLoop = loop
-        self.answered: list[RespConnection] = []  # with replies for the turn's end
+        self.to_answer: list[RespConnection] = []  # with replies for the turn's end
         self._factory = factory
         self._backlog = backlog
         self._committer = committer
@@ -505,7 +505,7 @@ class EpollListener:
         # A round (W4) ends when one of its clients comes again.
         self._round = 0
         self._round_ns = 0  # when it began
-        self._came = 0  # clients, in this round
+        self._round_clients = 0  # clients, in this round
         self._is_crowd = False  # the last one was quick, and of many clients
         self._epoll = select.epoll()
         loop.add_reader(self._epoll.fileno(), self.turn)
@@ -529,23 +529,27 @@ class EpollListener:
                 transport = by_fd.get(fd)
                 if transport is not None:
                     if transport.last_round == self._round:
-                        self._is_crowd = self._came >= _CROWD and self._is_quick(now_ns)
-                        self._round, self._round_ns, self._came = self._round + 1, now_ns, 0
+                        self._is_crowd = self._round_clients >= _CROWD and self._is_quick(now_ns)
+                        self._round, self._round_ns, self._round_clients = (
+                            self._round + 1,
+                            now_ns,
+                            0,
+                        )
                     transport.last_round = self._round
-                    self._came += 1
+                    self._round_clients += 1
                     try:
                         transport.handle_events(events)
                     except Exception as error:
                         self._report(transport, error)
         finally:
             committer.in_turn = False
-            answered, self.answered = self.answered, []
+            to_answer, self.to_answer = self.to_answer, []
             positions = committer.positions
             try:
                 if positions.last != positions.durable or committer.is_armed:
                     committer.write()
             finally:
-                for connection in answered:
+                for connection in to_answer:
                     try:
                         connection.answer()
                     except Exception as error:
@@ -561,7 +565,7 @@ class EpollListener:
 
     def _is_quick(self, now_ns: int) -> bool:
         """Whether the clients of this round come close together, or it has just begun."""
-        return now_ns - self._round_ns < max(self._came, _CROWD) * _CLOSE_NS
+        return now_ns - self._round_ns < max(self._round_clients, _CROWD) * _CLOSE_NS
 
     def watch(self, fd: int, before: int, wanted: int) -> None:
         """Watch a socket for other events than before; 0 for none."""
@@ -586,7 +590,7 @@ class EpollListener:
                 sock, _ = self.sockets[0].accept()
             except OSError as error:
                 if error.errno in _NO_ROOM:
-                    self._pause(error)
+                    self._pause_accepting(error)
                 return  # nobody more; or somebody who has left
             sock.setblocking(False)
             if sock.family != socket.AF_UNIX:
@@ -598,9 +602,9 @@ class EpollListener:
             except Exception as error:
                 self._report(transport, error)
 
-    def _pause(self, error: OSError) -> None:
+    def _pause_accepting(self, error: OSError) -> None:
         """Too many files are open: whoever waits is taken later."""
-        self._tell("accepting clients pauses: the system has no room", error)
+        self._log_error("accepting clients pauses: the system has no room", error)
         self.loop.remove_reader(self.sockets[0].fileno())
         self.loop.call_later(_RETRY_S, self._resume_accepting)
 
@@ -610,10 +614,10 @@ class EpollListener:
 
     def _report(self, transport: Any, error: Exception) -> None:
         """A fault of ours: it ends this client alone."""
-        self._tell("a connection failed in a way it must not", error)
+        self._log_error("a connection failed in a way it must not", error)
         transport.abort()
 
-    def _tell(self, message: str, error: Exception) -> None:
+    def _log_error(self, message: str, error: Exception) -> None:
         self.loop.call_exception_handler({"message": message, "exception": error})
 
     def _close_if_unused(self) -> None:

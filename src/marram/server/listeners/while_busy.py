@@ -87,11 +87,11 @@ class BusyResponder:
     def _begin(self, caller: Any) -> None:
         self._selector = selectors.DefaultSelector()
         for connection in list(self._registry.connections):
-            transport = connection.speak_through(None)
+            transport = connection.swap_transport(None)
             sock = transport.get_extra_info("socket")
             is_plain = transport.get_extra_info("sslcontext") is None
             if connection.session is caller or not is_plain or transport.is_closing():
-                connection.speak_through(transport)
+                connection.swap_transport(transport)
                 continue
             own = socket.socket(sock.family, sock.type, fileno=os.dup(sock.fileno()))
             self._add(connection, _DirectTransport(own, transport))
@@ -103,7 +103,7 @@ class BusyResponder:
     def _add(self, connection: Connection, direct: _DirectTransport) -> None:
         assert self._selector is not None
         direct.sock.setblocking(False)
-        connection.speak_through(direct)
+        connection.swap_transport(direct)
         self._served.append((connection, direct))
         self._selector.register(
             direct.sock, selectors.EVENT_READ, _bound(self._read, connection, direct.sock)
@@ -208,7 +208,7 @@ class _DirectTransport:
 
     def adopted(self, connection: Connection, transport: asyncio.Transport) -> None:
         """Switch to the loop's transport, and pass on the unsent bytes and a pending close."""
-        connection.speak_through(transport)
+        connection.swap_transport(transport)
         if self._rest:
             transport.write(bytes(self._rest))
         if self._is_closing:
