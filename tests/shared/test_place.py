@@ -18,7 +18,7 @@ from marram.foundation.env import processes
 from marram.server.app import Server
 from marram.server.listeners import local
 from marram.shared import place
-from marram.shared.place import read_error, told_error
+from marram.shared.place import decode_error, encode_error
 from tests.api.client.faces import open_shared, wait_ended
 from tests.server.serving import config_for, serving
 from tests.shared.test_processes import owner_of
@@ -84,7 +84,7 @@ def test_errors_travel_with_what_they_know() -> None:
         marram.InvalidArgument("no"),
         OSError(errno.ENOSPC, "full", "/a"),
     ):
-        found = read_error(told_error(error))
+        found = decode_error(encode_error(error))
         assert (type(found), str(found)) == (type(error), str(error))
         assert vars(found) == vars(error)
 

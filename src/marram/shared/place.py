@@ -207,7 +207,7 @@ class OwnerConnector:
         if not message:
             raise ConnectionLost(f"the owner of {self.name} ended while it started; see {log}")
         if message != READY:
-            raise read_error(message)
+            raise decode_error(message)
 
     def _listen(self) -> Descriptor:
         try:
@@ -235,7 +235,7 @@ def _version_numbers(version: str) -> list[int]:
     return [int(part) for part in re.findall("[0-9]+", version)]
 
 
-def told_error(error: Exception) -> bytes:
+def encode_error(error: Exception) -> bytes:
     """Serialize an owner's error for its starter."""
     args, kind = error.args, type(error).__name__
     if isinstance(error, OSError):
@@ -245,7 +245,7 @@ def told_error(error: Exception) -> bytes:
     return json.dumps({"kind": kind, "args": text, "about": attributes}).encode()
 
 
-def read_error(text: bytes) -> Exception:
+def decode_error(text: bytes) -> Exception:
     """Return the error that encode_error() serialized."""
     found = json.loads(text)
     if found["kind"] == "OSError":
