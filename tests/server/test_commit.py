@@ -1,4 +1,4 @@
-"""Driving commit groups: who writes them, who is told, with a clockless loop and a real store."""
+"""Driving commit groups: which thread writes, which replies are released; with a real store."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.simulated.faulty import Fault, FaultyEnv
 
 
 class Listener(PendingReplies):
-    """A waiter that notes what it is told."""
+    """Pending replies that record what happens to them."""
 
     def __init__(self, waits_for_position: int, events: list[tuple[str, int]]) -> None:
         super().__init__(waits_for_position)
@@ -121,7 +121,7 @@ def test_who_would_wait_anyway_is_synced_on_the_loop(tmp_path: Path) -> None:
             last = await turn(one, two)
         assert last == "MainThread"  # ... or many that all write
         committer.has_answered = True
-        assert "marram-commit" in await turn(one, two)  # somebody else is at work
+        assert "marram-commit" in await turn(one, two)  # another client is at work
         for _ in range(10):
             last = await turn(one, two)
         assert last == "MainThread"
@@ -177,7 +177,7 @@ def test_a_position_committed_between_look_and_hold_is_released(tmp_path: Path) 
     on_a_store(tmp_path, scenario)
 
 
-def test_checkpoints_beside_writers_hold_nobody_up_for_ever(tmp_path: Path) -> None:
+def test_checkpoints_beside_writers_block_no_reply_for_ever(tmp_path: Path) -> None:
     async def scenario(store: Store, committer: Committer) -> None:
         done = asyncio.Event()
 
@@ -250,7 +250,7 @@ def test_with_a_bound_groups_are_written_and_waiters_wait_for_it(tmp_path: Path)
     on_a_store(tmp_path, scenario)
 
 
-def test_who_is_given_up_is_told_and_the_others_wait_on(tmp_path: Path) -> None:
+def test_replies_that_are_given_up_fail_and_the_others_wait_on(tmp_path: Path) -> None:
     events: list[tuple[str, int]] = []
 
     async def scenario(store: Store, committer: Committer) -> None:

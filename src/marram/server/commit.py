@@ -1,20 +1,42 @@
-"""Drives the store's commit groups from the event loop and releases the replies that wait.
+"""Drives the store's group commit from the event loop, and releases the replies that wait for it.
 
-Owns when a group is written, on which thread, and who is told; not what is in it, nor the log.
+A command applies its batch at once, but its reply is held until the batch is committed. So is the
+reply to a read that saw the batch. This chain of calls commits a write and releases its reply:
 
-M1  a waiter is released only after its position is committed, in the order of positions.
-M2  after the log failed every waiter, present and future, is failed: its outcome is unknown.
-M3  the loop blocks on a sync only while everybody at work waits for it anyway: one client alone, or
-    any number that only write, if the last syncs took less than SHORT_NS and no replica is behind.
-M4  on the leader of a group a reply that reveals data leaves once the group has confirmed, after
-    the data was read, that this server still leads: `confirmed` has reached the `heartbeat` that the
-    reply was given. All that is read before the next pulse shares it. Elsewhere `heartbeat` is 0.
+    1  EpollListener.turn()   runs the requests of all ready clients; their batches join the open
+                              commit group (listeners/resp.py; other listeners call wake())
+    2  Committer.write()      has the group written and synced: by GroupCommit.flush() on the loop,
+                              or by the sync thread, which then calls back _written()
+    3  Connection.flush()     sends the replies if their position is committed by now; otherwise
+                              it keeps them and calls hold() (HTTP and gRPC call wait())
+    4  Committer._release()   calls release() of all PendingReplies whose position is committed
+    5  Connection.release()   sends the replies
 
-All batches that come while one group is being written share the next one. A group is written on the
-loop itself where that costs nobody anything (M3): it spares two thread switches, and what comes
-meanwhile is one turn of the loop, and so one large group. Otherwise the sync thread writes it.
+If replicas must have the write first, a durable group is not committed yet. Step 4 then follows:
 
-Threading: everything on the loop's thread but _write_groups(), which is the sync thread.
+    a  Audience.advanced()       sends the group to the replicas (cluster/role.py)
+    b  acked()                   passes a replica's ack from cluster/replica_connection.py through
+                                 cluster/role.py and cluster/ack_levels.py to replication/acks.py,
+                                 which computes how far enough replicas have got
+    c  GroupCommit.set_bound()   moves `committed` up to there
+    d  Committer.advance()       is called through cluster/sockets.py, and does step 4
+
+Replies are released in the order of their positions. Once the log has failed, every waiting
+reply becomes an error, as does every later one for an uncommitted position: its outcome is unknown.
+
+Which thread syncs: batches that arrive while a group is being written share the next group. Syncing
+on the loop avoids two thread switches, and all requests that arrive meanwhile form one large group.
+But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway: if
+one client is alone; or if all only write, recent syncs took less than SHORT_NS, and no replica is
+behind. Otherwise the sync thread does it.
+
+ReadIndex: a shard's leader may have been deposed without knowing it. So a reply that reveals data
+is also held until a majority has answered a heartbeat that was sent after the read. Heartbeats are
+numbered: a read waits until `confirmed` has reached the `next_heartbeat` of its time, so all reads
+between two heartbeats share one. On any other server `next_heartbeat` is 0.
+
+Not here: what is in a group, and the log (storage/store/group_commit.py).
+Threading: the event loop's thread, except for _write_groups(), which is the sync thread.
 """
 
 from __future__ import annotations
@@ -40,14 +62,18 @@ STILL_REPLICATING: Final = (
 )
 
 _STREAK_GROUPS: Final = 8
-"""Groups in a row before one client counts as alone, or all as writers."""
+"""After so many groups in a row, one client counts as alone, or all clients as only writing."""
 SHORT_NS: Final = 2_000_000
-"""As long as the loop may do anything that others have to wait for."""
+"""The longest sync for which the loop may block if several clients are active."""
 
 
 class PendingReplies:
-    """Whoever holds something back until a position is committed, `waits_for_position`, and a moment is
-    confirmed, `waits_for_heartbeat` (M4)."""
+    """Replies that the committer holds back. A connection is one; subclasses keep the bytes.
+
+    The oldest of the replies can be sent when both of these have been reached:
+    waits_for_position: the sequence number that must be committed.
+    waits_for_heartbeat: the heartbeat that a majority must have answered (ReadIndex); 0 for none.
+    """
 
     __slots__ = ("waits_for_heartbeat", "waits_for_position")
 
@@ -65,22 +91,22 @@ class PendingReplies:
         self.waits_for_position = position
 
     def release(self, committed: int) -> None:
-        """Everything up to `committed` may go; what still waits registers anew with hold()."""
+        """Send the replies up to `committed`. If some still wait, call Committer.hold() again."""
 
     def fail(self) -> None:
-        """Nothing that waits will ever be committed."""
+        """The log has failed: no position that is uncommitted now will ever be committed."""
 
     def give_up(self, first: int, last: int) -> None:
-        """What waits for a position of [first, last] is in doubt; the rest registers anew."""
+        """The outcome of positions [first, last] is unknown. For the others, call hold() again."""
 
 
 class Audience(Protocol):
-    """Whoever is told of each group: replicas are sent it, primaries told of it."""
+    """Is notified of each group while `is_there`: to send it to replicas, or to ack it upstream."""
 
     is_there: bool
 
     def advanced(self) -> None:
-        """More is durable, or committed."""
+        """More may be durable, or committed."""
         ...
 
 
@@ -88,11 +114,11 @@ class _NoAudience:
     is_there = False
 
     def advanced(self) -> None:
-        """Nobody is told."""
+        """Do nothing."""
 
 
 class Committer:
-    """The one driver of a store's commits. `client` says who caused work; see note_client()."""
+    """Decides when a server's commit groups are written, and releases the pending replies."""
 
     __slots__ = (
         "_alone_streak", "_jobs", "_log_waiter", "_loop", "_store", "_task", "_waiting",
@@ -103,25 +129,27 @@ class Committer:
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
         self.audience: Audience = _NoAudience()
-        self.next_heartbeat: int = 0  # what is read now has to wait for, ...
-        self.confirmed: int = 0  # ... and how far the group has come
-        self.leased_until_ns: int = 0  # until then nothing waits for it
+        # ReadIndex. On a shard's leader, cluster/membership.py keeps these three up to date.
+        self.next_heartbeat: int = 0  # the heartbeat that a read has to wait for
+        self.confirmed: int = 0  # the newest heartbeat that a majority has answered
+        self.leased_until_ns: int = 0  # until then the leader's lease lets reads skip the wait
         self.on_doubt: Callable[[], None] = _do_nothing
-        """Called where something waits for a moment: the group has to be asked."""
+        """Called when a reply waits for a heartbeat, so that one is sent."""
         self.positions: LogPositions = store.positions  # HOT: connections read `committed`
         self.group_commit: GroupCommit = store.group_commit
         self._store = store
         self._loop = loop
         self._waiting: list[PendingReplies] = []
-        self.in_turn: bool = False  # clients' commands run, and write() comes after them
+        self.in_turn: bool = False  # a listener is running commands, and calls write() afterwards
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
         self._log_waiter = LogWaiter(0, True)
-        self.client: object = None  # who ran commands last, ...
-        self.is_alone: bool = False  # ... and whether nobody else did since the last group
-        self._alone_streak = 0  # groups in a row that one client caused
-        self.has_answered: bool = False  # without waiting, since the last group: a sync holds it up
-        self._writers_streak = 0  # groups in a row without that
+        # What write() needs to choose the thread that syncs. Connections set the public ones.
+        self.client: object = None  # the client that ran commands last
+        self.is_alone: bool = False  # no other client has run any since the last group
+        self._alone_streak = 0  # groups in a row with is_alone
+        self.has_answered: bool = False  # since the last group, a reply needed no commit
+        self._writers_streak = 0  # groups in a row without has_answered
         self._jobs: SimpleQueue[int | None] = SimpleQueue()
         self._task: Task = env.start("marram-commit", self._write_groups)
 
@@ -135,20 +163,20 @@ class Committer:
         self.next_heartbeat = heartbeat
 
     def note_client(self, client: object) -> None:
-        """Say whose commands run now, so that a client alone is known as such (M3)."""
+        """Record whose commands run now, so that write() can tell whether a client is alone."""
         if client is not self.client:
             self.client = client
             self.is_alone = False
 
     def note_stream(self) -> None:
-        """What runs now is a primary's stream: a sync must not keep us from its next part."""
+        """Record that a primary's stream is being applied: a sync must not block its next part."""
         self.is_alone, self.has_answered = False, True
 
     def write(self) -> None:
-        """Have the batches so far written, as one group: here, or by the sync thread (M3)."""
+        """Write the batches so far as one group, on this thread or on the sync thread."""
         self.is_armed = False
         if self._writing:
-            return  # _written() goes on
+            return  # _written() starts the next group
         positions, group_commit = self.positions, self.group_commit
         self._alone_streak = self._alone_streak + 1 if self.is_alone else 0
         self._writers_streak = 0 if self.has_answered else self._writers_streak + 1
@@ -167,12 +195,12 @@ class Committer:
             self._advanced()
 
     def wake(self) -> None:
-        """A batch may have come: write it once this turn is over."""
+        """If there are new batches, have them written at the end of this turn of the loop."""
         if self.positions.last != self.positions.durable:
             self._arm()
 
     def heartbeat_to_wait_for(self) -> int:
-        """What a reply waits for that reveals what was read up to now; 0 for nothing (M4)."""
+        """Return the heartbeat that must be confirmed before reads up to now are shown; 0: none."""
         if (
             self.next_heartbeat <= self.confirmed
             or self.group_commit.monotonic_ns() < self.leased_until_ns
@@ -181,11 +209,11 @@ class Committer:
         return self.next_heartbeat
 
     def advance(self) -> None:
-        """`committed` or `confirmed` moved without a group being written: others answered."""
+        """Release replies after other nodes' answers have moved `committed` or `confirmed`."""
         self._release()
 
     def give_up(self, first: int, last: int) -> None:
-        """Tell those who wait for a position of [first, last] that its outcome is unknown."""
+        """Fail the replies that wait for a position of [first, last]: their outcome is unknown."""
         waiting, self._waiting = self._waiting, []
         for pending in waiting:
             if pending.waits_for_position <= last:
@@ -194,7 +222,7 @@ class Committer:
                 self._waiting.append(pending)
 
     def hold(self, pending: PendingReplies) -> None:
-        """Release `pending` when all it waits for has come, or fail it."""
+        """Release `pending` once its position and heartbeat are reached, or fail it."""
         if pending.waits_for_heartbeat > self.confirmed:
             self.on_doubt()
         if (
@@ -204,12 +232,12 @@ class Committer:
             pending.fail()
         else:
             self._waiting.append(pending)
-            # Whatever `last` says: another thread may have committed it after the caller looked,
-            # and nobody else would look again.
+            # Even if there is nothing to write: another thread may have committed the position
+            # since the caller checked, and only write() would notice that.
             self._arm()
 
     async def wait(self, position: int) -> None:
-        """Return once `position` is committed, and what was read may be told.
+        """Wait until `position` is committed, and everything read so far may be shown.
 
         Raises OutcomeUnknown.
         """
@@ -220,7 +248,7 @@ class Committer:
             await pending.future
 
     def close(self) -> None:
-        """End the sync thread, after the job it has."""
+        """Stop the sync thread, after its current job."""
         self._jobs.put(None)
         self._task.join()
 
@@ -233,13 +261,13 @@ class Committer:
                 self._loop.call_soon(self.write)
 
     def _write_groups(self) -> None:
-        """The sync thread: a job is the position to have committed."""
+        """Run the sync thread. A job is a position to make durable."""
         while (position := self._jobs.get()) is not None:
             try:
                 self._store.wait_durable(position)
             except StoreFailed:
-                pass  # the store is latched: _release() finds it
-            except Exception:  # the thread's last line of defence; the store is latched as well
+                pass  # the store remembers its failure, and _release() finds it
+            except Exception:  # the thread must survive; the store remembers this failure, too
                 _logger.exception("writing a commit group failed")
             self._loop.call_soon_threadsafe(self._written)
 
@@ -279,7 +307,7 @@ class Committer:
 
 
 class _PendingResponse(PendingReplies):
-    """A waiter that is a future; for requests that are coroutines anyway."""
+    """The response to an HTTP or gRPC request, whose coroutine awaits `future`."""
 
     __slots__ = ("committer", "future")
 
@@ -311,7 +339,7 @@ class _PendingResponse(PendingReplies):
 
 
 def _do_nothing() -> None:
-    """Nothing is to be told to anybody."""
+    """The default for Committer.on_doubt."""
 
 
 Waiter = PendingReplies

@@ -1,22 +1,23 @@
-"""The owner of a shared directory: a server on one Unix socket that ends when nobody needs it.
+"""The owner of a shared directory: a server on one Unix socket that exits when it has no clients.
 
-Owns when it begins and ends; how it is started is place.py's, what it does the server's.
+    starting   It opens the store, and sends "ready" or the error to the process that started it.
+    serving    It runs until it has had no client for linger_s, or for ten times as long as opening
+               took if that is longer: restarting must not cost more than staying. It also stops if
+               the store has failed, or if it has become unreachable.
+    ending     It holds owner.lock, so that a new client waits, and then starts the next owner.
 
-    starting    opens the store; says "ready", or what is wrong, to its starter
-    serving     until there was no client for linger_s, or for ten times as long as opening took:
-                coming back must not cost more than staying; or until the store has failed, or
-                this owner has lost its place (O4)
-    ending      has owner.lock, so that who comes now waits, and then starts the next one
+An owner is unreachable if a new process might not find it: owner.lock or owner.touches was removed,
+moved or replaced, or a directory above them was moved. Or another owner has written to owner.lock;
+one is only started if this one cannot be reached, for example without owner.sock. An unreachable
+owner exits at once. Its clients continue with the owner that new processes find, and never read
+older data.
 
-O1  a starter that was killed changes nothing: others wait for this owner all the same.
-O2  whatever happens, the process ends, and with it its hold on the directory.
-O3  owner.log stays below LOG_MAX bytes.
-O4  an owner ends as soon as processes that come now may not find it: owner.lock or owner.touches
-    was removed, moved or replaced, or a directory above them moved; or another owner has written to
-    owner.lock, which is started only where this one cannot be reached, as without owner.sock. Its
-    clients then go on with the owner that newcomers have, and read nothing that is older.
+* If the starter is killed, the owner starts all the same, since other processes may wait for it.
+* Whatever happens, the process exits in the end, which releases the directory.
+* owner.log stays below LOG_MAX bytes.
 
-Threading: the event loop's.
+Not here: how an owner is started (place.py), and serving requests (marram.server).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -46,15 +47,16 @@ from marram.version import __version__
 LOG_MAX: Final = 1 << 20
 
 _PAUSE_S: Final = 0.02
-_CHECK_S: Final = 1.0  # how often it looks whether to end
-_ENDING_S: Final = 60.0  # an owner before this one may take so long to end
-_NOTICE_S: Final = 1.5  # an owner that lost its place has noticed by then (O4)
-_OTHER_HOLDER_S: Final = 1.0  # another handle; or an owner that is not in LOCK yet, or not any more
+_CHECK_S: Final = 1.0  # how often it checks whether to exit
+_ENDING_S: Final = 60.0  # how long the previous owner may take to exit
+_NOTICE_S: Final = 1.5  # an unreachable owner has noticed that by then
+# How long to wait if LOCK names no owner: its holder may be an owner that is starting or exiting.
+_OTHER_HOLDER_S: Final = 1.0
 _LINGER_OPENINGS: Final = 10
 
 
 def main(text: str) -> None:
-    """Run an owner, as the text says that place.py made, and end the process (O2)."""
+    """Run an owner, then exit the process. text: Owner's arguments as JSON, from place.py."""
     code = EXIT_FAILED
     try:
         owner = Owner(**json.loads(text))
@@ -64,7 +66,11 @@ def main(text: str) -> None:
 
 
 class Owner:
-    """The owner of one directory. listener, tells: descriptors, to listen on and to say "ready"."""
+    """The owner of one directory.
+
+    listener: the descriptor of its listening socket.
+    tells: the descriptor of the pipe to its starter, for "ready" or an error.
+    """
 
     def __init__(
         self,
@@ -75,7 +81,7 @@ class Owner:
         options: dict[str, Any],
     ) -> None:
         self._directory = directory
-        # By the end, a symbolic link in the path may lead to another directory.
+        # Resolved now, because a symbolic link in the path may point elsewhere by the end.
         self._socket = f"{os.path.realpath(directory)}/{OWNER_SOCKET}"
         self._listener = socket.socket(fileno=listener)
         self._status_fd = tells
@@ -84,7 +90,7 @@ class Owner:
         self._lock = Turn(f"{directory}/{OWNER_LOCK}")
 
     def run(self) -> int:
-        """Live; returns the process's exit code."""
+        """Start, serve and end; return the process's exit code."""
         try:
             values = asdict(self._options)
             del values["read_only"]
@@ -115,7 +121,7 @@ class Owner:
         return EXIT_FAILED if server.store.failure is not None else 0
 
     async def _start_server(self, config: ServerConfig) -> Server:
-        """A server with the store open, once whoever is about to leave the directory did."""
+        """Open the store and start a server. Wait for a previous owner that is exiting."""
         self._write_info(self._options.engine)
         now = asyncio.get_running_loop().time
         began = seen_shared = now()
@@ -143,7 +149,7 @@ class Owner:
                 return server
 
     def _renew_lock(self) -> None:
-        """Replace owner.lock: owners of 0.2.0 look for nothing else to see that they should end."""
+        """Replace owner.lock, which is the only sign to exit that an owner of 0.2.0 checks for."""
         path = f"{self._directory}/{OWNER_LOCK}"
         with suppress(FileNotFoundError):
             posix_env().remove(path)
@@ -152,7 +158,7 @@ class Owner:
         self._write_info(self._options.engine)
 
     async def _wait_for_end(self, server: Server) -> bool:
-        """Return when it is time to end, and whether it has owner.lock then."""
+        """Wait until it is time to exit; return whether this owner then holds owner.lock."""
         loop = asyncio.get_running_loop()
         quiet_since, accepted = loop.time(), 0
         with self._watched(server, loop):
@@ -169,11 +175,11 @@ class Owner:
                 if is_busy or clients.accepted != accepted:
                     accepted, quiet_since = clients.accepted, loop.time()
                 elif loop.time() - quiet_since >= self._linger_s and self._lock.take():
-                    return True  # else another process is about to come
+                    return True  # if the lock is taken, another process is about to connect
 
     @contextmanager
     def _watched(self, server: Server, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-        """Have the server stop at once when O4 says so; without inotify _wait_for_end() notices later."""
+        """Stop the server as soon as it is unreachable. Without inotify, polling finds it later."""
         watch = FileWatch(f"{self._directory}/{OWNER_LOCK}")
 
         def check() -> None:
@@ -190,7 +196,7 @@ class Owner:
             watch.close()
 
     def _is_unreachable(self, server: Server) -> bool:
-        """Whether O4 asks for the end. Then nothing is read from a client-side cache any more."""
+        """Whether new processes might not find this owner. If so, invalidate clients' caches."""
         version_writer = server.store.writer.version_writer
         if self._lock.is_as_written() and (version_writer is None or version_writer.is_in_place()):
             return False
@@ -199,12 +205,12 @@ class Owner:
         return True
 
     def _write_info(self, engine: str | None) -> None:
-        """Write down with which options and version this owner runs, for place.py."""
+        """Write this owner's options and version into owner.lock, for place.py."""
         info = {**asdict(self._options), "engine": engine, VERSION: __version__}
         text = json.dumps(info).encode()
         self._lock.write(text)
 
     def _report(self, text: bytes) -> None:
-        with suppress(BrokenPipeError):  # O1
+        with suppress(BrokenPipeError):  # the starter was killed
             os.write(self._status_fd, text)
         os.close(self._status_fd)

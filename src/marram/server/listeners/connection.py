@@ -1,17 +1,55 @@
 """One client connection: the order of its replies, back-pressure, and its limits.
 
-Owns what leaves a connection and when; not the bytes of a protocol (resp.py, frames.py), and not
-when a position is committed (commit.py).
+Requests and replies pass through these buffers, and never overtake each other:
 
-N1  replies leave in the order of their requests, and none before its position is committed.
-N2  what a client can make the server hold is bounded: while its output waits, for the socket or for
-    a commit, its requests are not run, and READ_AHEAD_BYTES more of them are read.
-N3  a connection that closes by our decision first sends the replies it has.
-N4  client and server never wait for each other: many clients send a whole pipeline before they
-    read the first reply. So if a client has more to send and takes nothing, its requests are read
-    on, up to max_request_bytes; past that limit it is cut off.
+    socket -> _unread -> _todo -> (run) -> _out -> _held -> transport -> socket
+              bytes      parsed            encoded  waiting for a commit
 
-Threading: the event loop's.
+_unread and _todo are used only while the connection is stalled. No reply is sent before its
+position is committed; if it already is, and _held is empty, the reply skips _held.
+
+A connection is three small state machines.
+
+1. Running. `stalled` is a set of reasons not to run requests. The connection runs while it is
+empty; when the last reason is cleared, _resume() continues with _todo and _unread.
+
+    reason     is set when                                 is cleared when
+    DEFERRED   a command will reply later (BLPOP, WAIT)    that reply is there
+    WRITES     the transport has over WRITE_HIGH_BYTES     the transport calls resume_writing()
+    HELD       _held has over HELD_HIGH_BYTES              it is down to half, or the log fails
+    TURN       TURN_REQUESTS ran in one go, or a resume    the loop's next turn begins
+               left bytes in _unread
+    LAST       finish() is called (see 3)                  bytes arrive, and it is the only reason
+    CLOSING    the connection is to close (see 3)          never
+
+2. Reading. While stalled, a connection reads only a little ahead, which bounds the memory that a
+client can occupy. But many clients send a whole pipeline before they read the first reply. Then
+both sides would wait for each other, so the connection reads on, up to a hard limit.
+
+    state           event                                               next state
+    reading         _unread has over READ_AHEAD_BYTES                   paused
+    paused          the stall has ended, and _unread is empty           reading
+    paused          WRITES or DEFERRED is set, and a logged-in client   past limit
+                    has read nothing for DEADLOCK_CHECK_S
+    past limit      the stall has ended                                 reading
+    past limit      _unread has over max_request_bytes                  closed
+
+3. Closing. Unless it is aborted, a connection sends the replies that it has before it closes.
+
+    state           event                                               next state
+    open            close_when_sent(): QUIT, protocol error, idle       CLOSING
+    open            finish(): the server stops, or no longer leads      LAST
+    open            finish() while DEFERRED; this unblocks the command  _is_finishing
+    open            the client closes its sending side                  _eof
+    LAST            one more request has run, or LAST_REQUEST_S passed  CLOSING
+    _is_finishing   the deferred reply is there                         CLOSING
+    _eof            all requests have run, and all replies are out      closed
+    CLOSING         all replies are out, or CLOSE_GRACE_S passed        closed
+    any             abort(), or the socket fails                        closed
+
+Not here: a protocol's bytes (resp.py, frames.py), and when a position is committed
+(server/commit.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -34,38 +72,38 @@ from marram.server.node.settings import OutputLimit
 
 _logger = logging.getLogger("marram.server")
 
-# Why a connection runs no requests.
+# The bits of Connection.stalled: why a connection runs no requests. See the tables above.
 DEFERRED: Final = 1  # a reply will come later, and the next request must not overtake it
-WRITES: Final = 2  # the socket does not take what we have
-HELD: Final = 4  # enough replies wait for commits
-TURN: Final = 8  # it had its share of this turn of the loop
+WRITES: Final = 2  # the socket does not accept more output
+HELD: Final = 4  # too many replies wait for commits
+TURN: Final = 8  # it has had its share of this turn of the loop
 CLOSING: Final = 16  # it will close once its replies are out
-LAST: Final = 32  # it will close with the reply to the next request, if one comes soon
+LAST: Final = 32  # it will close after the reply to the next request, if one comes soon
 
-WRITE_HIGH_BYTES: Final = 256 << 10  # in the transport's buffer
-HELD_HIGH_BYTES: Final = 1 << 20  # waiting for commits
-OUT_HIGH_BYTES: Final = 256 << 10  # produced in one go
-TURN_REQUESTS: Final = 1024  # run in one go
-READ_AHEAD_BYTES: Final = 64 << 10  # of requests, while none are run
+WRITE_HIGH_BYTES: Final = 256 << 10  # of replies in the transport's buffer
+HELD_HIGH_BYTES: Final = 1 << 20  # of replies that wait for commits
+OUT_HIGH_BYTES: Final = 256 << 10  # of replies in _out, before they are flushed early
+TURN_REQUESTS: Final = 1024  # requests that run in one go
+READ_AHEAD_BYTES: Final = 64 << 10  # of requests, read while stalled
 LOG_FAILED: Final = (
     "the log failed before this was known to be durable: it may or may not have happened"
 )
 _UNREAD_OUTPUT: Final = "its unread output passed the limit"
-CLOSE_GRACE_S: Final = 10  # for taking the last replies
-LAST_REQUEST_S: Final = 0.02  # for one that was on its way when the server began to stop
-DEADLOCK_CHECK_S: Final = 0.05  # a client that takes no byte for so long does not read (N4)
-_READ_BYTES: Final = 256 << 10  # of the requests that were kept, run in one go
-_RESUMED: Final = -1
+CLOSE_GRACE_S: Final = 10  # for the client to read its last replies
+LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
+DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading
+_READ_BYTES: Final = 256 << 10  # of _unread, parsed and run in one go
+_RESUMED: Final = -1  # in _unsent_before: requests have run since it was measured
 _NOT_KNOWN: Final = 1 << 62  # later than every batch
 _TICKS_A_SECOND: Final = 10
 _ABSTRACT: Final = "every protocol has its own"
-# What is sent without being joined first: so much in so few pieces that copying costs more.
+# Output this large, in so few pieces, is sent without joining them: the copy would cost more.
 GATHER_BYTES: Final = 64 << 10
 _GATHER_PIECES: Final = 8
 
 
 class ConnectionRegistry:
-    """What the connections of all listeners share: who is there, and the counters."""
+    """All RESP and frame connections of a server, their counters, and what they share."""
 
     def __init__(
         self,
@@ -80,18 +118,18 @@ class ConnectionRegistry:
         self.loop = loop
         self.connections: set[Connection] = set()
         self.unauthenticated: dict[Connection, None] = {}
-        """Those that had not logged in when they came, oldest first; they may have since."""
+        """Those that were not logged in when they connected, oldest first. Some may be by now."""
         self.accepted = 0
         self.timed_out = 0
         self.cut_off = 0  # by output limits
         self.protocol_errors = 0
-        self.closing = False  # the server is: nothing new is accepted
-        self._round: list[Connection] = []  # who has not been looked at this second
+        self.closing = False  # the server is stopping, and accepts no new connections
+        self._round: list[Connection] = []  # those that have not had their tick this second
         self._share = 0
         self._ticks = 0
 
     def evict_unauthenticated(self) -> bool:
-        """End the oldest connection that has not logged in; False where all have."""
+        """Close the oldest connection that has not logged in; return False if all have."""
         while self.unauthenticated:
             oldest = next(iter(self.unauthenticated))
             del self.unauthenticated[oldest]
@@ -101,7 +139,7 @@ class ConnectionRegistry:
         return False
 
     def tick(self) -> None:
-        """Every 100 ms: look at a tenth of the connections, for timeouts and slow readers."""
+        """Check a tenth of the connections for timeouts and slow readers. Called every 100 ms."""
         if self._ticks % _TICKS_A_SECOND == 0:
             self._round = list(self.connections)
             self._share = -(-len(self._round) // _TICKS_A_SECOND)
@@ -114,7 +152,7 @@ class ConnectionRegistry:
 class Connection(PendingReplies):
     """What RESP and the framed protocol have in common. Subclasses parse, run and encode.
 
-    An asyncio.Protocol by its methods; a compiled class cannot inherit from that one.
+    It has the methods of asyncio.Protocol, but a compiled class cannot inherit from that.
     """
 
     __slots__ = (
@@ -161,25 +199,25 @@ class Connection(PendingReplies):
         self._positions = registry.committer.positions
         self._traffic = registry.node.traffic
         self.transport: asyncio.Transport = cast(asyncio.Transport, None)
-        self.stalled = 0
+        self.stalled: int = 0
         self._reading = True
-        self._reads_past_limit = False  # beyond READ_AHEAD_BYTES (N4)
+        self._reads_past_limit = False  # beyond READ_AHEAD_BYTES, to avoid a deadlock
         self._deadlock_timer: asyncio.TimerHandle | None = None  # runs while reading is paused
-        self._unsent_before = _RESUMED  # output that the client had not taken when it was set
+        self._unsent_before = _RESUMED  # bytes in the transport's buffer when the timer was set
         self._eof = False
-        self._is_finishing = False  # it ends with the reply that is to come
+        self._is_finishing = False  # it closes after the deferred reply
         self._is_encrypted = False
-        self._todo: list[Any] = []  # requests parsed and not run, while stalled
-        self._unread = bytearray()  # what came behind them
-        # Replies encoded, in pieces, and not yet sent or held: they share one write.
+        self._todo: list[Any] = []  # requests that are parsed and not run, while stalled
+        self._unread = bytearray()  # the bytes that arrived after them
+        # Encoded replies, in pieces, that are not yet sent or held. They share one write.
         self._out: list[bytes] = []
         self._out_bytes = 0
-        self._out_replies = 0  # how many; what answers no request does not count
-        self._out_position = 0  # that they wait for
-        self._out_since = 0  # the newest batch before any of them was found out
+        self._out_replies = 0  # how many; pushes do not count
+        self._out_position = 0  # the position that they wait for
+        self._out_since = 0  # the store's newest batch when the last run of requests began
         self._flushing = False  # a _flush_pushes() is scheduled
-        # (position, moment, bytes, replies in them), in order; `waits_for_position` and `waits_for_heartbeat` are the
-        # first one's.
+        # (position, heartbeat, bytes, number of replies), in order. waits_for_position and
+        # waits_for_heartbeat are those of the first entry.
         self._held: list[tuple[int, int, bytes, int]] = []
         self._held_bytes = 0
         self._age_s = 0
@@ -189,33 +227,33 @@ class Connection(PendingReplies):
     # -- what subclasses do ------------------------------------------------------------------------
 
     def handle_input(self, data: bytes) -> None:
-        """Parse bytes of requests and run those that are whole."""
+        """Parse bytes of requests, and run the complete ones. Call it only if not stalled."""
         raise AssertionError(_ABSTRACT)
 
     def _run(self, requests: list[Any]) -> None:
-        """Run requests in order, until the end or until stalled; the rest goes to _todo."""
+        """Run requests in order, until the end or until stalled; put the rest into _todo."""
         raise AssertionError(_ABSTRACT)
 
     def _unknown_outcome(self, replies: int, why: str = LOG_FAILED) -> bytes:
-        """The bytes of that many errors saying that a write's outcome is unknown."""
+        """Return that many encoded errors which say that the outcome is unknown."""
         raise AssertionError(_ABSTRACT)
 
     def _too_many(self) -> bytes:
-        """The bytes of the refusal by maxclients."""
+        """Return the encoded error for a client that exceeds maxclients."""
         raise AssertionError(_ABSTRACT)
 
     def _push(self, reply: Any, position: int) -> None:
-        """Encode a reply nobody asked for now, and _queue_push() it."""
+        """Encode a push, such as a pub/sub message, and pass it to _queue_push()."""
         raise AssertionError(_ABSTRACT)
 
     def _limits(self) -> OutputLimit:
-        """When unread output cuts the client off."""
+        """Return the limits on unread output, beyond which the client is disconnected."""
         return self._node.settings.normal_output
 
     # -- asyncio.Protocol ------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A client came; it may be one too many."""
+        """Register a new client and open its session, or refuse it if there are too many."""
         self.transport = cast(asyncio.Transport, transport)
         self._is_encrypted = transport.get_extra_info("sslcontext") is not None
         registry = self._registry
@@ -242,7 +280,7 @@ class Connection(PendingReplies):
             registry.unauthenticated[self] = None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is over, whoever ended it."""
+        """Clean up after the connection has ended, whichever side ended it."""
         registry = self._registry
         registry.unauthenticated.pop(self, None)
         if self in registry.connections:
@@ -253,7 +291,7 @@ class Connection(PendingReplies):
         self._out.clear()
 
     def data_received(self, data: bytes) -> None:
-        """Bytes of requests; while none are run, they are kept."""
+        """Run the requests in `data`, or buffer them while stalled."""
         if self.stalled:
             self.buffer_input(data)
         else:
@@ -265,10 +303,10 @@ class Connection(PendingReplies):
         if not self.stalled & CLOSING:
             self._node.clients.give_up(self.session)
         self._close_if_done()
-        return not self._is_encrypted  # TLS knows no half that stays open
+        return not self._is_encrypted  # TLS has no half-closed connections
 
     def pause_writing(self) -> None:
-        """The transport's buffer is full: the client reads slower than it asks."""
+        """The transport's buffer is full: the client reads slower than it sends requests."""
         self.stalled |= WRITES
 
     def resume_writing(self) -> None:
@@ -278,10 +316,10 @@ class Connection(PendingReplies):
     # -- replies -----------------------------------------------------------------------------------
 
     def release(self, committed: int) -> None:
-        """Send what was held up to `committed` (the committer calls this)."""
+        """Send the held replies up to `committed`. The committer calls this."""
         held = self._held
         first = held[0] if len(held) == 1 else None
-        # HOT: as where nothing is pipelined
+        # HOT: a single entry, as for a client that does not pipeline
         if first is not None and first[0] <= committed and first[1] <= self._committer.confirmed:
             data = first[2]
             held.clear()
@@ -311,7 +349,7 @@ class Connection(PendingReplies):
             self._write(parts[0] if len(parts) == 1 else b"".join(parts))
 
     def fail(self) -> None:
-        """Nothing held will ever be committed: the outcome of each is unknown."""
+        """The log has failed: send the held replies, the uncommitted ones as errors."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
         parts = [
             data
@@ -326,19 +364,18 @@ class Connection(PendingReplies):
         self._close_if_done()
 
     def give_up(self, first: int, last: int) -> None:
-        """What was held for a position of [first, last] is in doubt; it keeps its place."""
+        """Replace the held replies for positions [first, last] by errors, in the same order."""
         committed, confirmed = self._positions.committed, self._committer.confirmed
         for at, (position, heartbeat, data, replies) in enumerate(self._held):
-            if (
-                max(first, committed + 1) <= position or heartbeat > confirmed
-            ) and position <= last:
+            is_in_doubt = max(first, committed + 1) <= position or heartbeat > confirmed
+            if is_in_doubt and position <= last:
                 doubt = self._unknown_outcome(replies, STILL_REPLICATING)
                 self._held[at] = (0, 0, doubt, replies)
                 self._held_bytes += len(doubt) - len(data)
         self.release(committed)
 
     def take_over(self) -> tuple[asyncio.Transport, str]:
-        """Give the connection away, with its peer's address: it is no client's any more."""
+        """Stop being a client; return the transport and the peer's address, for a server link."""
         self._registry.unauthenticated.pop(self, None)
         self._registry.connections.discard(self)
         self._node.close_session(self.session)
@@ -346,15 +383,16 @@ class Connection(PendingReplies):
         return self.transport, self.session.address
 
     def swap_transport(self, transport: Any) -> Any:
-        """Have replies leave another way; gives the one they took (bystanders.py)."""
+        """Send replies through `transport` from now on; return the old one (while_busy.py)."""
         before, self.transport = self.transport, transport
         return before
 
     def finish(self) -> None:
-        """End once what was asked is answered: the server is closing, or leads no longer.
+        """Close after the next reply, because the server is stopping or no longer leads.
 
-        A client that is at work has its next request on its way. Closed without an answer to that,
-        it could not know whether a write was made. So the connection ends right behind this answer.
+        An active client already has its next request in flight. If the connection closed without a
+        reply to it, the client could not know whether a write happened. So that request is still
+        answered, and the connection closes right after it.
         """
         if self.stalled & DEFERRED:
             self._end_with_reply()
@@ -364,19 +402,19 @@ class Connection(PendingReplies):
             self._registry.loop.call_later(LAST_REQUEST_S, self.close_when_sent)
 
     def close_when_sent(self) -> None:
-        """Take no more requests; close once the replies are out (N3)."""
+        """Run no more requests; close once the replies are out."""
         self._stop_requests()
-        if not self._flushing:  # what runs now may still produce the last reply
+        if not self._flushing:  # the command that is running may still produce the last reply
             self._flushing = True
             self._registry.loop.call_soon(self._flush_pushes)
 
     def abort_silently(self) -> None:
-        """Close at once and say nothing."""
+        """Close at once, without a log line."""
         self._stop_requests()
         self.transport.abort()
 
     def abort(self, reason: str) -> None:
-        """Close at once, dropping what was not sent."""
+        """Close at once, dropping unsent replies, and log the reason."""
         if not self.transport.is_closing():
             event(
                 _logger, logging.WARNING, "client cut off",
@@ -385,11 +423,11 @@ class Connection(PendingReplies):
         self.abort_silently()
 
     def unsent_bytes(self) -> int:
-        """Output the client has not been sent, bytes."""
+        """Return the size of all output that has not been sent yet."""
         return self._out_bytes + self._held_bytes + self.transport.get_write_buffer_size()
 
     def tick(self) -> None:
-        """Every second: the timeouts, and the soft output limit."""
+        """Check the timeouts and the output limits. Called every second."""
         config = self._registry.config
         self._age_s += 1
         self._idle_s += 1
@@ -397,7 +435,7 @@ class Connection(PendingReplies):
         if self.stalled & CLOSING:
             self._slow_s += 1
             if self._slow_s > CLOSE_GRACE_S:
-                self.abort("it did not take its last replies")
+                self.abort("it did not read its last replies")
         elif not self.session.authenticated and 0 < config.handshake_timeout_s < self._age_s:
             self._registry.timed_out += 1
             self.abort("it did not authenticate in time")
@@ -410,8 +448,9 @@ class Connection(PendingReplies):
     # -- private -----------------------------------------------------------------------------------
 
     def _add(self, data: bytes, position: int, replies: int) -> None:
-        """Have data leave behind what there is, once `position` is committed, and what was read up
-        to now may be told. replies: how many requests it answers.
+        """Append output that waits for `position`, and on a leader for a heartbeat as well.
+
+        replies: how many requests it answers.
         """
         self._out.append(data)
         self._out_bytes += len(data)
@@ -420,10 +459,10 @@ class Connection(PendingReplies):
         self._out_since = _NOT_KNOWN
 
     def flush(self) -> None:
-        """Send what was produced, or hold it until all that it waits for has come (N1).
+        """Send _out, or hold it until its position is committed and its heartbeat confirmed.
 
-        If it waits for a batch that is newer than what was there before, no other server led when
-        it was found out, or it could not be committed: no moment has to be confirmed.
+        Replies need no heartbeat if they wait for a batch that is newer than _out_since. That batch
+        can only be committed if no other server was leader when the replies were computed.
         """
         out, size, replies = self._out, self._out_bytes, self._out_replies
         position, heartbeat = self._out_position, 0
@@ -461,7 +500,7 @@ class Connection(PendingReplies):
             self.stalled |= HELD
 
     def _queue_push(self, data: bytes, position: int) -> None:
-        """Something that no request of this client asked for now; in order with its replies."""
+        """Queue a push, in order with the replies. It is flushed in a later callback."""
         if self.transport.is_closing():
             return
         self._add(data, position, 0)
@@ -477,7 +516,7 @@ class Connection(PendingReplies):
         self._close_if_done()
 
     def _resume(self, reason: int) -> None:
-        """End one reason; with the last, go on where the requests were left."""
+        """Clear one stall reason. If it was the last, continue with the buffered requests."""
         if not self.stalled & reason:
             return
         self.stalled &= ~reason
@@ -486,7 +525,7 @@ class Connection(PendingReplies):
         self._unsent_before = _RESUMED
         self._reads_past_limit = False
         todo, self._todo = self._todo, []
-        if reason == TURN and not todo and self._unread:  # not in the midst of other requests
+        if reason == TURN and not todo and self._unread:  # a callback of its own: nothing else runs
             piece = bytes(self._unread[:_READ_BYTES])
             del self._unread[:_READ_BYTES]
             self.handle_input(piece)
@@ -500,7 +539,7 @@ class Connection(PendingReplies):
             self._start_reading()
 
     def _end_with_reply(self) -> None:
-        """End when the reply comes that is late, without waiting for what it waits for."""
+        """Unblock the deferred command, and close after its reply."""
         self._is_finishing = True
         self._node.clients.unblock(self.session, with_error=False)
 
@@ -517,7 +556,7 @@ class Connection(PendingReplies):
             self._close_if_done()
 
     def buffer_input(self, data: bytes) -> None:
-        """Bytes that come while no requests are run (N2, N4)."""
+        """Buffer bytes that arrive while stalled; pause reading if there are too many."""
         if self.stalled == LAST:
             self._handle_last_request(data)
             return
@@ -528,7 +567,7 @@ class Connection(PendingReplies):
         size = len(self._unread)
         if self._reads_past_limit:
             if size > max(self._node.settings.max_request_bytes, READ_AHEAD_BYTES):
-                self._cut_off("its requests behind unread replies passed the limit")
+                self._cut_off("it sent more than max_request_bytes without reading its replies")
         elif size > READ_AHEAD_BYTES and self._reading:
             self._reading = False
             self.transport.pause_reading()
@@ -538,10 +577,10 @@ class Connection(PendingReplies):
             )
 
     def _check_deadlock(self) -> None:
-        """Reading has been paused for a while: does the client wait for us to go on? (N4)"""
+        """While reading is paused: read on if the client seems blocked in sending to us."""
         before, self._unsent_before = self._unsent_before, self.transport.get_write_buffer_size()
         waits_for_client = self.stalled & WRITES or (
-            # It may end by what the client does on another connection; not while the store stalls.
+            # The client may have to end the wait from another connection, unless the store stalls.
             self.stalled & DEFERRED and not self._node.clients.stalled
         )
         is_stuck = waits_for_client and _RESUMED < before <= self._unsent_before
@@ -565,26 +604,26 @@ class Connection(PendingReplies):
             self._deadlock_timer = None
 
     def _stop_requests(self) -> None:
-        """Drop the requests that are left, and all that come."""
+        """Drop the buffered requests, and all that arrive later."""
         self.stalled |= CLOSING
         self._todo = []
         self._unread.clear()
         self._cancel_deadlock_check()
 
     def _run_rest(self, todo: list[Any]) -> None:
-        """Run what was left; subclasses look at their parser's state as well."""
+        """Run the buffered requests. Subclasses also check their parser's state."""
         self._run(todo)
         self._close_if_done()
 
     def _defer_to(self, deferred: Deferred, answer: Callable[[Any], None]) -> None:
-        """answer(reply) once it is there; nothing more of this client runs until then."""
+        """Stall until a deferred command has its reply; then call answer(reply)."""
         self.stalled |= DEFERRED
 
         def done(reply: Any) -> None:
             if not self.transport.is_closing():
                 answer(reply)
                 self._committer.wake()
-                # Later: the command that ended the wait may be one of an EXEC, which goes on.
+                # Resume later: the command that ended the wait may be part of a running EXEC.
                 self._registry.loop.call_soon(self._deferred_over)
 
         deferred.on_done(done)
@@ -592,26 +631,26 @@ class Connection(PendingReplies):
             self._node.clients.give_up(self.session)
 
     def _deferred_over(self) -> None:
-        """The reply that was late is there: go on, unless it was the last one."""
+        """Resume after a deferred reply, unless it was to be the last one."""
         if self._is_finishing or self._registry.closing:
             self.close_when_sent()
         self._resume(DEFERRED)
 
     def _end_turn(self, rest: list[Any]) -> None:
-        """It had its share: the rest in the next turn of the loop."""
+        """Let other clients run; continue with `rest` in the loop's next turn."""
         self._todo = rest
         self.stalled |= TURN
         self._registry.loop.call_soon(self._resume, TURN)
 
     def _close_if_done(self) -> None:
-        """Close where that was decided, or the client has left, and all replies are out."""
+        """Close if all replies are out, and either side has decided to close."""
         if self._held or self._out or self._todo or self._unread or self.transport.is_closing():
             return
         if self.stalled & CLOSING or (self._eof and not self.stalled):
             self.transport.close()
 
     def _idle_limit_s(self) -> int:
-        """Seconds of silence after which to close; 0 for never."""
+        """Return after how many idle seconds to close; 0 for never."""
         return int(self._node.settings.timeout_s)
 
     def _check_output(self) -> None:
@@ -626,11 +665,11 @@ class Connection(PendingReplies):
         self.abort(reason)
 
     def _is_connected(self) -> bool:
-        """Whether the client can still take a reply; it may have ended unnoticed."""
+        """Whether the client can still receive a reply. The loop may not know yet that it left."""
         return not self.stalled & CLOSING and is_connected(self.transport)
 
     def _unparsed_bytes(self) -> int:
-        """Bytes of an incomplete request."""
+        """Return the size of the incomplete request in the parser."""
         raise AssertionError(_ABSTRACT)
 
     def _buffers(self) -> Buffers:
@@ -638,7 +677,7 @@ class Connection(PendingReplies):
 
 
 def _keep_alive(transport: asyncio.Transport, seconds: int) -> None:
-    """Have the system probe a silent peer, so that one that vanished is noticed."""
+    """Turn on TCP keep-alive, so that a peer that has vanished is noticed."""
     sock = transport.get_extra_info("socket")
     if seconds and sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -648,9 +687,9 @@ def _keep_alive(transport: asyncio.Transport, seconds: int) -> None:
 
 
 def _cork(transport: asyncio.Transport) -> None:
-    """Have what is sent from now on leave together with the connection's end, where it fits.
+    """Set TCP_CORK, so that the last reply and the FIN leave in one packet if they fit.
 
-    A client that gets the last reply earlier may send another request before it sees the end.
+    A client that got the reply earlier might send another request before it sees the FIN.
     """
     sock = transport.get_extra_info("socket")
     is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
@@ -660,7 +699,7 @@ def _cork(transport: asyncio.Transport) -> None:
 
 
 def _address(transport: asyncio.BaseTransport, which: str) -> str:
-    """ "127.0.0.1:7379" or "[::1]:7379"; "?:0" where the peer is gone already."""
+    """Return "127.0.0.1:7379" or "[::1]:7379"; "?:0" if the peer has already disconnected."""
     name = transport.get_extra_info(which)
     if not isinstance(name, tuple):
         return "?:0"
@@ -669,6 +708,6 @@ def _address(transport: asyncio.BaseTransport, which: str) -> str:
 
 
 Factory = Callable[[], Connection]
-"""What a listener makes its connections with."""
+"""A listener calls this to make the connection for a new client."""
 
 Clients = ConnectionRegistry

@@ -1,12 +1,13 @@
-"""The framed protocol on a connection: the same node, the same order and limits as RESP.
+"""A connection that speaks the framed protocol: the same node, reply order and limits as RESP.
 
-Owns which command an op stands for and how its reply becomes a frame; not the framing
-(marram.foundation.protocol.frames), not when replies leave (connection.py).
+Each op becomes a command, and the command's reply becomes a frame. If a connection's first request
+is Replicate or Meet, the peer is another server, and cluster/sockets.py takes it over.
 
 A Ping with a key logs in: the key is the password. The protocol has no op of its own for that, and
 without one a server with a password could not be used through it (docs/protocols/frames.md).
 
-Threading: the event loop's.
+Not here: the framing (protocol/frames.py), and when replies are sent (connection.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -47,11 +48,11 @@ _NO_PROOF: Final = encode_error(
 _BEFORE_LOGIN_BYTES: Final = 16 << 10
 _OK: Final = encode_ok()
 _LINKS: Final = (Op.REPLICATE, Op.MEET)
-"""What makes a connection a link between servers."""
+"""The ops that turn a connection into a link between servers."""
 
 
 class FrameConnection(Connection):
-    """One client that speaks the framed protocol. stats: what op Stats answers, plain values."""
+    """One client of the framed protocol. stats: returns the values for the reply to op Stats."""
 
     __slots__ = ("_has_requests", "_is_logged_in", "_max_frame_bytes", "_parser", "_stats")
 
@@ -64,11 +65,12 @@ class FrameConnection(Connection):
         super().__init__(registry)
         self._parser = FrameParser(min(max_frame_bytes, _BEFORE_LOGIN_BYTES))
         self._max_frame_bytes = max_frame_bytes
-        self._is_logged_in = False  # as the parser was told
+        self._is_logged_in = False  # the parser's limit has been raised
         self._has_requests = False
         self._stats = stats
 
     def handle_input(self, data: bytes) -> None:
+        """See Connection."""
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
         requests = self._parser.feed(data)
@@ -91,11 +93,11 @@ class FrameConnection(Connection):
             if answer is not None:
                 data, position = answer
                 if position and not self._out_position:
-                    self.flush()  # these wait for nothing, so a failure must not touch them
+                    self.flush()  # earlier replies need no commit, so its failure must not hit them
                 self._add(data, position, 1)
                 self._out_since = since
                 if self._out_bytes > OUT_HIGH_BYTES:
-                    self.flush()  # it may stall: the transport has enough
+                    self.flush()  # this stalls the connection if the transport is full
             if self.stalled:
                 if not self.stalled & CLOSING:
                     self._todo += requests[index + 1 :]
@@ -104,7 +106,7 @@ class FrameConnection(Connection):
         self._committer.wake()
 
     def _may_replicate(self, requests: list[FrameRequest]) -> bool:
-        """Whether the connection can become a replica's link: nothing else was asked on it."""
+        """Whether the connection can become a server link: this is its only request so far."""
         return (
             self._is_trusted
             and len(requests) == 1
@@ -115,11 +117,11 @@ class FrameConnection(Connection):
 
     @property
     def _is_trusted(self) -> bool:
-        """Whether the other end will have to prove the password, or anybody may do everything."""
+        """Whether links are allowed: the peer must prove the password, or access is open to all."""
         return self._node.settings.password is not None or self._node.users.is_open_to_all()
 
     def _answer(self, request: FrameRequest) -> tuple[bytes, int] | None:
-        """Run one request: its reply and the position it waits for; None: it comes later."""
+        """Run one request; return its reply and the position it waits for, or None if deferred."""
         op, key, value = request
         if op in _LINKS:
             return NOT_FIRST if self._is_trusted else _NO_PROOF, 0

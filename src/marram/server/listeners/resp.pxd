@@ -35,8 +35,8 @@ cdef class RespConnection(Connection):
     cpdef handle_input(self, bytes data)
 
     @cython.locals(
-        node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t, at=Py_ssize_t,
-        expected=Py_ssize_t, position="long long", transport=EpollTransport,
+        node=Node, session=Session, positions=LogPositions, out=list, count=Py_ssize_t,
+        at=Py_ssize_t, expected=Py_ssize_t, position="long long", transport=EpollTransport,
     )
     cpdef _run(self, list requests)
 
@@ -104,8 +104,8 @@ cdef class EpollListener:
     cdef object _epoll
 
     @cython.locals(
-        by_fd=dict, committer=Committer, positions=LogPositions, transport=EpollTransport, to_answer=list, events=int,
-        now_ns="long long", connection=RespConnection,
+        by_fd=dict, committer=Committer, positions=LogPositions, transport=EpollTransport,
+        to_answer=list, events=int, now_ns="long long", connection=RespConnection,
     )
     cpdef turn(self)
 

@@ -1,25 +1,28 @@
-"""RESP's door: clients' sockets, taken a turn at a time. The server's hot path.
+"""The RESP listener, which serves its clients in turns. This is the server's hot path.
 
-All sockets are in an epoll set of their own, which the event loop sees as one descriptor. When it
-is ready, one turn() takes all sockets that are: each is read once and its requests run; then the
-log is written, and then the replies are sent. So a turn costs the loop one callback and one sync,
-however many clients have asked.
+All client sockets are in an epoll set of their own, which the event loop sees as one descriptor.
+When that is ready, turn() reads each ready socket once and runs its requests. Then it has the log
+written, and then it sends the replies. So a turn costs the loop one callback and one sync, however
+many clients take part.
 
-Owns the way from bytes to bytes: receiving, running, sending; not the grammar (protocol/resp.py),
-not commands (the node), not what waits, limits or timeouts (connection.py).
+    RespConnection   parses a client's bytes, runs the commands, and encodes the replies
+    EpollTransport   a client's socket; to its connection it is what an asyncio.Transport is
+    EpollListener    accepts clients, owns the epoll set, and runs the turns
 
-W1  what a client sends is run in order, and nothing after it was closed.
-W2  replies leave in order, and at the turn's end; more than OUT_HIGH_BYTES of them do not wait for
-    it, so a slow reader is known before all its requests have run.
-W3  a connection is told of the end once, by connection_lost(), and never in the midst of a turn.
-W4  where many clients ask, each soon after another, a turn that finds few waits a moment for more.
-    So they share what a turn costs, here and in a program that has many of these clients. Where
-    they are few, or time is between them, nobody waits.
+Without epoll, and under TLS, a RespConnection has one of asyncio's transports instead. There are no
+turns then, and replies are sent as soon as they may be.
 
-A Wire is to its connection what an asyncio.Transport is. Where there is no epoll, and under TLS,
-asyncio's transports serve, and replies leave as soon as they may.
+* A client's requests run in order, and none runs after its connection was closed.
+* Replies are sent in order, at the end of the turn. More than OUT_HIGH_BYTES of them are sent at
+  once, so that a slow reader is noticed before all of its requests have run.
+* connection_lost() is called exactly once, and never during a turn.
+* If many clients send in quick succession, a turn that finds only a few waits briefly for more. So
+  they share the cost of a turn, both here and in a program that has many of these clients. With few
+  clients, or with pauses between them, a turn never waits.
 
-Threading: the event loop's.
+Not here: RESP's grammar (protocol/resp.py), commands (the node), and held replies, limits and
+timeouts (connection.py).
+Threading: the event loop's thread.
 """
 
 from __future__ import annotations
@@ -58,25 +61,25 @@ from marram.storage.store.clock import ask
 _logger = logging.getLogger("marram.server")
 
 HAVE_EPOLL: Final = hasattr(select, "epoll")
-"""Whether this system has what Wires need."""
+"""Whether EpollListener works on this system."""
 TOO_MANY: Final = encode(ErrorReply("ERR max number of clients reached"), 2)
 
 _READ: Final = 1  # EPOLLIN
 _WRITE: Final = 4  # EPOLLOUT
 _BROKEN: Final = 8 | 16  # EPOLLERR, EPOLLHUP
-_RECEIVE_BYTES: Final = 256 << 10  # by one call
-# W4: a turn of fewer than _FEW clients waits for _GATHER_NS if, in the last round, at least _CROWD
-# clients came before any of them came again, and on average one in _CLOSE_NS.
+_RECEIVE_BYTES: Final = 256 << 10  # in one system call
+# A round ends when one of its clients sends again. A turn with fewer than _FEW clients waits for
+# _GATHER_NS if the last round had at least _CROWD clients, on average less than _CLOSE_NS apart.
 _FEW: Final = 8
 _CROWD: Final = 12
 _CLOSE_NS: Final = 30_000
 _GATHER_NS: Final = 40_000
-_PIECES: Final = 64  # sent by one call
+_PIECES: Final = 64  # sent in one system call
 _HIGH_BYTES: Final = 64 << 10
-_RETRY_S: Final = 1.0  # after the system had no room for another client
+_RETRY_S: Final = 1.0  # before accepting again, after running out of descriptors or memory
 _NO_ROOM: Final = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
-# Again, which compiled code has without a look-up by name.
+# Copies that are C variables when compiled (resp.pxd), so that using them needs no lookup by name.
 _CLOSING, _GATHER_BYTES, _OUT_HIGH_BYTES = CLOSING, GATHER_BYTES, OUT_HIGH_BYTES
 _TURN_REQUESTS = TURN_REQUESTS
 _NO_REPLY, _OK, _OK_WIRE = NO_REPLY, OK, OK.wire
@@ -90,11 +93,11 @@ class RespConnection(Connection):
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry)
         self._parser = RequestParser(limits)
-        self._authenticated = False  # as the parser was told
-        self._epoll_transport: EpollTransport | None = None  # the transport, if it has turns
+        self._authenticated = False  # what the parser was last set to
+        self._epoll_transport: EpollTransport | None = None  # `transport`, if it is of this type
 
     def connection_made(self, transport: Any) -> None:
-        """A client came."""
+        """See Connection."""
         self._epoll_transport = transport if type(transport) is EpollTransport else None
         super().connection_made(transport)
         if not self.stalled & CLOSING:
@@ -106,6 +109,7 @@ class RespConnection(Connection):
         return super().swap_transport(transport)
 
     def handle_input(self, data: bytes) -> None:
+        """See Connection."""
         self._idle_s = 0
         self._traffic.received_bytes += len(data)
         committer = self._committer
@@ -124,7 +128,7 @@ class RespConnection(Connection):
         node.begin_turn()
         count = len(requests)
         at = 0
-        expected = 0 if count > 1 else count  # those up to there are on their way from memory
+        expected = 0 if count > 1 else count  # the keys of requests before this are prefetched
         while at < count and at < _TURN_REQUESTS and not self.stalled:
             if at == expected:
                 expected = session.view.expect(requests, at)
@@ -139,7 +143,7 @@ class RespConnection(Connection):
                 reply = reply.reply
             if position > self._out_position:
                 if out and not self._out_position:
-                    self.flush()  # these wait for nothing, so a failure must not touch them
+                    self.flush()  # earlier replies need no commit, so its failure must not hit them
                 self._out_position = position
             if reply is not _NO_REPLY:
                 if reply is _OK:  # HOT
@@ -149,7 +153,7 @@ class RespConnection(Connection):
                     self._out_bytes += encode_into(out, reply, session.protocol)
                 self._out_replies += 1
                 if self._out_bytes > _OUT_HIGH_BYTES:
-                    self.flush()  # it may stall: the transport has enough
+                    self.flush()  # this stalls the connection if the transport is full
         if at < count and not self.stalled:
             self._end_turn(requests[at:])
         elif at < count and not self.stalled & _CLOSING:
@@ -166,7 +170,7 @@ class RespConnection(Connection):
             self._committer.wake()
 
     def answer(self) -> None:
-        """The turn is over, and what was written in it is in the log: send the replies (W2)."""
+        """Send or hold the replies of a turn that has ended; close if that is due."""
         self.flush()
         if self._eof or self.stalled & _CLOSING:
             self._close_if_done()
@@ -182,7 +186,7 @@ class RespConnection(Connection):
             or self._out_bytes >= _GATHER_BYTES
         ):
             Connection.flush(self)
-        elif out:  # HOT: nearly always there is nothing more to ask
+        elif out:  # HOT: nearly always the replies can be sent at once
             if not self._out_position:
                 self._committer.has_answered = True
             size = self._out_bytes
@@ -192,7 +196,7 @@ class RespConnection(Connection):
             out.clear()
 
     def _check_parser(self) -> None:
-        """After a run: a login changes what the parser takes, or it gave up."""
+        """After a run: adapt the parser's limits to a login, and report a protocol error."""
         parser = self._parser
         while self._authenticated != self.session.authenticated and not self.stalled:
             self._authenticated = parser.authenticated = self.session.authenticated
@@ -215,7 +219,7 @@ class RespConnection(Connection):
         self._defer_to(deferred, lambda reply: self._reply(reply, deferred.waits_for))
 
     def _reply(self, reply: Any, position: int) -> None:
-        """One reply outside of _run()."""
+        """Send or hold one reply outside of _run()."""
         if reply is not NO_REPLY:
             self._add(encode(reply, self.session.protocol), position, 1)
             self.flush()
@@ -246,22 +250,11 @@ class RespConnection(Connection):
 
 
 class EpollTransport:
-    """One client's socket."""
+    """One client's socket, with the part of asyncio.Transport that a connection needs."""
 
     __slots__ = (
-        "_connection",
-        "_fd",
-        "_high",
-        "_is_closing",
-        "_is_full",
-        "_is_lost",
-        "_is_reading",
-        "_sock",
-        "_unsent",
-        "_unsent_bytes",
-        "_watched",
-        "last_round",
-        "listener",
+        "_connection", "_fd", "_high", "_is_closing", "_is_full", "_is_lost", "_is_reading",
+        "_sock", "_unsent", "_unsent_bytes", "_watched", "last_round", "listener",
     )  # fmt: skip
 
     def __init__(
@@ -271,21 +264,21 @@ class EpollTransport:
         self._sock = sock
         self._fd = sock.fileno()
         self._connection = connection
-        self._watched = 0  # what the set has it for
+        self._watched = 0  # the events for which it is in the epoll set
         self._is_reading = True
-        self.last_round: int = 0  # the last one in which it came
+        self.last_round: int = 0  # the listener's last round in which it was ready
         self._is_closing = False
-        self._is_lost = False  # nothing more is sent, and the owner is about to be told
-        self._is_full = False  # the owner was told to pause
-        self._unsent: deque[bytes | memoryview] = deque()  # what the system did not take
+        self._is_lost = False  # nothing more is sent, and connection_lost() is scheduled
+        self._is_full = False  # pause_writing() was called
+        self._unsent: deque[bytes | memoryview] = deque()  # what the socket did not accept
         self._unsent_bytes = 0
         self._high = _HIGH_BYTES
         self.watch()
 
-    # -- what a connection asks of a transport -----------------------------------------------------
+    # -- called by the connection ------------------------------------------------------------------
 
     def write_all(self, pieces: list[bytes], size: int) -> None:
-        """write() of several, which have `size` bytes; they are joined only if that is needed."""
+        """Write pieces that have `size` bytes in total. They are joined only if some are left."""
         # HOT: every turn of a client.
         took = 0
         if self._is_lost:
@@ -305,11 +298,11 @@ class EpollTransport:
             self._check_unsent()
 
     def write(self, data: bytes) -> None:
-        """Send it, or what the system takes of it; the rest follows."""
+        """Send as much as the socket accepts now, and the rest later."""
         self.write_all([data], len(data))
 
     def writelines(self, pieces: list[bytes]) -> None:
-        """Send them, without joining them first."""
+        """Send pieces without ever joining them."""
         if self._is_lost:
             return
         is_first = not self._unsent_bytes
@@ -320,20 +313,20 @@ class EpollTransport:
         self._check_unsent()
 
     def get_write_buffer_size(self) -> int:
-        """What was written and not sent, bytes."""
+        """Return the number of bytes that were written and not sent yet."""
         return self._unsent_bytes
 
     def set_write_buffer_limits(self, high: int) -> None:
-        """The owner pauses above `high` bytes, and goes on below a quarter."""
+        """Pause the connection above `high` unsent bytes, and resume it at a quarter of that."""
         self._high = high
 
     def pause_reading(self) -> None:
-        """Let the client's requests wait in the system."""
+        """Leave the client's requests in the kernel's buffer."""
         self._is_reading = False
         self.watch()
 
     def resume_reading(self) -> None:
-        """Take them again."""
+        """Read the client's requests again."""
         self._is_reading = True
         self.watch()
 
@@ -347,7 +340,7 @@ class EpollTransport:
         if self._unsent_bytes:
             self.watch()
         elif not self._is_lost:
-            # The end follows the last reply at once: else a client could send another request.
+            # Send the FIN right after the last reply, before the client sends another request.
             with suppress(OSError):
                 self._sock.shutdown(socket.SHUT_WR)
             self._lose(None)
@@ -359,7 +352,7 @@ class EpollTransport:
         self._lose(None)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """ "socket", "peername" or "sockname"; `default` where the client is gone already."""
+        """Return "socket", "peername" or "sockname"; `default` if the client has disconnected."""
         if name == "socket":
             return self._sock
         try:
@@ -369,15 +362,15 @@ class EpollTransport:
         except OSError:
             return default
 
-    # -- what the turn does ------------------------------------------------------------------------
+    # -- called by the listener --------------------------------------------------------------------
 
     def handle_events(self, events: int) -> None:
-        """The socket is ready for some of what it is watched for."""
+        """Send and receive, as far as epoll's `events` say that the socket is ready."""
         if events & (_WRITE | _BROKEN) and self._unsent_bytes:
             self._send_more()
             self._check_unsent()
             if self._is_full and not self._is_lost and self._unsent_bytes <= self._high >> 2:
-                # Only here: a write() must not have the owner run requests in the midst of others.
+                # Only here, not in write(): resuming runs requests, which must not nest in others.
                 self._is_full = False
                 self._connection.resume_writing()
         if events & (_READ | _BROKEN) and self._is_reading and not self._is_closing:
@@ -402,7 +395,7 @@ class EpollTransport:
                     self.close()
 
     def watch(self) -> None:
-        """Have the set know what the socket is to be watched for."""
+        """Update the events for which the socket is in the epoll set."""
         wanted = _READ if self._is_reading and not self._is_closing else 0
         if self._unsent_bytes:
             wanted |= _WRITE
@@ -411,24 +404,22 @@ class EpollTransport:
             self._watched = wanted
 
     def end(self, error: Exception | None) -> None:
-        """Close the socket, and tell the owner (W3)."""
+        """Close the socket, and call connection_lost(). It runs as a callback of its own."""
         if self._fd < 0:
             return
         self._is_reading = False
         self.watch()
         fd, self._fd = self._fd, -1
         self._sock.close()
-        connection, self._connection = (
-            self._connection,
-            cast(RespConnection, None),
-        )  # no cycle is to be collected
+        connection = self._connection
+        self._connection = cast(RespConnection, None)  # leave no cycle for the garbage collector
         connection.connection_lost(error)
         self.listener.forget(fd)
 
     # -- private -----------------------------------------------------------------------------------
 
     def _send_more(self) -> None:
-        """Send what the system did not take before."""
+        """Send what the socket did not accept before."""
         unsent = self._unsent
         try:
             took = self._sock.sendmsg(islice(unsent, _PIECES))
@@ -446,7 +437,7 @@ class EpollTransport:
             took -= len(first)
 
     def _check_unsent(self) -> None:
-        """Something was sent, or was not."""
+        """After a send: update the epoll set, pause the connection if full, or complete a close."""
         if self._is_lost:
             return
         self.watch()
@@ -457,7 +448,7 @@ class EpollTransport:
             self._lose(None)
 
     def _lose(self, error: Exception | None) -> None:
-        """It is over: the owner is told in the next callback."""
+        """Stop all I/O, and schedule end()."""
         if not self._is_lost:
             self._is_lost = self._is_closing = True
             self._unsent.clear()
@@ -467,22 +458,11 @@ class EpollTransport:
 
 
 class EpollListener:
-    """The clients of one listener."""
+    """Accepts the clients of one listening socket, and serves them in turns."""
 
     __slots__ = (
-        "_backlog",
-        "_by_fd",
-        "_committer",
-        "_epoll",
-        "_factory",
-        "_is_crowd",
-        "_is_open",
-        "_round",
-        "_round_clients",
-        "_round_ns",
-        "loop",
-        "sockets",
-        "to_answer",
+        "_backlog", "_by_fd", "_committer", "_epoll", "_factory", "_is_crowd", "_is_open", "_round",
+        "_round_clients", "_round_ns", "loop", "sockets", "to_answer",
     )  # fmt: skip
 
     def __init__(
@@ -493,26 +473,26 @@ class EpollListener:
         committer: Committer,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """sock: one that listens; backlog: clients that are accepted at once, at most."""
+        """sock: a listening socket. backlog: the most clients that are accepted in one go."""
         self.sockets: tuple[socket.socket] = (sock,)
         self.loop: asyncio.AbstractEventLoop = loop
-        self.to_answer: list[RespConnection] = []  # with replies for the turn's end
+        self.to_answer: list[RespConnection] = []  # those with replies for the turn's end
         self._factory = factory
         self._backlog = backlog
         self._committer = committer
         self._by_fd: dict[int, EpollTransport] = {}
         self._is_open = True
-        # A round (W4) ends when one of its clients comes again.
+        # A round ends when one of its clients sends again; see _FEW.
         self._round = 0
         self._round_ns = 0  # when it began
-        self._round_clients = 0  # clients, in this round
-        self._is_crowd = False  # the last one was quick, and of many clients
+        self._round_clients = 0
+        self._is_crowd = False  # the last round was quick, and had many clients
         self._epoll = select.epoll()
         loop.add_reader(self._epoll.fileno(), self.turn)
         loop.add_reader(sock.fileno(), self._accept)
 
     def close(self) -> None:
-        """Accept nobody more; who is there goes on."""
+        """Stop accepting clients. Those that are connected are still served."""
         if self._is_open:
             self._is_open = False
             self.loop.remove_reader(self.sockets[0].fileno())
@@ -520,7 +500,7 @@ class EpollListener:
             self._close_if_unused()
 
     def turn(self) -> None:
-        """Take all sockets that are ready: run, write to the log, answer."""
+        """Run the requests of all ready sockets, have the log written, and send the replies."""
         by_fd, committer = self._by_fd, self._committer
         committer.in_turn = True
         try:
@@ -530,11 +510,9 @@ class EpollListener:
                 if transport is not None:
                     if transport.last_round == self._round:
                         self._is_crowd = self._round_clients >= _CROWD and self._is_quick(now_ns)
-                        self._round, self._round_ns, self._round_clients = (
-                            self._round + 1,
-                            now_ns,
-                            0,
-                        )
+                        self._round += 1
+                        self._round_ns = now_ns
+                        self._round_clients = 0
                     transport.last_round = self._round
                     self._round_clients += 1
                     try:
@@ -556,7 +534,7 @@ class EpollListener:
                         self._report(connection.transport, error)
 
     def _gather(self, now_ns: int) -> list[tuple[int, int]]:
-        """Who is ready, and for what; it may wait for more (W4)."""
+        """Return (fd, events) of the ready sockets. Under load, wait briefly if they are few."""
         found = ready(self._epoll)
         if self._is_crowd and len(found) < _FEW and self._is_quick(now_ns):
             pause(_GATHER_NS)
@@ -574,7 +552,7 @@ class EpollListener:
         elif wanted:
             self._epoll.modify(fd, wanted)
         else:
-            # Also of one that is only paused: its end would be an event, over and over again.
+            # Also a socket that is only paused: epoll would report its hangup over and over.
             self._epoll.unregister(fd)
 
     def forget(self, fd: int) -> None:
@@ -591,7 +569,7 @@ class EpollListener:
             except OSError as error:
                 if error.errno in _NO_ROOM:
                     self._pause_accepting(error)
-                return  # nobody more; or somebody who has left
+                return  # no client is waiting, or it has already disconnected
             sock.setblocking(False)
             if sock.family != socket.AF_UNIX:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -603,8 +581,8 @@ class EpollListener:
                 self._report(transport, error)
 
     def _pause_accepting(self, error: OSError) -> None:
-        """Too many files are open: whoever waits is taken later."""
-        self._log_error("accepting clients pauses: the system has no room", error)
+        """Stop accepting for _RETRY_S, because the process is out of descriptors or memory."""
+        self._log_error("cannot accept clients: out of descriptors or memory; will retry", error)
         self.loop.remove_reader(self.sockets[0].fileno())
         self.loop.call_later(_RETRY_S, self._resume_accepting)
 
@@ -613,8 +591,8 @@ class EpollListener:
             self.loop.add_reader(self.sockets[0].fileno(), self._accept)
 
     def _report(self, transport: Any, error: Exception) -> None:
-        """A fault of ours: it ends this client alone."""
-        self._log_error("a connection failed in a way it must not", error)
+        """Log a bug of ours, and disconnect only the client that hit it."""
+        self._log_error("internal error in a connection; its client is disconnected", error)
         transport.abort()
 
     def _log_error(self, message: str, error: Exception) -> None:
