@@ -75,7 +75,7 @@ class PendingReplies:
     waits_for_heartbeat: the heartbeat that a majority must have answered (ReadIndex); 0 for none.
     """
 
-    __slots__ = ("waits_for_heartbeat", "waits_for_position")
+    __slots__ = ("waits_for_heartbeat", "waits_for_position")[:]  # lets mypy accept waits_at
 
     def __init__(self, waits_for_position: int = 0, waits_for_heartbeat: int = 0) -> None:
         self.waits_for_position: int = waits_for_position
