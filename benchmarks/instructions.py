@@ -1,13 +1,14 @@
-"""How many instructions a server's own code takes for a request, by valgrind.
+"""Counts the instructions that a program's own code takes for a request, with valgrind.
 
-They are the same in each run, where processor time differs by a third on a machine that others use.
-But they say nothing of what the kernel does, nor of how long an instruction waits for memory.
+The count is the same in each run, while processor time varies by a third on a shared machine. But
+it leaves out what the kernel does, and how long an instruction waits for memory.
 
 Threading: the main thread.
 """
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
 from collections.abc import Callable, Sequence
@@ -19,42 +20,48 @@ import click
 from marram.cli.bench.programs import Running
 
 Measure: TypeAlias = Callable[[Running, Sequence[str], int], float]
-"""(server, a command that sends it requests, how many) to what one request takes."""
+"""Takes a server, a command that sends it requests, and their number; returns the cost of one."""
 
 
 class Counter:
-    """Counts the instructions of programs that run within it."""
+    """Counts the instructions of the programs that within() wraps."""
 
     def __init__(self, directory: str) -> None:
-        """directory: an empty one. Raises ClickException: valgrind is not installed."""
+        """directory: an empty one. Raises ClickException if valgrind is not installed."""
         if shutil.which("valgrind") is None:
             raise click.ClickException("valgrind is not installed")
         self._directory = Path(directory)
 
-    def within(self, program: str) -> str:
-        """A program that does the same, and can be measured."""
+    def within(self, program: str, **environ: str) -> str:
+        """Return a program that runs `program` under valgrind, with these variables set."""
         script = self._directory / Path(program).name
+        variables = shlex.join(f"{name}={text}" for name, text in environ.items())
         script.write_text(
-            "#!/bin/sh\nexec valgrind --tool=callgrind --instr-atstart=no"
+            f"#!/bin/sh\nexec env {variables} valgrind --quiet --tool=callgrind --instr-atstart=no"
             f' --callgrind-out-file={self._directory}/%p {program} "$@"\n'
         )
         script.chmod(0o755)
         return str(script)
 
-    def measure(self, server: Running, command: Sequence[str], requests: int) -> float:
-        """Thousands of instructions for one request."""
-        self._tell(server, "--zero")
-        self._tell(server, "--instr=on")
-        subprocess.run(command, capture_output=True, check=True)
-        self._tell(server, "--instr=off")
-        self._tell(server, "--dump")
-        (dump,) = self._directory.glob(f"{server.pid}.*")
+    def count(self, pid: int, work: Callable[[], object]) -> int:
+        """Return how many instructions the process takes while `work` runs."""
+        _control(pid, "--zero")
+        _control(pid, "--instr=on")
+        work()
+        _control(pid, "--instr=off")
+        _control(pid, "--dump")
+        (dump,) = self._directory.glob(f"{pid}.*")
         words = dump.read_text().partition("\ntotals: ")[2].split()
         dump.unlink()
-        return int(words[0]) / requests / 1000
+        return int(words[0])
 
-    @staticmethod
-    def _tell(server: Running, order: str) -> None:
-        subprocess.run(
-            ["callgrind_control", order, str(server.pid)], capture_output=True, check=True
+    def measure(self, server: Running, command: Sequence[str], requests: int) -> float:
+        """A Measure, in thousands of instructions."""
+        total = self.count(
+            server.pid, lambda: subprocess.run(command, capture_output=True, check=True)
         )
+        return total / requests / 1000
+
+
+def _control(pid: int, order: str) -> None:
+    subprocess.run(["callgrind_control", order, str(pid)], capture_output=True, check=True)

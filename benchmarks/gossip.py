@@ -1,6 +1,6 @@
 """What it costs groups to know of each other: a model of 10 and 100 machines.
 
-    python -m benchmarks.hearsay
+    python -m benchmarks.gossip
 
 Owns the table of docs/placement.md. Measured, as processor time on this machine: what each server
 does ten times a second to stay connected to the other groups (neighbours.py); what a leader does
