@@ -12,7 +12,7 @@ reply to a read that saw the batch. This chain of calls commits a write and rele
     4  Committer._release()   calls release() of all PendingReplies whose position is committed
     5  Connection.release()   sends the replies
 
-If replicas must have the write first, a durable group is not committed yet. Step 4 then follows:
+If replicas must have the write first, a durable group is not committed yet, and step 4 waits for:
 
     a  Audience.advanced()       sends the group to the replicas (cluster/role.py)
     b  acked()                   passes a replica's ack from cluster/replica_connection.py through

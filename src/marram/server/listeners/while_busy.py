@@ -170,7 +170,7 @@ class _DirectTransport:
         }
         try:
             return facts[name]() if name in facts else None
-        except OSError:  # the client is gone already
+        except OSError:  # the client has already disconnected
             return None
 
     def is_closing(self) -> bool:
