@@ -1,6 +1,56 @@
-"""The one command table: what every command is called, takes, touches and does.
+"""The commands on data: their handlers, and their rows in the command table.
 
-Owns names, arity, flags, key positions, documentation and the pure handlers; not sessions,
-sockets, the log or the clock. RESP dispatch, `COMMAND`, the shell's completion and the protocol
-document all read the same rows (table.py).
+A row says everything about a command: name, arity, flags, keys, access, keyspace events and
+documentation. A handler is a pure function of a view and the arguments, so the server, scripts and
+the embedded API share it. To add a command, add its handler and its row to its family's file. A
+new family's ROWS are also listed in server/commands/table.py.
+
+Not here: sessions, sockets, the log, the clock, and the commands that control the server
+(server/commands/). A .pxd file declares the C types for the compiled module of the same name.
+
+What all commands share:
+
+    spec.py            the row (Command), what a handler is, parsing integers and deadlines
+    grammar.py         describing a command's arguments
+    containers.py      commands with subcommands, and their HELP
+    context.py         what a control handler can use of the node
+    call.py            an API method as commands to send, and how to read their replies
+    glob.py            Redis's glob patterns
+
+Strings:
+
+    values.py          helpers for all commands on strings
+    strings.py         SET, GET, APPEND, ...; the family to read first
+    counters.py        INCR and its variants
+    numbers.py         the 80-bit arithmetic of INCRBYFLOAT
+    bitmaps.py         SETBIT, BITCOUNT, BITOP, ...
+    bitfield.py        BITFIELD
+    lcs.py             LCS
+    hyperloglog.py     PFADD, PFCOUNT, PFMERGE
+    registers.py       the HyperLogLog format and estimator
+
+Keys of any type:
+
+    keys.py            DEL, RENAME, COPY, OBJECT, FLUSHDB, ...
+    expiry.py          EXPIRE, TTL, PERSIST
+    scan.py            SCAN and its cursors
+    ordered.py         marram's own SCANRANGE, CAS and COMMITIF
+    dumping.py         DUMP and RESTORE
+
+Collections:
+
+    elements.py        helpers for all commands on collections
+    hashes.py          HSET, HGET, ...
+    hash_deadlines.py  HEXPIRE, HTTL, HSETEX, ...
+    lists.py           LPUSH, LPOP, BLPOP, ...
+    sets.py            SADD, SINTER, ...
+    sorted_sets.py     ZADD, ZRANGE, ...
+    scores.py          parsing scores and ranges
+    geo.py             GEOADD, GEOSEARCH, ...
+    geohash.py         the arithmetic of geohashes
+    sorting.py         SORT
+    streams.py         XADD, XREAD, XREADGROUP, XCLAIM, ...
+    stream_admin.py    XGROUP and XINFO
+    stream_ids.py      entry ids, trimming, a consumer group's lag
+    stream_info.py     the replies of XINFO
 """

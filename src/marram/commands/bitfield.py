@@ -1,11 +1,10 @@
 """BITFIELD and BITFIELD_RO: a string as an array of integers of any width up to 64 bits.
 
-Owns their grammar, overflow rules, handlers and rows.
+Each operation sees what the earlier ones of the same command wrote. The written bytes, a few per
+operation, are kept in an overlay on the string, and only they are logged.
 
-F1  operations see what earlier ones of the same command wrote: the bytes written are kept beside
-    the string, a few per operation, and go to the log alone.
-F2  the string grows to hold every field a command may write before any is written, so it grows
-    even where OVERFLOW FAIL then writes nothing; as in Redis.
+As in Redis, the string first grows to hold every field that the command may write. So it grows
+even if OVERFLOW FAIL then prevents the write.
 
 Threading: pure handlers (spec.py).
 """
@@ -38,7 +37,7 @@ _OVERFLOWS: Final = frozenset((b"WRAP", b"SAT", b"FAIL"))
 
 
 class _Field(NamedTuple):
-    """Where an integer is: its first bit, width in bits, and whether it has a sign."""
+    """An integer within the string. offset: its first bit. width: its size in bits."""
 
     offset: int
     width: int
@@ -57,7 +56,7 @@ class _Operation(NamedTuple):
 
 
 class _Canvas:
-    """A string with what this command wrote over it (F1)."""
+    """A string together with the bytes that this command has written so far."""
 
     def __init__(self, value: bytes) -> None:
         self._value = value
@@ -72,7 +71,7 @@ class _Canvas:
         return bytes(held)
 
     def write(self, start: int, data: bytes) -> None:
-        """Put the bytes there."""
+        """Overwrite the bytes from `start` on."""
         self._written.update(enumerate(data, start))
 
 
@@ -92,7 +91,7 @@ def bitfield(view: View, args: Args) -> Reply:
         if held is None:
             changes.append(put(keyspace, key, b""))
         if size > len(value):
-            changes.append(patch(keyspace, key, size, b""))  # F2
+            changes.append(patch(keyspace, key, size, b""))  # grow first, even if no write follows
     replies: list[Reply] = []
     for operation in operations:
         reply, change = _run(canvas, operation, keyspace, key)
@@ -140,7 +139,7 @@ def _parse(args: Args, *, read_only: bool) -> list[_Operation]:
 
 
 def _type(text: bytes) -> tuple[int, bool]:
-    """Width and sign of u1..u63, i1..i64. Raises CommandError."""
+    """Parse a type, u1 to u63 or i1 to i64, into (width, signed). Raises CommandError."""
     signed = text[:1] == b"i"
     width = integer(text[1:], _BAD_TYPE) if text[:1] in (b"i", b"u") else 0
     if not 1 <= width <= (64 if signed else 63):
@@ -149,7 +148,7 @@ def _type(text: bytes) -> tuple[int, bool]:
 
 
 def _offset(text: bytes, width: int) -> int:
-    """A bit's offset, or with a # before it that of the n-th field. Raises CommandError."""
+    """Parse an offset in bits; "#n" means n times the width. Raises CommandError."""
     if text[:1] == b"#":
         return check_offset(integer(text[1:], BAD_OFFSET) * width)
     return check_offset(integer(text, BAD_OFFSET))
@@ -161,7 +160,7 @@ def _offset(text: bytes, width: int) -> int:
 def _run(
     canvas: _Canvas, operation: _Operation, keyspace: int, key: bytes
 ) -> tuple[Reply, Change | None]:
-    """The reply of one operation, and what it writes."""
+    """Run one operation; return its reply, and its change if it writes."""
     field = operation.field
     before, covering = _get(canvas, field)
     if operation.name == b"GET":
@@ -172,7 +171,7 @@ def _run(
     if after is None:
         return None, None
     if after == before:
-        return before, None  # as in Redis: what changes nothing is no write, for WATCH either
+        return before, None  # as in Redis, this is not a write, and does not trigger WATCH
     start = field.offset >> 3
     size = field.last_byte + 1 - start
     shift = (field.last_byte + 1) * 8 - field.offset - field.width
@@ -183,7 +182,7 @@ def _run(
 
 
 def _get(canvas: _Canvas, field: _Field) -> tuple[int, int]:
-    """A field's value, and the integer of all bytes it touches."""
+    """Return a field's value, and all bytes that it overlaps as one integer."""
     stop = field.last_byte + 1
     covering = int.from_bytes(canvas.read(field.offset >> 3, stop), "big")
     number = covering >> (stop * 8 - field.offset - field.width) & ((1 << field.width) - 1)
@@ -193,12 +192,12 @@ def _get(canvas: _Canvas, field: _Field) -> tuple[int, int]:
 
 
 def _as_field_sees(operand: int, field: _Field) -> int:
-    """What SET's operand is to a field: to one without a sign, a negative number is a huge one."""
+    """Convert SET's operand as C does: for an unsigned field, a negative number becomes huge."""
     return operand if field.signed else operand % 2**64
 
 
 def _fitted(wanted: int, field: _Field, overflow: bytes) -> int | None:
-    """The number that is stored for `wanted`, or None where FAIL forbids it."""
+    """Apply the overflow rule to `wanted`; return None if it overflows and the rule is FAIL."""
     width = field.width
     low, high = (
         (-(1 << (width - 1)), (1 << (width - 1)) - 1) if field.signed else (0, (1 << width) - 1)

@@ -1,9 +1,9 @@
 """Commands on the bits of strings: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP.
 
-Owns their handlers and rows, and what a bit offset may be; bitfield.py has BITFIELD. Bit 0 is the
-highest bit of byte 0. Strings are taken as integers of up to 64 KiB, never bit by bit or byte by
-byte, so that a look at a string of 512 MiB needs no second one.
+Bit 0 is the highest bit of byte 0. A string is processed in slices of 64 KiB, each as one Python
+integer. That avoids a loop over its bits or bytes, and also a second copy of a string of 512 MiB.
 
+Not here: BITFIELD (bitfield.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -37,14 +37,14 @@ _FLIPPED: Final = bytes(255 - byte for byte in range(256))
 
 
 def check_offset(bit: int) -> int:
-    """A bit's offset, in a string that may exist. Raises CommandError."""
+    """Return the bit offset if it is within the longest allowed string. Raises CommandError."""
     if not 0 <= bit < MAX_STRING_BYTES * 8:
         raise CommandError(BAD_OFFSET)
     return bit
 
 
 def setbit(view: View, args: Args) -> Reply:
-    """SETBIT key offset 0|1: gives the bit before."""
+    """SETBIT key offset 0|1: returns the previous bit."""
     offset = check_offset(integer(args[2], BAD_OFFSET))
     bit = integer(args[3], _BAD_BIT)
     if bit not in (0, 1):
@@ -71,7 +71,7 @@ def bitcount(view: View, args: Args) -> Reply:
     """BITCOUNT key [start end [BYTE | BIT]]."""
     value = view.string(args[1])
     if value is None:
-        return 0  # before the range is looked at, as in Redis
+        return 0  # before the range is validated, as in Redis
     if len(args) == 2:
         return _ones(value, 0, len(value) * 8)
     if len(args) not in (4, 5):
@@ -92,7 +92,7 @@ def bitpos(view: View, args: Args) -> Reply:
         raise CommandError("ERR The bit argument must be 1 or 0.")
     value = view.string(args[1])
     if value is None:
-        return -1 if bit else 0  # before the range is looked at, as in Redis
+        return -1 if bit else 0  # before the range is validated, as in Redis
     if len(args) > 6:
         raise CommandError(SYNTAX)
     start = integer(args[3]) if len(args) > 3 else 0
@@ -105,13 +105,13 @@ def bitpos(view: View, args: Args) -> Reply:
         start, stop = start * 8, stop * 8
     position = _first(value, bit, start, stop)
     if position < 0 and bit == 0 and len(args) <= 4:
-        # Without an end the string goes on in zeros.
+        # If no end is given, the string counts as padded with zeros.
         return stop
     return position
 
 
 def bitop(view: View, args: Args) -> Reply:
-    """BITOP AND|OR|XOR|NOT destination source ...: gives the length of what was stored."""
+    """BITOP AND|OR|XOR|NOT destination source ...: returns the length of the result."""
     name = args[1].upper()
     operation = _OPERATIONS.get(name)
     if operation is None and name != b"NOT":
@@ -149,7 +149,7 @@ def _counts_bits(unit: bytes) -> bool:
 
 
 def _range(start: int, end: int, size: int) -> tuple[int, int]:
-    """Both ends included and maybe counted from the end, as [start, stop) within the size."""
+    """Convert an inclusive range to [start, stop). Negative indexes count from the end."""
     if start < 0:
         start = max(start + size, 0)
     if end < 0:
@@ -165,7 +165,7 @@ def _bits(value: bytes, start: int, stop: int) -> int:
 
 
 def _slices(start: int, stop: int) -> Iterator[tuple[int, int]]:
-    """[start, stop), in bits, cut at multiples of a slice."""
+    """Split the bit range [start, stop) at the boundaries of slices."""
     while start < stop:
         end = min(stop, (start // (_SLICE_BYTES * 8) + 1) * _SLICE_BYTES * 8)
         yield start, end
@@ -178,7 +178,7 @@ def _ones(value: bytes, start: int, stop: int) -> int:
 
 
 def _first(value: bytes, bit: int, start: int, stop: int) -> int:
-    """The first such bit of [start, stop), or -1."""
+    """The offset of the first bit in [start, stop) that equals `bit`, or -1."""
     for begin, end in _slices(start, stop):
         wanted = _bits(value, begin, end)
         if bit == 0:
@@ -191,11 +191,11 @@ def _first(value: bytes, bit: int, start: int, stop: int) -> int:
 def _combined(
     operation: Callable[[int, int], int], sources: Sequence[bytes], size_bytes: int
 ) -> bytes:
-    """All sources combined; the shorter ones as if they went on in zeros."""
+    """Combine all sources with the operation; shorter ones are padded with zeros."""
     parts = []
     for at in range(0, size_bytes, _SLICE_BYTES):
         count = min(_SLICE_BYTES, size_bytes - at)
-        # Little-endian, so that what a source lacks is zeros.
+        # In little-endian order, the bytes that a short source lacks are leading zeros.
         terms = (int.from_bytes(source[at : at + count], "little") for source in sources)
         parts.append(reduce(operation, terms).to_bytes(count, "little"))
     return b"".join(parts)

@@ -1,7 +1,6 @@
-"""Call: a method of the API as commands out and a value in.
+"""Call: an API method, expressed as the commands to send and a function that reads the replies.
 
-Owns the shape alone: who makes calls, and who runs them, is the embedded store's and the client's.
-
+Not here: building calls and running them. The embedded store and the client do that.
 Threading: immutable values.
 """
 
@@ -18,10 +17,11 @@ T = TypeVar("T")
 class Call(NamedTuple, Generic[T]):
     """Commands that are sent together, and how their replies become a value.
 
-    read: takes as many replies as there are commands; raises what they mean.
-    writes: whether sending it twice may differ from once, so that a broken one is in doubt.
-    patient: it may take long; no time limit.
-    key: of which the group has to answer, where several share the keys; None: any.
+    read: takes one reply per command; returns the value, or raises the error that they report.
+    writes: sending it twice may differ from sending it once, so after a broken connection its
+    outcome is unknown.
+    patient: it may take long, so no timeout applies.
+    key: in a cluster, the shard that owns this key must answer. None: any shard.
     """
 
     commands: Sequence[Sequence[bytes]]

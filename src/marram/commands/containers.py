@@ -1,8 +1,9 @@
-"""Commands made of subcommands: CLIENT LIST, CONFIG GET, ... and the HELP each of them has.
+"""Builds the rows of commands with subcommands, such as CLIENT LIST and CONFIG GET.
 
-Owns how such rows are put together and how an argument grammar reads as text; not dispatch, which
-is the node's: it runs the row of the subcommand, with all arguments, the two names included.
+As in Redis, the command that holds the subcommands is called a container. Each container gets a
+HELP subcommand, whose text is generated from the rows.
 
+Not here: dispatch. The node runs the subcommand's row with all arguments, including both names.
 Threading: immutable values after import.
 """
 
@@ -84,7 +85,7 @@ def container(
 
 
 def unfitting(args: Args) -> CommandError:
-    """Redis's refusal of a subcommand that knows its arity no better than to have a minimum."""
+    """Redis's error for a subcommand with more arguments than it takes, although its arity fits."""
     container, name = (arg[:128].decode("utf-8", "surrogateescape") for arg in args[:2])
     return CommandError(
         f"ERR unknown subcommand or wrong number of arguments for '{name}'. "
@@ -93,7 +94,7 @@ def unfitting(args: Args) -> CommandError:
 
 
 def help_lines(name: str, rows: tuple[Command, ...], bare_summary: str = "") -> list[str]:
-    """What HELP prints."""
+    """The lines of a container's HELP."""
     lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
     if bare_summary:
         lines += ["(no subcommand)", *_indented(bare_summary)]

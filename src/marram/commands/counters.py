@@ -1,8 +1,9 @@
 """Commands that count: INCR, DECR, INCRBY, DECRBY, INCRBYFLOAT.
 
-Owns their handlers and rows; numbers.py has the arithmetic of INCRBYFLOAT. A count is the decimal
-text of a signed 64-bit integer, and a key keeps its deadline.
+A counter is a string that holds a signed 64-bit integer in decimal. Changing it keeps the key's
+deadline.
 
+Not here: the arithmetic of INCRBYFLOAT (numbers.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -75,7 +76,7 @@ def _add(view: View, key: bytes, increment: int) -> Reply:
 def incrbyfloat(view: View, args: Args) -> Reply:
     """INCRBYFLOAT key increment."""
     held = string_entry(view, args[1])
-    # Both texts are parsed before either is found to be infinite: a wrong one is reported first.
+    # Parse both texts before checking for infinity, so that a malformed one is reported first.
     number = numbers.ZERO if held is None else _number(held.value)
     increment = _number(args[2])
     if number is None or increment is None:

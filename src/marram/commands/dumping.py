@@ -1,7 +1,6 @@
-"""DUMP and RESTORE: a key's value as bytes that Redis knows, too.
+"""DUMP and RESTORE: a key's value serialized in Redis's format.
 
-Owns their handlers and rows; the bytes are storage/interchange/rdb.py's.
-
+Not here: the format itself (storage/interchange/rdb.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -38,7 +37,7 @@ def dump(view: View, args: Args) -> Reply:
     value = flat(entry).value
     if entry.type == HASH:
         held = view.collection(args[1], HASH)
-        if not held.count():  # all its fields are due
+        if not held.count():  # all its fields have expired
             return None
         value = by_clock(HASH, bytes(held), -view.ahead_ms)
     return payload_of(entry.type, value)

@@ -1,8 +1,10 @@
-"""What the commands of hashes, lists, sets and sorted sets share.
+"""Helpers for the commands on collections: hashes, lists, sets, sorted sets and streams.
 
-Owns how they change a collection, draw from it, list it by a cursor, and look up their rows; what a
-collection is, is coding/collections.py's.
+They build the changes that add or remove elements, pick random elements, scan with a cursor, name
+Redis's encodings, and write a row in short form. A change to a collection consists of steps. Each
+step has a `kind`, such as ADD or POP_HEAD, and `items`.
 
+Not here: the collections themselves, and their steps (foundation/coding/collections.py).
 Threading: pure functions.
 """
 
@@ -37,14 +39,14 @@ _INTEGERS_MAX: Final = 512
 
 
 def add(view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes]) -> Change:
-    """The change that gives a collection elements."""
+    """The change that adds elements to a collection."""
     return edit(view.keyspace, key, type_, step(kind, items))
 
 
 def take(
     view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
 ) -> Change:
-    """The change that takes elements away; left: how many stay. Without any the key goes."""
+    """The change that removes elements. left: how many remain; if none, the key is deleted."""
     if not left:
         return delete(view.keyspace, key)
     return edit(view.keyspace, key, type_, step(kind, items), True)
@@ -59,28 +61,28 @@ def adding(
     items: Sequence[bytes],
     first: int = 0,
 ) -> Batch:
-    """The reply of a command that does nothing but add(), of items from `first` on."""
+    """A batch of `reply` and one change, as add() would build it from items[first:]."""
     return edit_of(reply, view.keyspace, key, type_, step(kind, items, first), False)
 
 
 def taking(
     reply: Any, view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes], left: int
 ) -> Batch:
-    """The reply of a command that does nothing but take()."""
+    """A batch of `reply` and one change, as take() would build it."""
     if not left:
         return delete_of(reply, view.keyspace, key)
     return edit_of(reply, view.keyspace, key, type_, step(kind, items), True)
 
 
 def store(view: View, key: bytes, type_: int, kind: int, items: Sequence[bytes]) -> list[Change]:
-    """The changes that put a new collection in a key's place; no items: none is left there."""
+    """The changes that replace a key's value by a new collection, or delete it if that is empty."""
     if items:
         return [(PUT, view.keyspace, key, step(kind, items), 0, type_)]
     return [delete(view.keyspace, key)] if view.exists(key) else []
 
 
 def span(start: int, stop: int, count: int) -> tuple[int, int]:
-    """[first, end) of what LRANGE and its like mean by two indexes, either counted from the end."""
+    """Convert inclusive indexes as LRANGE takes them, negative from the end, to [first, end)."""
     start = max(0, start + count if start < 0 else start)
     stop = min(count - 1, stop + count if stop < 0 else stop) + 1
     if start >= stop:
@@ -89,14 +91,14 @@ def span(start: int, stop: int, count: int) -> tuple[int, int]:
 
 
 def known(held: Table, args: Args, is_there: bool) -> Args:
-    """Those of args[2:] that a collection has, or has not; each once."""
+    """The distinct names in args[2:] that are in the collection (`is_there`), or are not."""
     if len(args) == 3:  # HOT
         return args[2:] if held.has(args[2]) == is_there else []
     return [name for name in dict.fromkeys(args[2:]) if held.has(name) == is_there]
 
 
 def counted_keys(args: Args, at: int = 1) -> list[int]:
-    """Where the keys are that follow their number; none where it is none."""
+    """The indexes of the keys that follow their count at `at`; none if the count is not valid."""
     try:
         count = integer(args[at])
     except (CommandError, IndexError):
@@ -104,30 +106,31 @@ def counted_keys(args: Args, at: int = 1) -> list[int]:
     return list(range(at + 1, at + 1 + count)) if 0 < count < len(args) - at else []
 
 
-# -- drawing ---------------------------------------------------------------------------------------
+# -- random elements -------------------------------------------------------------------------------
 
 
 def drawn(view: View, count: int, total: int) -> list[int]:
-    """`count` different numbers below `total`, each as likely as any other; count <= total."""
+    """Pick `count` distinct numbers below `total`, uniformly. Requires count <= total."""
     if count == total:
         return list(range(total))
     if count == 1:  # HOT
         return [view.random_below(total)]
     chosen: dict[int, None] = {}
-    for most in range(total - count, total):  # Floyd's way: each draw gives one
+    for most in range(total - count, total):  # Floyd's algorithm: each draw gives a new number
         place = view.random_below(most + 1)
         chosen[most if place in chosen else place] = None
     return list(chosen)
 
 
 Slice = Callable[[int, int], list[Any]]
-"""Gives elements by their places [start, stop)."""
+"""Returns the elements at the indexes [start, stop)."""
 
 
 def sample(view: View, total: int, members: Slice, count: int) -> list[Any]:
-    """Some of `total` members: all different, or -count of any, as SRANDMEMBER's count means it.
+    """Pick from `total` members as SRANDMEMBER does: up to `count` distinct ones, or, if it is
+    negative, -count that may repeat.
 
-    Raises CommandError: they are so many that the reply might take all memory.
+    Raises CommandError if -count is so large that the reply could exhaust memory.
     """
     if count < -_DRAWN_MAX:
         raise CommandError(f"ERR value is out of range, {_DRAWN_MAX} can be drawn at once")
@@ -145,11 +148,13 @@ def sample(view: View, total: int, members: Slice, count: int) -> list[Any]:
 
 
 def scanned(args: Args, total: int, members: Slice, least: int) -> tuple[bytes, list[bytes]]:
-    """The next cursor of HSCAN, SSCAN and ZSCAN, and some of `total` members.
+    """One call of HSCAN, SSCAN or ZSCAN on `total` members: the next cursor, and the matches.
 
-    A cursor is how many members are left, from the first: what comes is added behind them, and what
-    goes brings others only nearer; so who is there all the time is seen. least: the first so many
-    come at once, and may change places.
+    The scan runs from the last index to the first, and the cursor is the number of members still to
+    visit. New members are added at the end, and a removal only moves others to lower indexes. So a
+    member that exists throughout the scan is never missed.
+
+    least: the first so many members are returned in one call, because their order may change.
     """
     cursor = parse_cursor(args[2])
     if not total:
@@ -177,7 +182,7 @@ _COUNT_MAX: Final = 2**63 - 1
 
 
 def random_count(args: Args, *, of_pairs: bool) -> int:
-    """How many SRANDMEMBER and its like are to draw: 1 if they do not say. Raises CommandError."""
+    """Parse the count of SRANDMEMBER and similar commands; 1 by default. Raises CommandError."""
     count = integer(args[2]) if len(args) > 2 else 1
     if count < -_COUNT_MAX:
         raise CommandError(
@@ -191,13 +196,13 @@ def random_count(args: Args, *, of_pairs: bool) -> int:
 # -- encodings -------------------------------------------------------------------------------------
 
 
-_PACKED_MAX: Final = 64  # bytes of an element that Redis packs with others
+_PACKED_MAX: Final = 64  # the longest element that Redis keeps in a listpack, bytes
 _ONE_ENCODING: Final = {LIST: b"quicklist", STREAM: b"stream"}
 _PACKED: Final = {HASH: (512, b"hashtable"), SORTED_SET: (128, b"skiplist")}
 
 
 def encoding(held: Any) -> bytes:
-    """What OBJECT ENCODING says of a collection: from what it holds, whatever it held before."""
+    """OBJECT ENCODING of a collection. Unlike in Redis, only its current contents count."""
     if held.type in _ONE_ENCODING:
         return _ONE_ENCODING[held.type]
     if held.type == SET:
@@ -208,12 +213,12 @@ def encoding(held: Any) -> bytes:
 
 
 def may_be_integer(members: Sequence[bytes]) -> bool:
-    """Whether the first one begins like an integer; if not, they need no closer look."""
+    """A quick test before are_few_integers(): whether the first member begins like an integer."""
     return bool(members) and members[0][:1] in b"-0123456789"
 
 
 def are_few_integers(members: Sequence[bytes]) -> bool:
-    """Whether they are integers, and so few that Redis keeps them in order."""
+    """Whether Redis would keep the members in an intset, which is sorted."""
     if members and not may_be_integer(members):
         return False
     try:
@@ -253,5 +258,5 @@ def row(
 
 
 def flat(pairs: Iterable[tuple[bytes, Any]]) -> list[Any]:
-    """Both halves of each, one after the other."""
+    """Flatten pairs into one list."""
     return [half for pair in pairs for half in pair]

@@ -1,11 +1,9 @@
-"""Commands on deadlines: EXPIRE and its kin, TTL and its kin, PERSIST.
+"""Commands on the deadlines of keys: the variants of EXPIRE and TTL, and PERSIST.
 
-Owns their handlers and rows; spec.py reads the expiry options of SET. Replies and refusals are
-Redis 7.0's.
+Changing a deadline logs only the deadline, never the value. Setting one that has already passed
+deletes the key. Replies and errors are those of Redis 7.0.
 
-X1  a change of a deadline logs the deadline alone, never the value.
-X2  a deadline that has passed already removes the key.
-
+Not here: parsing the expiry options of SET (spec.py), the deadlines of fields (hash_deadlines.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -88,7 +86,7 @@ def _expire_options(args: Args) -> frozenset[bytes]:
 
 
 def _may_expire(options: frozenset[bytes], held_ms: int, at_ms: int) -> bool:
-    """Whether the options let a deadline (0: none, which is later than any) be replaced."""
+    """Whether the options allow replacing the old deadline. 0 is none, which counts as infinite."""
     if b"NX" in options:
         return not held_ms
     if b"XX" in options and not held_ms:
@@ -108,7 +106,7 @@ def persist(view: View, args: Args) -> Reply:
     return Batch(1, [expire(view.keyspace, args[1], 0)])
 
 
-# -- asking ---------------------------------------------------------------------------------------
+# -- reading ---------------------------------------------------------------------------------------
 
 
 def ttl(view: View, args: Args) -> Reply:
@@ -169,7 +167,7 @@ def _expiring(
 def _asking(
     name: str, run: Callable[[View, Args], Reply], since: str, summary: str, tips: str = ""
 ) -> Command:
-    """The row of a command that asks something of one key."""
+    """The row of a command that reads one key's deadline."""
     return Command(
         name,
         run,

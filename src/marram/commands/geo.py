@@ -1,7 +1,8 @@
-"""Commands on places: GEOADD, GEOSEARCH, GEODIST, ... on sorted sets whose scores are places.
+"""Geospatial commands: GEOADD, GEOSEARCH, GEODIST, ...
 
-Owns their handlers and rows; geohash.py has the arithmetic.
+As in Redis, they work on a sorted set in which each member's score is the geohash of its position.
 
+Not here: the arithmetic (geohash.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -34,7 +35,7 @@ from marram.foundation.protocol.replies import NULL_ARRAY, DoubleText
 from marram.storage.store.view import View
 
 _UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
-_SLICE: Final = 1000  # members that are looked at before it is asked if there are enough
+_SLICE: Final = 1000  # members fetched at a time, so that a search with ANY can stop early
 
 
 def geoadd(view: View, args: Args) -> Reply:
@@ -71,7 +72,7 @@ def geopos(view: View, args: Args) -> Reply:
 
 
 def _places(view: View, args: Args) -> list[Place | None]:
-    """Where the members are that args[2:] names."""
+    """The positions of the members in args[2:]; None for a missing one."""
     held: SortedSet | None = view.collection(args[1], SORTED_SET)
     scores = [None if held is None else held.score(member) for member in args[2:]]
     return [None if score is None else place_of(score) for score in scores]
@@ -81,7 +82,7 @@ def _places(view: View, args: Args) -> list[Place | None]:
 
 
 def _place(words: Args) -> Place:
-    """Raises CommandError."""
+    """Parse a longitude and a latitude. Raises CommandError."""
     place = Place(score_of(words[0]), score_of(words[1]))
     if abs(place.longitude) > LONGITUDE_MAX or abs(place.latitude) > LATITUDE_MAX:
         raise CommandError(f"ERR invalid longitude,latitude pair {place[0]:f},{place[1]:f}")
@@ -89,7 +90,7 @@ def _place(words: Args) -> Place:
 
 
 def _unit_m(word: bytes) -> float:
-    """How long a unit is. Raises CommandError."""
+    """The length of a unit in metres. Raises CommandError."""
     found = _UNITS_M.get(word.upper())
     if found is None:
         raise CommandError("ERR unsupported unit provided. please use M, KM, FT, MI")
@@ -108,7 +109,7 @@ def _degrees(place: Place) -> list[DoubleText]:
 
 
 class _Found(NamedTuple):
-    """A member within the shape; distance: from its center, m."""
+    """A member within the shape. distance: from its center, in metres."""
 
     member: bytes
     score: float
@@ -118,12 +119,15 @@ class _Found(NamedTuple):
 
 @dataclass(slots=True)
 class _Search:
-    """What a command asks for.
+    """The parsed arguments of a search.
 
-    held: where it searches; None: there is nothing. size: Shape's fields but for its center.
-    center_by, size_by: the options that gave them. order: ASC, DESC or none. count: 0 for all; any:
-    the first that are found will do. shows: the WITH options. target: where to store what is found,
-    by_distance: with distances for scores.
+    zset: the sorted set to search; None if the key does not exist.
+    size: the fields of Shape other than its center.
+    center_by, size_by: the options that set the center and the size.
+    order: ASC, DESC or b"".
+    count: the most results; 0 for all. any: take the first ones found, not the nearest.
+    shows: the WITH options.
+    target: the key to store the results in. by_distance: store the distances as scores.
     """
 
     held: SortedSet | None
@@ -140,7 +144,7 @@ class _Search:
 
     @property
     def unit_m(self) -> float:
-        """What distances are told in."""
+        """The unit of distances in the reply, in metres."""
         return 1.0 if self.size is None else self.size[0]
 
     def set_center(self, option: bytes, words: Args) -> None:
@@ -174,7 +178,7 @@ class _Search:
         self.size = _unit_m(words[2]), width, height, False
 
     def set_option(self, option: bytes, words: Args) -> None:
-        """Any other. Raises CommandError."""
+        """Set an option other than the center and the size. Raises CommandError."""
         if option == b"COUNT":
             self.count = integer(words[0])
             if self.count <= 0:
@@ -190,7 +194,7 @@ class _Search:
             self.shows |= {option}
 
     def run(self) -> list[_Found]:
-        """The members that were asked for."""
+        """Return the members within the shape, sorted and limited as the options say."""
         assert self.held is not None and self.center is not None and self.size is not None
         shape = Shape(self.center, *self.size)
         found: list[_Found] = []
@@ -206,7 +210,7 @@ class _Search:
         return found[: self.count] if self.count else found
 
     def reply(self, found: list[_Found]) -> Reply:
-        """As the WITH options have it."""
+        """Build the reply, with the details that the WITH options ask for."""
         show: dict[bytes, Callable[[_Found], Any]] = {
             b"WITHDIST": lambda each: _distance(each.distance / self.unit_m),
             b"WITHHASH": lambda each: whole(each.score),
@@ -230,7 +234,7 @@ def _near(held: SortedSet, shape: Shape) -> Iterator[tuple[bytes, float]]:
 _OPTIONS: Final = {
     b"WITHCOORD": 0, b"WITHDIST": 0, b"WITHHASH": 0, b"ANY": 0, b"ASC": 0, b"DESC": 0, b"COUNT": 1,
 }  # fmt: skip
-"""What every search takes, and how many words follow."""
+"""The options of every search, each with its number of arguments."""
 _STORES: Final = {**_OPTIONS, b"STORE": 1, b"STOREDIST": 1}
 _SEARCHES: Final = {
     **_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3
@@ -238,7 +242,7 @@ _SEARCHES: Final = {
 
 
 def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -> None:
-    """Take the options. stores: how what stores is called. Raises CommandError."""
+    """Parse options into `search`. Raises CommandError; `stores` names the store option in it."""
     at = 0
     while at < len(args):
         option = args[at].upper()
@@ -259,9 +263,7 @@ def _read(search: _Search, args: Args, options: dict[bytes, int], stores: str) -
 
 
 def _answer(view: View, search: _Search) -> Reply:
-    """Run a search whose options were read, and store or show what it finds. Raises
-    CommandError.
-    """
+    """Run a parsed search, and store or return the results. Raises CommandError."""
     if search.any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
     found = [] if search.held is None else search.run()
@@ -316,7 +318,7 @@ _SHAPE: Final = (
 
 
 def _keys_from(start: int, args: Args) -> list[int]:
-    """Where GEORADIUS's keys are: the first, and all those that it is told to store in."""
+    """The indexes of GEORADIUS's keys: the first argument, and each STORE or STOREDIST key."""
     at, found = start, [1]
     while at + 1 < len(args):
         if args[at].upper() in (b"STORE", b"STOREDIST"):

@@ -1,14 +1,14 @@
-"""Places on the earth as numbers of 52 bits, so that near ones are in few ranges of numbers.
+"""Geohashes: points on the earth as 52-bit numbers, so that nearby points fall into few ranges.
 
-Owns the arithmetic: places, distances, and the ranges that cover a shape; geo.py has the commands.
+The map has the bounds of web mercator, and is halved 26 times in each direction. Each of these
+steps adds a bit for the longitude and then one for the latitude, the first step's bits highest.
+Fewer steps give larger cells, and the points in a cell form one range of numbers. A search scans
+the ranges of the cell at its center and of that cell's neighbours.
 
-The map is that of web mercator, cut into halves 26 times each way. A number has a bit for each cut,
-of the longitude and the latitude in turn, the first cut highest. After fewer cuts there are larger
-cells, and the places of each are a range of numbers.
+The calculations are Redis's, operation by operation, in double precision. So cells, distances and
+search results are the same to the last bit, provided that the C library's sine is.
 
-G1  the steps are Redis's, in double precision: so cells, distances and what is within a shape are
-    the same to the last bit, if the C library's sine is.
-
+Not here: the commands (geo.py).
 Threading: pure functions.
 """
 
@@ -30,7 +30,7 @@ _WORD: Final = 1 << 32
 
 
 class Place(NamedTuple):
-    """Degrees."""
+    """A position on the earth, in degrees."""
 
     longitude: float
     latitude: float
@@ -39,7 +39,7 @@ class Place(NamedTuple):
 class Shape(NamedTuple):
     """A circle or a box, in units of unit_m metres.
 
-    width, height: of a box; of a circle both are its radius.
+    width, height: the sides of a box; for a circle, both are the radius.
     """
 
     center: Place
@@ -49,7 +49,7 @@ class Shape(NamedTuple):
     is_circle: bool
 
     def distance_to(self, place: Place) -> float | None:
-        """From the center, m; None: the place is not within the shape."""
+        """The distance from the center in metres, or None if the point is outside the shape."""
         longitude, latitude = self.center
         if self.is_circle:
             found = distance_m(self.center, place)
@@ -62,7 +62,7 @@ class Shape(NamedTuple):
 
 
 def distance_m(one: Place, other: Place) -> float:
-    """Of two places, along the ground of a round earth."""
+    """The great-circle distance between two points, by the haversine formula."""
     longitude, latitude = radians(one.longitude), radians(one.latitude)
     to_longitude, to_latitude = radians(other.longitude), radians(other.latitude)
     aside = sin((to_longitude - longitude) / 2)
@@ -73,11 +73,11 @@ def distance_m(one: Place, other: Place) -> float:
     return 2.0 * _EARTH_RADIUS_M * asin(min(1.0, sqrt(share)))
 
 
-# -- places and numbers ----------------------------------------------------------------------------
+# -- points and numbers ----------------------------------------------------------------------------
 
 
 class _Cell(NamedTuple):
-    """Counted from the south-west, after so many cuts each way."""
+    """A cell of the map after `steps` halvings; column and row count from the south-west."""
 
     column: int
     row: int
@@ -85,18 +85,18 @@ class _Cell(NamedTuple):
 
     @property
     def number(self) -> int:
-        """Its place in the order of all cells of that size."""
-        # A binary text that is read as one to the base 4 has a zero before each digit.
+        """The cell's geohash: the bits of its column and row, interleaved."""
+        # Reading a binary text in base 4 puts a zero bit before each of its bits.
         return int(f"{self.column:b}", 4) << 1 | int(f"{self.row:b}", 4)
 
     def moved(self, columns: int, rows: int) -> _Cell:
-        """A neighbour; behind each edge of the map the opposite one begins."""
+        """A neighbouring cell; the map wraps around at its edges."""
         count = 1 << self.cuts
         column = (self.column + columns) % count if columns else self.column
         return _Cell(column, (self.row + rows) % count if rows else self.row, self.cuts)
 
     def corners(self) -> tuple[Place, Place]:
-        """The south-west one and the north-east one."""
+        """The south-west corner and the north-east corner."""
         size = 1 << self.cuts
         west, east = (
             (column / size) * (2 * LONGITUDE_MAX) - LONGITUDE_MAX
@@ -110,19 +110,19 @@ class _Cell(NamedTuple):
 
 
 def _cell_at(place: Place, cuts: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
-    """The cell that a place is in. On the east edge and the north one there is one more."""
+    """The cell that contains a point. One exactly on the east or north edge is in an extra cell."""
     column = (place.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
     row = (place.latitude + latitude_max) / (2 * latitude_max)
     return _Cell(int(column * (1 << cuts)), int(row * (1 << cuts)), cuts)
 
 
 def number_of(place: Place) -> int:
-    """A place as a number, [0, 2**54)."""
+    """Encode a point as a number in [0, 2**54); only the extra cells need more than 52 bits."""
     return _cell_at(place, _CUTS).number
 
 
 def place_of(score: float) -> Place:
-    """The middle of a number's cell; any score has one."""
+    """Decode a score to the center of its cell. Any score can be decoded."""
     bits = f"{_whole(score):064b}"
     corners = _Cell(int(bits[::2], 2), int(bits[1::2], 2), _CUTS).corners()
     longitude, latitude = ((low + high) / 2 for low, high in zip(*corners, strict=True))
@@ -133,14 +133,14 @@ def place_of(score: float) -> Place:
 
 
 def _whole(score: float) -> int:
-    """What C makes of a score as an unsigned integer of 64 bits, on x86-64."""
+    """Cast a score to an unsigned 64-bit integer as C does on x86-64."""
     if -(2.0**63) <= score < 2.0**64:
         return int(score) % (1 << 64)
     return 0 if score > 0 else 1 << 63
 
 
 def text_of(place: Place) -> bytes:
-    """A place as others write geohashes, to 50 bits: they cut up to the poles."""
+    """The standard geohash text of a point, to 50 bits. Its map reaches the poles."""
     bits = _cell_at(place, _CUTS, 90.0).number
     return bytes(_DIGITS[bits >> shift & 31] for shift in range(47, 0, -5)) + b"0"
 
@@ -151,9 +151,9 @@ _AROUND: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-
 
 
 def ranges(shape: Shape) -> Iterator[tuple[int, int]]:
-    """The ranges [start, stop) of numbers that have all places within the shape, and others.
+    """Yield ranges [start, stop) of numbers that cover the shape; they include other points too.
 
-    In Redis's order: what is not sorted is answered in it.
+    They come in Redis's order, because an unsorted reply shows it.
     """
     cuts = _cuts_for(shape)
     cell = _cell_at(shape.center, cuts)
@@ -187,7 +187,7 @@ def _range(cell: _Cell) -> tuple[int, int]:
 
 
 def _cuts_for(shape: Shape) -> int:
-    """After how many a cell and its neighbours cover the shape, mostly."""
+    """Estimate the number of steps at which a cell and its neighbours still cover the shape."""
     reach_m = shape.width
     if not shape.is_circle:
         reach_m = sqrt(
@@ -206,7 +206,7 @@ def _cuts_for(shape: Shape) -> int:
 
 
 def _bounds(shape: Shape) -> tuple[Place, Place]:
-    """The corners of what a shape reaches, south-west and north-east."""
+    """The south-west and north-east corners of the shape's bounding box."""
     (longitude, latitude), share = shape.center, 1 if shape.is_circle else 2
     height_m = shape.unit_m * (shape.height / share)
     width_m = shape.unit_m * (shape.width / share)
@@ -217,7 +217,7 @@ def _bounds(shape: Shape) -> tuple[Place, Place]:
 
 
 def _surrounds(cell: _Cell, low: Place, high: Place) -> bool:
-    """Whether the cell's neighbours reach as far."""
+    """Whether the cell and its neighbours cover the box from `low` to `high`."""
     return (
         cell.moved(0, 1).corners()[1].latitude >= high.latitude
         and cell.moved(0, -1).corners()[0].latitude <= low.latitude

@@ -1,20 +1,18 @@
 """Redis's glob patterns over bytes: KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET.
 
-Owns the pattern language and its matching; not what is matched.
-
     *       any bytes, also none            ?       any one byte
-    [abc]   one byte of a set               [a-c]   of a range, ends included, either way round
-    [^a]    one byte not of the set         \\x      the byte x itself, also within a set
+    [abc]   one byte of a set               [a-c]   one of a range, inclusive, in either order
+    [^a]    one byte not in the set         \\x      the byte x itself, also within a set
 
-A set left open at the end of the pattern ends there; a backslash at the end is itself.
+A set that is not closed ends with the pattern. A backslash at the end matches a backslash.
 
-G1  no pattern backtracks: each part between two stars is looked for once, from where the part
-    before it ended, because its leftmost place leaves the most room for what follows. Compiling
-    costs O(pattern); matching costs O(string) for parts of plain bytes and O(part * string) bit
-    operations, 30 at a time, for parts with `?` or sets.
-G2  no recursion, and no memory beyond the pattern's and the string's size; a pattern longer than
-    MAX_PATTERN_BYTES is refused.
-G3  every string that matches starts with `prefix`; where `literal` is not None, it is the only one.
+Matching never backtracks. The pattern is split at its stars into parts, and each part is searched
+for once, from where the previous one ended: its leftmost match leaves the most room for the rest.
+Compiling costs O(pattern). Matching costs O(string) for literal parts, and O(part * string) bit
+operations, 30 at a time, for parts with `?` or sets.
+
+There is no recursion, and memory is proportional to the sizes of the pattern and the string. A
+pattern longer than MAX_PATTERN_BYTES is rejected.
 
 Threading: a compiled Glob is immutable; share it freely.
 """
@@ -47,14 +45,14 @@ _ALL: Final = (1 << 256) - 1
 _ONLY: Final = tuple(1 << byte for byte in range(256))  # shared, so that a long pattern stays small
 
 Part = bytes | tuple[int, ...]
-"""What stands between two stars: plain bytes, or per byte the set of those allowed (bit b: b)."""
+"""The text between two stars: literal bytes, or for each position a bit mask of allowed bytes."""
 
 
 class Glob:
     """A compiled pattern.
 
-    prefix: what every match starts with, maybe b"". literal: the only match, or None where there
-    may be several. Raises CommandError: the pattern is longer than MAX_PATTERN_BYTES.
+    prefix: every match starts with it; it may be b"". literal: the only match, or None if there may
+    be several. Raises CommandError if the pattern is longer than MAX_PATTERN_BYTES.
 
     >>> Glob(b"user:*:[ab]").matches(b"user:17:b")
     True
@@ -80,7 +78,7 @@ class Glob:
         self.prefix: bytes = first if isinstance(first, bytes) else _plain_start(first)
 
     def matches(self, string: bytes) -> bool:
-        """Whether the whole string fits the pattern."""
+        """Whether the whole string matches the pattern."""
         size = len(string)
         first = self._first
         last = self._last
@@ -129,7 +127,7 @@ def _parse(pattern: bytes) -> list[Part]:
 
 
 def _set(token: bytes) -> int:
-    """The bytes a set allows, as bits; the token starts with `[` and may lack its `]`."""
+    """The bit mask of the bytes in a set. The token starts with `[` and may lack its `]`."""
     negated = token[1:2] == b"^"
     allowed = 0
     at = 2 if negated else 1
@@ -152,7 +150,7 @@ def _set(token: bytes) -> int:
 
 
 def _plain_start(sets: tuple[int, ...]) -> bytes:
-    """The bytes that a part with sets begins with for certain."""
+    """The literal prefix of a part with sets."""
     start = bytearray()
     for allowed in sets:
         if allowed.bit_count() != 1:
@@ -162,17 +160,18 @@ def _plain_start(sets: tuple[int, ...]) -> bytes:
 
 
 def _fits(part: Part, string: bytes, at: int) -> bool:
-    """Whether the part fits at that very place; the string is long enough."""
+    """Whether the part matches at offset `at`. The string must be long enough."""
     if isinstance(part, bytes):
         return string.startswith(part, at)
     return all(allowed >> byte & 1 for allowed, byte in zip(part, string[at:], strict=False))
 
 
 def _find(part: Part, string: bytes, start: int, stop: int) -> int:
-    """The first place in [start, stop) where the part fits wholly, or -1."""
+    """The offset of the first match of the part that lies within [start, stop), or -1."""
     if isinstance(part, bytes):
         return string.find(part, start, stop)
-    # In steps that grow: a part costs what it is away from the one before, not the whole string.
+    # Double the window each time, so the cost depends on the distance to the match, not on the
+    # length of the string.
     step = _FIRST_STEP
     last = stop - len(part)
     while start <= last:
@@ -185,9 +184,9 @@ def _find(part: Part, string: bytes, start: int, stop: int) -> int:
 
 
 def _find_near(part: tuple[int, ...], string: bytes, start: int, places: int) -> int:
-    """The first of `places` places from `start` on where the part fits wholly, or -1."""
-    # Bit p of `possible`: the part may start at start + p. One step a byte of the part, all
-    # places at once; `rows` keeps, per set, which bytes of the string it allows.
+    """The offset of the first match that begins in [start, start + places), or -1."""
+    # Bit p of `possible` is set while the part may begin at start + p. Each step checks one byte of
+    # the part at all offsets at once. `rows` caches, per set, which bytes of the string are in it.
     text = string[start : start + places + len(part) - 1][::-1]
     possible = (1 << places) - 1
     rows: dict[int, int] = {}

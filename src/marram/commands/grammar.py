@@ -1,6 +1,7 @@
-"""Words for writing down what arguments a command takes.
+"""Helpers to describe a command's arguments (spec.Arg), and the arguments that many rows share.
 
-Owns the pieces that many rows share; the shape of an Arg is spec.py's.
+A row either builds its arguments from these pieces, or writes them as text for syntax(). The
+description is documentation for COMMAND DOCS, HELP and the shell; handlers do their own parsing.
 
 Threading: immutable values.
 """
@@ -37,12 +38,12 @@ def block(name: str, *parts: Arg) -> Arg:
 
 
 def optional(arg: Arg) -> Arg:
-    """The same, and it may be left out."""
+    """A copy of the argument that may be left out."""
     return replace(arg, optional=True)
 
 
 def repeated(arg: Arg) -> Arg:
-    """The same, once or more."""
+    """A copy of the argument that may be given more than once."""
     return replace(arg, multiple=True)
 
 
@@ -67,10 +68,10 @@ _DOUBLES: Final = flags("increment score timeout weight longitude latitude radiu
 
 
 def syntax(text: str) -> tuple[Arg, ...]:
-    """The arguments of a command from how people write them.
+    """Parse a usage text such as "key [NX|XX] [COUNT count] (score member)...".
 
-    "key [NX|XX] [COUNT count] (score member)...": what is optional is in [], what belongs together
-    in (); words in capitals are meant literally, "..." means once or more.
+    [] marks what is optional, () groups, | separates choices, and "..." means once or more. Words
+    in capitals are keywords. An argument's type follows from its name.
     """
     words = _WORD.findall(text)
     words.reverse()
@@ -80,7 +81,7 @@ def syntax(text: str) -> tuple[Arg, ...]:
 
 
 def _sequence(words: list[str]) -> list[Arg]:
-    """Arguments up to a closing bracket, or a bar."""
+    """Parse arguments up to a closing bracket or a bar. `words` is a stack, the next one last."""
     found: list[Arg] = []
     while words and words[-1] not in ("]", ")", "|"):
         name = words.pop()

@@ -1,11 +1,11 @@
-"""Commands on the deadlines of hashes' fields: HEXPIRE and its kin, HTTL and its kin, HSETEX, ...
+"""Commands on the deadlines of hash fields: the variants of HEXPIRE and HTTL, HSETEX, ...
 
-Owns their handlers and rows; what a deadline of a field is, is coding/collections.py's. Refusals
-are those of Redis 7.4 and, of HGETEX, HSETEX and HGETDEL, of Redis 8.0.
+Errors are those of Redis 7.4, and for HGETEX, HSETEX and HGETDEL those of Redis 8.0.
 
-H1  a field that is named twice is seen the second time as the first one left it.
-H2  a deadline that has passed already removes the field, and the last field's the key.
+If a command names a field twice, the second mention sees the effect of the first. Setting a
+deadline that has already passed deletes the field, and with the last field the key.
 
+Not here: how a hash stores deadlines (foundation/coding/collections.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -49,7 +49,7 @@ def _held(view: View, key: bytes) -> Hash:
 
 
 def _fields(args: Args, at: int, refusal: str = _BAD_COUNT) -> Args:
-    """The fields of "FIELDS numfields field [field ...]", which begins there and ends args."""
+    """Parse "FIELDS numfields field [field ...]", from index `at` to the end of args."""
     if at + 1 >= len(args) or args[at].upper() != b"FIELDS":
         raise CommandError(_NO_FIELDS)
     count = integer(args[at + 1], refusal)
@@ -61,7 +61,7 @@ def _fields(args: Args, at: int, refusal: str = _BAD_COUNT) -> Args:
 
 
 def _time(view: View, text: bytes, unit: Unit, command: str) -> int:
-    """The deadline that an argument names, ms, > 0; it may have passed."""
+    """Parse a time argument into a deadline in ms. It is positive, but may have passed."""
     count = integer(text)
     if count < 0:
         raise CommandError("ERR invalid expire time, must be >= 0")
@@ -75,10 +75,10 @@ def _time(view: View, text: bytes, unit: Unit, command: str) -> int:
 def _limits(
     view: View, key: bytes, held: Hash, fields: Sequence[bytes], at_ms: int
 ) -> list[Change]:
-    """The changes that give fields a deadline, or none (0). A hash has them all, each once."""
+    """The changes that set the fields' deadline, or clear it (0). They exist and are distinct."""
     if not fields:
         return []
-    if 0 < at_ms <= view.now_ms:  # H2
+    if 0 < at_ms <= view.now_ms:  # it has passed already
         return [take(view, key, HASH, REMOVE, fields, held.count() - len(fields))]
     time = number(at_ms)
     steps = step(UNTIL, [item for field in fields for item in (time, field)])
@@ -89,7 +89,7 @@ def _limits(
 
 
 def _expire(view: View, args: Args, unit: Unit) -> Reply:
-    """HEXPIRE key time [NX | XX | GT | LT] FIELDS numfields field [field ...]; and its kin."""
+    """HEXPIRE and its variants: key time [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
     held = _held(view, args[1])
     at_ms = _time(view, args[2], unit, args[0].decode().lower())
     condition = args[3].upper() if args[3].upper() in _CONDITIONS else b""
@@ -99,7 +99,7 @@ def _expire(view: View, args: Args, unit: Unit) -> Reply:
     changed: dict[bytes, None] = {}
     replies = []
     for field in fields:
-        before_ms = at_ms if field in changed else held.deadline(field)  # H1
+        before_ms = at_ms if field in changed else held.deadline(field)  # it may be named twice
         if not held.has(field) or (field in changed and at_ms <= view.now_ms):
             replies.append(_NO_FIELD)
         elif condition and not _may_limit(condition, before_ms, at_ms):
@@ -111,7 +111,7 @@ def _expire(view: View, args: Args, unit: Unit) -> Reply:
 
 
 def _may_limit(condition: bytes, before_ms: int, at_ms: int) -> bool:
-    """Whether a deadline (0: none, which is later than any) may be replaced."""
+    """Whether the condition allows replacing a deadline. 0 is none, which counts as infinite."""
     if condition == b"NX":
         return not before_ms
     if condition == b"LT":
@@ -135,11 +135,11 @@ def hpersist(view: View, args: Args) -> Reply:
     return Batch(replies, _limits(view, args[1], held, list(changed), 0))
 
 
-# -- asking ----------------------------------------------------------------------------------------
+# -- reading ---------------------------------------------------------------------------------------
 
 
 def _ask(view: View, args: Args, unit: Unit) -> Reply:
-    """HTTL key FIELDS numfields field [field ...]; and its kin. Seconds are rounded up."""
+    """HTTL and its variants: key FIELDS numfields field [field ...]. Seconds are rounded up."""
     held = _held(view, args[1])
     replies = []
     for field in _fields(args, 2):
@@ -161,7 +161,7 @@ def hgetdel(view: View, args: Args) -> Reply:
     fields = _fields(args, 2)
     found = {field: held.get(field) for field in fields if held.has(field)}
     gone = list(found)
-    replies = [found.pop(field, None) for field in fields]  # H1
+    replies = [found.pop(field, None) for field in fields]  # null for a field's second mention
     if not gone:
         return replies
     return Batch(replies, [take(view, args[1], HASH, REMOVE, gone, held.count() - len(gone))])
@@ -197,7 +197,7 @@ def hsetex(view: View, args: Args) -> Reply:
     fields = list(dict.fromkeys(pairs[::2]))
     if condition and any(held.has(field) != (condition == b"FXX") for field in fields):
         return 0
-    if 0 < at_ms <= view.now_ms:  # they are gone at once, and need not come
+    if 0 < at_ms <= view.now_ms:  # the fields would expire at once: only delete existing ones
         there = [field for field in fields if held.has(field)]
         return Batch(1, _limits(view, args[1], held, there, at_ms))
     changes = [add(view, args[1], HASH, ADD, pairs)]
@@ -211,7 +211,7 @@ def hsetex(view: View, args: Args) -> Reply:
 
 
 def _setting(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
-    """HSETEX's condition, whether deadlines stay, the new one or 0, fields with their values."""
+    """Parse HSETEX into (condition, KEEPTTL, the deadline or 0, fields and values in turn)."""
     condition, expiry, at_ms, at = b"", b"", 0, 2
     while at < len(args):
         option = args[at].upper()

@@ -1,8 +1,7 @@
 """Commands on hashes: HSET, HGET, HGETALL, HINCRBY, ...
 
-Owns their handlers and rows; those on deadlines of fields are hash_deadlines.py's.
-
-Threading: pure handlers.
+Not here: the commands on the deadlines of fields (hash_deadlines.py).
+Threading: pure handlers (spec.py).
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from marram.foundation.native.elements import NAMES, VALUES, step
 from marram.foundation.protocol.replies import OK, Pairs
 from marram.storage.store.view import View
 
-_LISTED_MAX: Final = 512  # fields that HSCAN gives at once
+_LISTED_MAX: Final = 512  # HSCAN returns a hash of up to this many fields in one call
 _MIN, _MAX = -(2**63), 2**63 - 1
 
 
@@ -38,7 +37,7 @@ _EMPTY: Final = Hash(0)
 
 
 def _held(view: View, key: bytes) -> Hash:
-    """The hash, only to be read; an empty one if there is none."""
+    """The hash at a key, or an empty one if the key is missing. Don't modify it."""
     held = view.collection(key, HASH)
     return _EMPTY if held is None else held
 
@@ -62,7 +61,7 @@ def hset(view: View, args: Args) -> Reply:
 def hmset(view: View, args: Args) -> Reply:
     """HMSET key field value [field value ...]."""
     _check_pairs(args)
-    _held(view, args[1])  # it may be of another type
+    _held(view, args[1])  # raises WrongType if the key has another type
     return adding(OK, view, args[1], HASH, ADD, args, 2)
 
 
@@ -114,7 +113,7 @@ def hstrlen(view: View, args: Args) -> Reply:
 
 
 def hdel(view: View, args: Args) -> Reply:
-    """HDEL key field [field ...]: how many there were."""
+    """HDEL key field [field ...]: how many fields were deleted."""
     held = _held(view, args[1])
     found = known(held, args, True)
     if not found:
@@ -149,7 +148,7 @@ def hincrbyfloat(view: View, args: Args) -> Reply:
 
 
 def _replacing(reply: Reply, view: View, args: Args, held: Hash, value: bytes) -> Reply:
-    """The reply of a command that gives args[2] another value, and leaves it its deadline."""
+    """The batch that sets the field args[2] to `value`, and keeps the field's deadline."""
     at_ms = held.deadline(args[2])
     if not at_ms:  # HOT
         return adding(reply, view, args[1], HASH, ADD, [args[2], value])
@@ -181,8 +180,10 @@ def hrandfield(view: View, args: Args) -> Reply:
 
 
 def _drawn(view: View, held: Hash, count: int) -> list[bytes]:
-    """sample() of a hash's fields. Where few are due, who draws one of these draws again: without
-    them there is only a list of all others.
+    """sample() for the fields of a hash.
+
+    Expired fields may still be stored, and leaving them out means listing all the others. So if
+    few have expired and few are wanted, draw from all stored fields, and retry on an expired one.
     """
     stored, total = held.stored(), held.count()
     if stored is held or 2 * total < stored.count() or abs(count) > total // 16:
@@ -201,7 +202,7 @@ def _drawn(view: View, held: Hash, count: int) -> list[bytes]:
 def hscan(view: View, args: Args) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count]."""
     held = _held(view, args[1])
-    stored = held.stored()  # a cursor goes by the places of all
+    stored = held.stored()  # a cursor counts expired fields too, as long as they are stored
     cursor, fields = scanned(args, stored.count(), stored.names, _LISTED_MAX)
     pairs = zip(fields, held.get_many(fields), strict=True)
     return [cursor, flat([pair for pair in pairs if pair[1] is not None])]

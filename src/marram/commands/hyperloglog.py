@@ -1,7 +1,6 @@
-"""PFADD, PFCOUNT, PFMERGE: how many different elements there were, in 12 KB.
+"""PFADD, PFCOUNT and PFMERGE: estimate the number of distinct elements, in 12 KB.
 
-Owns their handlers and rows; registers.py has the format, which is Redis's.
-
+Not here: the format, which is Redis's, and the estimator (registers.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -34,7 +33,7 @@ from marram.storage.store.view import View
 
 _NO_SKETCH: Final = "WRONGTYPE Key is not a valid HyperLogLog string value."
 _DAMAGED: Final = "INVALIDOBJ Corrupted HLL object detected"
-_PATCHES_MAX: Final = 16  # beyond it the log gets the whole string
+_PATCHES_MAX: Final = 16  # with this many changed places, the whole string is logged instead
 
 
 def pfadd(view: View, args: Args) -> Reply:
@@ -56,7 +55,7 @@ def pfadd(view: View, args: Args) -> Reply:
 
 
 def pfcount(view: View, args: Args) -> Reply:
-    """PFCOUNT key [key ...]. Of one key the estimate is kept with it."""
+    """PFCOUNT key [key ...]. For a single key, the estimate is cached in its value."""
     if len(args) > 2:
         registers, _ = _union(view, args[1:])
         return _signed(estimate(registers))
@@ -102,7 +101,7 @@ def _registers(held: Entry) -> bytes:
 
 
 def _union(view: View, keys: Args) -> tuple[bytes, bool]:
-    """(the registers of all that the keys hold together, whether one of them is dense).
+    """Return the merged registers of all keys, and whether any of the keys is dense.
 
     Raises CommandError, WrongType.
     """
@@ -116,7 +115,7 @@ def _union(view: View, keys: Args) -> tuple[bytes, bool]:
 
 
 def _signed(number: int) -> int:
-    """As C prints it."""
+    """Reinterpret an unsigned 64-bit integer as signed, as Redis's reply does."""
     return number if number < 1 << 63 else number - (1 << 64)
 
 
@@ -125,7 +124,7 @@ def _stored(view: View, key: bytes, held: Entry | None, sketch: Sketch) -> list[
 
 
 def _patches(view: View, key: bytes, sketch: Sketch) -> list[Change]:
-    """The bytes that changed, and the one that says that the estimate is out of date."""
+    """Patches for the changed registers, and for the byte that marks the estimate as stale."""
     places = [(ESTIMATE_AT + 7, 1), *((at, 2) for at in sorted(sketch.touched))]
     data = bytes(sketch.data)
     return [patch(view.keyspace, key, at, data[at : at + size]) for at, size in places]

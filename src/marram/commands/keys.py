@@ -1,10 +1,9 @@
-"""Commands on keys whatever they hold: DEL, EXISTS, RENAME, COPY, KEYS, OBJECT, FLUSHDB, ...
+"""Commands on keys of any type: DEL, EXISTS, RENAME, COPY, KEYS, OBJECT, FLUSHDB, ...
 
-Owns their handlers and rows; expiry.py has EXPIRE and TTL, scan.py SCAN. Replies and refusals are
-Redis 7.0's.
+Replies and errors are those of Redis 7.0. A handler never sees its own changes, so it has to deal
+itself with a key that is named twice, as in DEL k k or RENAME k k.
 
-K1  a handler never sees its own changes: a key named twice (DEL k k, RENAME k k) is settled here.
-
+Not here: EXPIRE and TTL (expiry.py), SCAN (scan.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -56,11 +55,11 @@ def prefix_stop(prefix: bytes) -> bytes | None:
     return short[:-1] + bytes((short[-1] + 1,)) if short else None
 
 
-# -- removing and looking --------------------------------------------------------------------------
+# -- deleting and looking up -----------------------------------------------------------------------
 
 
 def delete_keys(view: View, args: Args) -> Reply:
-    """DEL and UNLINK key ...: gives how many there were."""
+    """DEL and UNLINK key ...: returns how many keys were deleted."""
     keyspace = view.keyspace
     if len(args) == 2:
         if not view.exists(args[1]):
@@ -76,7 +75,7 @@ def exists(view: View, args: Args) -> Reply:
 
 
 def touch(view: View, args: Args) -> Reply:
-    """TOUCH key ...: EXISTS, and each is used."""
+    """TOUCH key ...: like EXISTS, but it counts as an access to each key."""
     return sum([view.stored(key) is not None for key in args[1:]])
 
 
@@ -110,7 +109,7 @@ def dbsize(view: View, args: Args) -> Reply:
 
 
 def rename(view: View, args: Args) -> Reply:
-    """RENAME key newkey: replaces what newkey held."""
+    """RENAME key newkey: overwrites newkey."""
     source, target = args[1], args[2]
     entry = view.entry(source)
     if entry is None:
@@ -165,7 +164,7 @@ def copy(view: View, args: Args) -> Reply:
 
 
 def _keyspace(text: bytes) -> int:
-    """A keyspace's number. Raises CommandError."""
+    """Parse a keyspace number. Raises CommandError."""
     number = integer(text)
     if not -(2**31) <= number < 2**31:
         raise CommandError(_NOT_AN_INT)
@@ -200,13 +199,13 @@ def flushall(view: View, args: Args) -> Reply:
 
 
 def _one_keyspace(view: View, args: Args) -> Reply:
-    """MOVE and SWAPDB in a group."""
+    """MOVE and SWAPDB in a cluster."""
     name = args[0].decode().upper()
     raise CommandError(f"ERR {name} is not allowed in cluster mode")
 
 
 def _copy_within(view: View, args: Args) -> Reply:
-    """COPY in a group."""
+    """COPY in a cluster."""
     reply = copy(view, args)
     if isinstance(reply, Batch) and reply.changes[0][1] != view.keyspace:
         raise CommandError("ERR Copying to another database is not allowed in cluster mode")
@@ -227,7 +226,7 @@ def _check_flush(args: Args) -> None:
 
 
 def _flushed(view: View, keyspace: int) -> list[Change]:
-    """What empties a keyspace: nothing where it is empty."""
+    """The changes that empty a keyspace; none if it is empty already."""
     return [delete_range(keyspace, b"", None)] if view.at(keyspace).count() else []
 
 
@@ -248,7 +247,7 @@ def swapdb(view: View, args: Args) -> Reply:
 
 # -- OBJECT ----------------------------------------------------------------------------------------
 
-_EMBEDDED_MAX: Final = 44  # bytes of a string that Redis keeps beside its header
+_EMBEDDED_MAX: Final = 44  # the longest string that Redis embeds in its object header, bytes
 _INT_TEXT_MAX: Final = 20
 _ADJUSTS: Final = (
     "Please note that when switching between policies at runtime LRU and LFU data "
@@ -261,7 +260,7 @@ _NO_TIME: Final = f"ERR An LFU maxmemory policy is selected, idle time not track
 
 
 def object_encoding(view: View, args: Args) -> Reply:
-    """OBJECT ENCODING key: from the value alone, whichever command made it."""
+    """OBJECT ENCODING key: computed from the value alone, whichever command wrote it."""
     entry = view.peek(args[2])
     if entry is None:
         return None
@@ -323,7 +322,7 @@ def _of_object(
     note: str = "",
     support: Support = Support.FULL,
 ) -> Command:
-    """The row of a subcommand of OBJECT that asks about a key."""
+    """The row of a subcommand of OBJECT."""
     return Command(
         f"object|{name}",
         run,
@@ -359,8 +358,8 @@ _OBJECT: Final = (
         "idletime",
         object_idletime,
         "Gives how long a key was not used, seconds.",
-        "Kept while an lru policy is set, or from the first time on that anybody asks; what was "
-        "not used since counts as used then. Not kept over restarts.",
+        "Tracked while an lru policy is set, or from the first OBJECT IDLETIME on; a key not used "
+        "since then counts as used at that time. Not kept over restarts.",
         Support.PARTIAL,
     ),
     _of_object("refcount", object_refcount, "Gives how often a value is shared: once."),

@@ -1,16 +1,17 @@
 """LCS: the longest common subsequence of two strings, its length, or where it matches.
 
-Owns the algorithm, the handler and its row.
+The classic algorithm fills a table of lengths, here with a row per byte of the shorter string and
+a column per byte of the longer. Neighbours in a row differ by at most one, so a row is stored as
+an integer with a bit per column, and follows from the previous row in a few operations on whole
+integers (Hyyro's recurrence). Work and memory are 1/64 of the number of cells, and there is no
+Python step per cell.
 
-The table of lengths has a row per byte of the shorter string and a column per byte of the longer;
-two neighbours in a row differ by at most one, so a row is an integer with a bit per column, and
-one row follows from the one before in a few operations on whole integers (Hyyro's recurrence).
-That makes the work and the memory 1/64 of the table's cells and spares Python a step per cell.
+If there are several longest subsequences, the result is the one that Redis returns. Redis walks
+back from the ends of both strings and takes a match where there is one. Otherwise it drops the last
+byte of the first string if that leaves a longer subsequence, and else that of the second.
 
-L1  of the several longest subsequences the one given is the one Redis gives: it walks back from
-    the ends, takes a match where there is one, else leaves the last byte of the first string where
-    that keeps more, else of the second.
-L2  a table beyond the limit on strings, at four bytes a cell, is refused before it is built.
+If the table, at four bytes a cell, would exceed the size limit for strings, the command fails
+before building it.
 
 Threading: pure functions.
 """
@@ -38,7 +39,7 @@ _CELL_BYTES: Final = 4
 
 
 class Match(NamedTuple):
-    """A run of bytes that both strings have: where in each it starts, and its size."""
+    """A run of bytes common to both strings: its offset in each, and its size."""
 
     first: int
     second: int
@@ -118,7 +119,7 @@ def common_length(first: bytes, second: bytes) -> int:
 
 
 def common_runs(first: bytes, second: bytes) -> list[Match]:
-    """The longest common subsequence as runs, the last one first (L1)."""
+    """The longest common subsequence that Redis would choose, as runs, the last one first."""
     # Rows are the shorter string's: a few wide integers instead of a great many narrow ones.
     if len(first) <= len(second):
         return _runs(_walk(first, second, rows_are_first=True))
@@ -126,7 +127,7 @@ def common_runs(first: bytes, second: bytes) -> list[Match]:
 
 
 class _Places:
-    """Where a byte stands in a string, as bits; worked out once for each byte."""
+    """The positions of each byte in a string as a bit mask, computed on first use."""
 
     def __init__(self, string: bytes) -> None:
         self._reversed = string[::-1]
@@ -144,13 +145,13 @@ class _Places:
 
 
 def _next_row(row: int, places: int, full: int) -> int:
-    """The row after `row`. A bit is clear in a column whose length exceeds its left neighbour's."""
+    """Compute the next row. A bit is clear where the length exceeds that of the column before."""
     hit = row & places
     return ((row + hit) | (row - hit)) & full
 
 
 def _walk(short: bytes, long: bytes, *, rows_are_first: bool) -> list[tuple[int, int]]:
-    """The matching places (in the first string, in the second), from the back."""
+    """Build the table and walk back: the matches as (offset in first, offset in second)."""
     full = (1 << len(long)) - 1
     places = _Places(long)
     rows = [full]
@@ -160,9 +161,9 @@ def _walk(short: bytes, long: bytes, *, rows_are_first: bool) -> list[tuple[int,
     column = len(long)
     at = len(short)
     while at and column:
-        # Columns are left one by one until this row matches, or until L1 leaves the row: where
-        # the column gains on its left neighbour, if rows are the first string's; where the row
-        # does not gain on the one before, if they are the second's.
+        # Move left in this row until a byte matches, or until Redis's walk would move up a row.
+        # If the rows are the first string's, it does so where a cell exceeds its left neighbour.
+        # If they are the second's, it does so where a cell does not exceed the one above.
         stays = rows[at] if rows_are_first else _gains(rows[at - 1] ^ rows[at], len(long))
         leaves = ~stays & ((1 << column) - 1)
         stop = leaves.bit_length()
@@ -177,10 +178,10 @@ def _walk(short: bytes, long: bytes, *, rows_are_first: bool) -> list[tuple[int,
 
 
 def _gains(changed: int, columns: int) -> int:
-    """Where a row's lengths exceed those of the row before, by 1 at most.
+    """The mask of the columns in which a row's length exceeds the previous row's (by 1 at most).
 
-    changed: where one of the two steps and the other does not. A length's gain is thus the parity
-    of the changes up to its column: a running sum without carries.
+    changed: the columns in which the length increases in just one of the two rows. The difference
+    in a column is the parity of these bits up to that column, which is a prefix XOR.
     """
     full = (1 << columns) - 1
     shift = 1
@@ -191,7 +192,7 @@ def _gains(changed: int, columns: int) -> int:
 
 
 def _runs(places: list[tuple[int, int]]) -> list[Match]:
-    """Places that follow each other in both strings, put together; the last one stays first."""
+    """Join matches that are adjacent in both strings into runs, still the last one first."""
     runs: list[Match] = []
     for first, second in places:
         if runs and runs[-1].first == first + 1 and runs[-1].second == second + 1:

@@ -1,8 +1,7 @@
-"""Commands on lists: LPUSH, LPOP, LRANGE, LMOVE, ... and those that wait for an element.
+"""Commands on lists: LPUSH, LPOP, LRANGE, LMOVE, ... and their blocking variants.
 
-Owns their handlers and rows; who waits, and is served in which order, is the node's (waiting.py).
-
-Threading: pure handlers; those that may wait are control handlers (spec.py).
+Not here: the blocked clients, and the order in which they are served (server/node/blocked.py).
+Threading: pure handlers; those that may block are control handlers (spec.py).
 """
 
 from __future__ import annotations
@@ -56,8 +55,8 @@ _NO_RANK: Final = (
     "negative to start from the end of the list"
 )
 _FAR: Final = 2**62
-_SOME: Final = 128  # elements that are looked at together
-_FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # steps that take one away
+_SOME: Final = 128  # elements fetched at a time while searching
+_FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the steps that pop one element
 
 
 def _list(view: View, key: bytes) -> List | None:
@@ -65,7 +64,7 @@ def _list(view: View, key: bytes) -> List | None:
 
 
 def lpush(view: View, args: Args) -> Reply:
-    """LPUSH key element [element ...]: how many there are then."""
+    """LPUSH key element [element ...]: the new length."""
     return _push(view, args, PUSH_HEAD, False)
 
 
@@ -106,14 +105,14 @@ def _each(held: List, *, backwards: bool = False) -> Iterator[bytes]:
 
 
 def _outermost(held: List, count: int, at_head: bool) -> list[bytes]:
-    """The first elements, or the last ones beginning with the last."""
+    """Up to `count` elements from one end, in the order in which they would be popped."""
     total = held.count()
     count = min(count, total)
     return held.slice(0, count) if at_head else held.slice(total - count, total)[::-1]
 
 
 def _without(reply: Any, view: View, key: bytes, held: List, count: int, at_head: bool) -> Batch:
-    """The reply of a command that takes so many elements away at one end."""
+    """The batch that pops `count` elements from one end, and replies with `reply`."""
     if count == 1 < held.count():  # HOT
         return edit_of(reply, view.keyspace, key, LIST, _FIRST if at_head else _LAST, True)
     kind = POP_HEAD if at_head else POP_TAIL
@@ -190,7 +189,7 @@ def lrange(view: View, args: Args) -> Reply:
 
 
 def ltrim(view: View, args: Args) -> Reply:
-    """LTRIM key start stop: what is outside goes."""
+    """LTRIM key start stop: removes the elements outside the range."""
     start, stop = integer(args[2]), integer(args[3])
     held = _list(view, args[1])
     if held is None:
@@ -225,7 +224,7 @@ def lrem(view: View, args: Args) -> Reply:
 
 
 def linsert(view: View, args: Args) -> Reply:
-    """LINSERT key BEFORE|AFTER pivot element: how many there are then; -1 without the pivot."""
+    """LINSERT key BEFORE|AFTER pivot element: the new length, or -1 if the pivot is missing."""
     where = args[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
         raise CommandError(SYNTAX)
@@ -279,7 +278,7 @@ def _not_negative(text: bytes, name: str) -> int:
 
 
 def _side(text: bytes) -> bool:
-    """Whether it is the head. Raises CommandError."""
+    """Parse LEFT (True, the head) or RIGHT. Raises CommandError."""
     if text.upper() not in _SIDES:
         raise CommandError(SYNTAX)
     return text.upper() == b"LEFT"
@@ -289,7 +288,7 @@ def _move(view: View, source: bytes, target: bytes, from_head: bool, to_head: bo
     held = _list(view, source)
     if held is None:
         return None
-    there = _list(view, target)  # it may be of another type
+    there = _list(view, target)  # raises WrongType if the key has another type
     element = _end(held, from_head)
     added = add(view, target, LIST, PUSH_HEAD if to_head else PUSH_TAIL, [element])
     left = held.count() - (there is not held)
@@ -308,7 +307,7 @@ def rpoplpush(view: View, args: Args) -> Reply:
 
 
 def popped_from(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, int]:
-    """(keys, side, count) of "numkeys key [key ...] side [COUNT count]". Raises CommandError."""
+    """Parse "numkeys key ... side [COUNT count]" into (keys, side, count). Raises CommandError."""
     keys_count = integer(args[0], "ERR numkeys should be greater than 0")
     if keys_count < 1:
         raise CommandError("ERR numkeys should be greater than 0")
@@ -340,7 +339,7 @@ def lmpop(view: View, args: Args) -> Reply:
     return _pop_any(view, *popped_from(args[1:], _SIDES))
 
 
-# -- waiting ---------------------------------------------------------------------------------------
+# -- blocking --------------------------------------------------------------------------------------
 
 
 def _blpop(context: Context, args: Args, *, side: bytes) -> Reply:

@@ -1,14 +1,16 @@
-"""Decimal fractions as Redis on x86-64 computes them: the 80-bit extended format, in integers.
+"""The arithmetic of INCRBYFLOAT: x86-64's 80-bit long double, emulated with integers.
 
-Owns parsing (what C's strtold accepts), addition and the text of a result (17 decimals, trailing
-zeros cut). INCRBYFLOAT's replies are compared with Redis's byte for byte, and a Python float has
-eleven bits too few for that. Integers are spec.integer()'s.
+Redis computes in that format, and the replies must equal its replies byte for byte. A Python float
+has eleven bits too few for that. This module parses what C's strtold accepts, adds, and formats
+the result with 17 decimals, without trailing zeros.
 
-N1  a Number is exactly mantissa * 2**exponent with |mantissa| < 2**64 and exponent >= -16445: a
-    value of the extended format; every operation rounds once, to nearest, ties to even.
-N2  the work is bounded whatever the text: it is at most 5 KiB, and exponents beyond the format's
-    range are settled before any power is taken.
+A Number is exactly mantissa * 2**exponent, with |mantissa| < 2**64 and exponent >= -16445. Every
+operation rounds once, to nearest, ties to even.
 
+The work is bounded for any input: a text has at most 5 KiB, and an exponent far outside the
+format's range is rejected before any power is computed.
+
+Not here: parsing integers (spec.integer()).
 Threading: pure functions.
 """
 
@@ -45,13 +47,14 @@ ZERO: Final = Number(0, 0)
 
 
 class Infinite(ValueError):
-    """The value is no finite number of the format, though the text, or the sum, is valid."""
+    """The text or the sum is valid, but it is infinite in this format."""
 
 
 def parse(text: bytes) -> Number:
-    """The nearest number to a text. Raises Infinite for "inf", ValueError for what is no number.
+    """Return the Number nearest to a text.
 
-    Out of range, either way, is no number, as is "nan".
+    Raises Infinite for "inf". Raises ValueError for a malformed text, for "nan", and for a number
+    that overflows or underflows the format.
     """
     if len(text) > _MAX_TEXT_BYTES:
         raise ValueError("too long")
@@ -73,13 +76,13 @@ def parse(text: bytes) -> Number:
 
 
 def of_float(value: float) -> Number:
-    """A finite float as it is."""
-    numerator, denominator = value.as_integer_ratio()  # that is a power of two
+    """Convert a finite float exactly."""
+    numerator, denominator = value.as_integer_ratio()  # the denominator is a power of two
     return Number(numerator, 1 - denominator.bit_length())
 
 
 def whole(value: float) -> int:
-    """What C makes of a float as an integer of 64 bits; of one beyond them, the least."""
+    """Cast a float to a signed 64-bit integer as C does: out of range, the result is -2**63."""
     return int(value) if abs(value) < 1 << 63 else -1 << 63
 
 
@@ -95,7 +98,7 @@ def add(one: Number, other: Number) -> Number:
 
 
 def to_text(number: Number) -> bytes:
-    """At most 17 decimals, no trailing zeros, no exponent, no negative zero."""
+    """Format a number: at most 17 decimals, no trailing zeros, no exponent, no negative zero."""
     from decimal import Decimal
 
     mantissa, exponent = number

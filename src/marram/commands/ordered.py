@@ -1,11 +1,10 @@
-"""Commands that Redis has not: ranges in key order, compare-and-set, conditional batches.
+"""marram's own data commands: SCANRANGE, CAS (compare-and-set) and COMMITIF (conditional batch).
 
-Owns SCANRANGE, CAS and COMMITIF: grammar, limits, handlers, rows.
-
-R1  a bound of SCANRANGE is a key, whatever its bytes; only "", which is no key, means "no bound".
-R2  an answer of SCANRANGE is empty only where the rest of the range is: a shorter one than LIMIT
-    is not the end.
-R3  CAS and COMMITIF change everything they name, or nothing.
+* A bound of SCANRANGE is a key, whatever its bytes. Only "", which is not a valid key, means
+  "no bound".
+* SCANRANGE's reply is empty only if the rest of the range is. A reply shorter than LIMIT does not
+  mean that the range has ended.
+* CAS and COMMITIF are atomic: they make all their changes or none.
 
 Threading: pure handlers (spec.py).
 """
@@ -50,9 +49,9 @@ from marram.storage.store.view import View
 DEFAULT_LIMIT: Final = 1000
 _MAX_LIMIT: Final = 100_000
 MAX_ANSWER_BYTES: Final = 16 << 20
-"""Where an answer ends early, keys and values together."""
+"""A reply ends early once its keys and values reach this size."""
 SLICE: Final = 256
-"""Keys looked at between two checks of the limits."""
+"""How many keys are fetched from the view at a time."""
 
 
 # -- SCANRANGE -------------------------------------------------------------------------------------
@@ -69,9 +68,9 @@ class _Range(NamedTuple):
 def scanrange(view: View, args: Args) -> Reply:
     """SCANRANGE start stop [LIMIT n] [REV] [KEYS]: [key, value, ...] of [start, stop) in order.
 
-    Collections have no value here, so they are left out; KEYS shows them, too.
-    REV: the last come first; the bounds stay as they are. KEYS: the values are left out.
-    The next page starts at the last key and a zero byte; with REV it stops at the last key.
+    Collections are skipped, because they have no string value. KEYS returns only the keys, and
+    includes those of collections. REV reverses the order; the bounds keep their meaning.
+    For the next page, start at the last key plus a zero byte; with REV, stop at the last key.
     """
     asked = _range(args)
     found: list[bytes] = []
@@ -103,7 +102,7 @@ def scanrange(view: View, args: Args) -> Reply:
 
 
 def limit_of(words: Iterator[bytes]) -> int:
-    """What follows LIMIT: how many pairs an answer has at most. Raises CommandError."""
+    """Parse the argument of LIMIT, the most pairs in a reply. Raises CommandError."""
     limit = integer(following(words))
     if not 1 <= limit <= _MAX_LIMIT:
         raise CommandError(f"ERR LIMIT must be between 1 and {_MAX_LIMIT}")
@@ -133,9 +132,9 @@ def _range(args: Args) -> _Range:
 def cas(view: View, args: Args) -> Reply:
     """CAS key expected new [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]: 1, or 0 and no change.
 
-    Swaps the string at a key if it is `expected`; a missing key never is. As with SET the new
-    value has no deadline unless one is given, or kept. The other cases have commands of their own:
-    SET NX where the key must not exist, DELEX IFEQ to remove it, COMMITIF for several keys.
+    Replaces the string at a key if it equals `expected`; a missing key never does. As with SET, the
+    new value has no deadline unless one is given or kept. Other commands cover the other cases:
+    SET NX if the key must not exist, DELEX IFEQ to delete it, COMMITIF for several keys.
     """
     expiry = time = b""
     words = iter(args[4:])
@@ -157,12 +156,12 @@ def cas(view: View, args: Args) -> Reply:
 # -- COMMITIF --------------------------------------------------------------------------------------
 
 _CHECKS: Final = {b"IFEQ": 2, b"IFNE": 2, b"IFXX": 1, b"IFNX": 1}
-"""A check's word, and how many arguments it has beside the word."""
+"""Each kind of check, and its number of arguments besides the keyword."""
 _WRITES: Final = {b"PUT": 3, b"DEL": 1}
 
 
 class _Batch(NamedTuple):
-    """COMMITIF taken apart; the indexes are those of the keys in the arguments."""
+    """The parsed arguments of COMMITIF. Keys are given by their indexes in the arguments."""
 
     checks: list[tuple[int, bytes, bytes]]  # index of the key, word, value or b""
     writes: list[tuple[int, bytes, bytes, int]]  # index of the key, word, value, deadline
@@ -172,9 +171,9 @@ def commitif(view: View, args: Args) -> Reply:
     """COMMITIF checks [key IFEQ value | key IFNE value | key IFXX | key IFNX ...]
     writes [PUT key value deadline-ms | DEL key ...]: 1, or 0 and no change.
 
-    If all checks hold, all writes are made, in order, as one batch. IFEQ wants the key to hold the
-    value, IFNE not to (a missing key does not), IFXX to exist, IFNX not to. `deadline-ms` is a time
-    in ms since 1970, or 0 for none.
+    If all checks hold, all writes are made, in order, as one batch. IFEQ: the key has this value.
+    IFNE: it has another value or is missing. IFXX: it exists. IFNX: it does not exist.
+    `deadline-ms` is in ms since 1970, or 0 for none.
     """
     batch = _batch(args)
     if not all(_holds(view, args[at], name, value) for at, name, value in batch.checks):
@@ -195,7 +194,7 @@ def _holds(view: View, key: bytes, name: bytes, value: bytes) -> bool:
 
 
 def _batch(args: Args) -> _Batch:
-    """Raises CommandError: the counts and what follows do not fit."""
+    """Parse COMMITIF. Raises CommandError if the counts don't match the items that follow."""
     batch = _Batch([], [])
     at = 2
     for _ in range(counted(args, 1, least=2)):
@@ -218,7 +217,10 @@ def _batch(args: Args) -> _Batch:
 
 
 def _word(args: Args, at: int, start: int, known: dict[bytes, int]) -> bytes:
-    """The word of an item that starts at `start`; all of the item is there. Raises CommandError."""
+    """Return the keyword at `at` of the check or write that begins at `start`.
+
+    Raises CommandError if the keyword is unknown or the item is incomplete.
+    """
     name = args[at].upper() if at < len(args) else b""
     if name not in known or start + known[name] >= len(args):
         raise CommandError(SYNTAX)
@@ -226,7 +228,7 @@ def _word(args: Args, at: int, start: int, known: dict[bytes, int]) -> bytes:
 
 
 def _commitif_keys(args: Args) -> list[int]:
-    """Where COMMITIF's keys are; none where it is malformed, which running it will say."""
+    """The indexes of COMMITIF's keys; none if it is malformed, which the handler reports."""
     try:
         batch = _batch(args)
     except CommandError:

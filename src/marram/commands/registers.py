@@ -1,6 +1,6 @@
 """HyperLogLogs: 16,384 registers in a string, and the estimate that they give.
 
-Owns Redis's format, the hash and the estimator; hyperloglog.py has the commands.
+The format is Redis's:
 
     "HYLL"  encoding u8 (0 dense, 1 sparse)  3 zeros  cached estimate u64, little-endian  registers
 
@@ -9,16 +9,19 @@ Owns Redis's format, the hash and the estimator; hyperloglog.py has the commands
                                 01nnnnnn n...  n + 1 zeros, 14 bits
                                 1vvvvvnn       n + 1 times the value v + 1
 
-The highest bit of the estimate says that it is out of date.
+The highest bit of the estimate marks it as stale.
 
-H1  the bytes are the same as Redis's after the same commands: how runs are cut, joined and given up
-    for the dense form is a part of the format here.
-H2  a string from outside that holds no 16,384 registers raises Damaged, at no greater cost.
+After the same commands, the bytes are the same as in Redis. So runs must be split and joined, and
+the sparse form converted to the dense one, exactly when Redis does it.
+
+Clients can store any string. One that does not hold exactly 16,384 registers raises Damaged, and
+takes no more work than a valid one.
 
 Sources: Flajolet et al. 2007 (the idea); Ertl 2017, arXiv:1702.01284 (the estimator, sections 4.2
 and 4.4); MurmurHash64A by Austin Appleby (the hash).
 
-Threading: a Sketch has one user; the rest are pure functions.
+Not here: the commands (hyperloglog.py).
+Threading: a Sketch is for one thread; the rest are pure functions.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ from typing import Final
 from marram.errors import Error
 
 REGISTERS: Final = 1 << 14
-_HASH_BITS: Final = 50  # of a hash, beside those that choose the register
+_HASH_BITS: Final = 50  # the bits of a hash that remain after 14 have chosen the register
 _HEADER_BYTES: Final = 16
 _DENSE_BYTES: Final = _HEADER_BYTES + REGISTERS * 6 // 8
 _MAGIC: Final = b"HYLL"
@@ -45,9 +48,9 @@ EMPTY: Final = _MAGIC + bytes((_SPARSE, 0, 0, 0)) + bytes(8) + b"\x7f\xff"
 _LONG_ZEROS, _VALUE = 0x40, 0x80  # the first opcodes of their kinds
 _SPARSE_VALUE_MAX: Final = 32
 _SPARSE_BYTES_MAX: Final = 3000  # Redis's default for hll-sparse-max-bytes
-_RUN_MAX: Final = 4  # of a value
-_ZEROS_MAX: Final = 64  # in one byte
-_JOINED_OPCODES: Final = 5  # that are looked at for runs to join
+_RUN_MAX: Final = 4  # the longest run of a value other than zero
+_ZEROS_MAX: Final = 64  # the longest run of zeros that fits in one byte
+_JOINED_OPCODES: Final = 5  # how many opcodes are examined for runs to join
 
 _SEED: Final = 0xADC83B19
 _FACTOR: Final = 0xC6A4A7935BD1E995
@@ -56,23 +59,23 @@ _ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
 
 
 class Damaged(Error):
-    """A string says that it is a HyperLogLog, and holds other registers than it must."""
+    """A string has a HyperLogLog's header, but not the right number of registers."""
 
 
 def is_sketch(value: bytes) -> bool:
-    """Whether a string begins as a HyperLogLog does, and has a possible length."""
+    """Whether a string has a HyperLogLog's header and a possible length."""
     if len(value) < _HEADER_BYTES or not value.startswith(_MAGIC) or value[4] > _SPARSE:
         return False
     return value[4] == _SPARSE or len(value) == _DENSE_BYTES
 
 
 def is_dense(value: bytes | bytearray) -> bool:
-    """Whether each register of a HyperLogLog has its place."""
+    """Whether a HyperLogLog has the dense encoding."""
     return value[4] == _DENSE
 
 
 def place_of(element: bytes) -> tuple[int, int]:
-    """(the register, the value it has to have at least) of an element."""
+    """Hash an element; return its register, and the value that the register must at least have."""
     hashed = _hash(element)
     rest = hashed >> 14 | 1 << _HASH_BITS
     return hashed % REGISTERS, (rest & -rest).bit_length()
@@ -95,8 +98,8 @@ def _hash(data: bytes) -> int:
 
 # -- reading ---------------------------------------------------------------------------------------
 
-# Base64 cuts three bytes into four times 6 bits, the highest first: read backwards, that is the
-# dense form. It is a hundred times faster than a loop over the registers.
+# Base64 splits three bytes into four groups of 6 bits, the highest first. Applied to the reversed
+# bytes, it unpacks the dense form, a hundred times faster than a loop over the registers.
 _DIGITS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 _VALUES_OF_DIGITS: Final = bytes.maketrans(_DIGITS, bytes(range(64)))
 _DIGITS_OF_VALUES: Final = bytes.maketrans(bytes(range(64)), _DIGITS)
@@ -124,7 +127,7 @@ _HIGH_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
 
 def highest(first: bytes, second: bytes) -> bytes:
-    """The greater of each two registers."""
+    """The maximum of each pair of registers."""
     # All at once, as integers of 16 KiB: a loop over the registers takes a hundred times longer.
     ours, theirs = int.from_bytes(first, "little"), int.from_bytes(second, "little")
     no_less = (ours | _HIGH_BITS) - theirs & _HIGH_BITS
@@ -133,7 +136,7 @@ def highest(first: bytes, second: bytes) -> bytes:
 
 
 def _run_at(data: bytes | bytearray, at: int) -> tuple[int, int]:
-    """(registers, bytes) of the run there. Raises Damaged."""
+    """Return (number of registers, size in bytes) of the run at `at`. Raises Damaged."""
     opcode = data[at]
     if opcode >= _VALUE:
         return (opcode & 3) + 1, 1
@@ -145,7 +148,7 @@ def _run_at(data: bytes | bytearray, at: int) -> tuple[int, int]:
 
 
 def _content(opcode: int) -> bytes:
-    """What the registers of a run hold."""
+    """The value of a run's registers, as one byte."""
     return bytes(((opcode >> 2 & 31) + 1 if opcode >= _VALUE else 0,))
 
 
@@ -153,32 +156,32 @@ _RUNS: Final = [
     b"" if _LONG_ZEROS <= opcode < _VALUE else _content(opcode) * _run_at(bytes((opcode,)), 0)[0]
     for opcode in range(256)
 ]
-"""The registers of a run, by its opcode; none if that takes the next byte, too."""
+"""The registers of a run, by its opcode; empty for the opcodes that have a second byte."""
 _SPANS: Final = list(map(len, _RUNS))
 
 
 def cached(value: bytes) -> int | None:
-    """The estimate that a HyperLogLog has with it, if that is up to date."""
+    """The estimate that is cached in a HyperLogLog, or None if it is stale."""
     if value[_STALE_AT] & _STALE:
         return None
     return int.from_bytes(value[ESTIMATE_AT:_HEADER_BYTES], "little")
 
 
 def estimate(registers: bytes) -> int:
-    """How many different elements led to these registers, [0, 2**63]."""
+    """Estimate the number of distinct elements from the registers; in [0, 2**63]."""
     counts = [registers.count(value) for value in range(_HASH_BITS + 2)]
     total = REGISTERS * _tau((REGISTERS - counts[_HASH_BITS + 1]) / REGISTERS)
     for value in range(_HASH_BITS, 0, -1):
         total = (total + counts[value]) * 0.5
     total += REGISTERS * _sigma(counts[0] / REGISTERS)
     if not total:
-        return 1 << 63  # no element is new to these registers; what C makes of infinity
+        return 1 << 63  # all registers are saturated; this is infinity as C casts it
     found = _ALPHA * REGISTERS * REGISTERS / total
     return int(found) + (found % 1 >= 0.5)
 
 
 def _sigma(share: float) -> float:
-    """Corrects for registers that nothing reached."""
+    """Ertl's correction for registers that are still zero."""
     if share == 1:
         return inf
     factor, found, before = 1.0, share, -1.0
@@ -191,7 +194,7 @@ def _sigma(share: float) -> float:
 
 
 def _tau(share: float) -> float:
-    """Corrects for registers that can hold no more."""
+    """Ertl's correction for saturated registers."""
     if share in (0, 1):
         return 0.0
     factor, found, before = 1.0, 1 - share, -1.0
@@ -207,9 +210,10 @@ def _tau(share: float) -> float:
 
 
 class Sketch:
-    """A HyperLogLog in the making.
+    """A HyperLogLog that is being changed.
 
-    data: its string. touched: where the registers are that changed, if it was dense all the time.
+    data: its string. touched: the byte offsets of the changed registers, if it was dense from the
+    start.
     """
 
     __slots__ = ("_near", "data", "touched")
@@ -217,19 +221,19 @@ class Sketch:
     def __init__(self, value: bytes) -> None:
         self.data: bytearray = bytearray(value)
         self.touched: set[int] = set()
-        self._near = (_HEADER_BYTES, 0)  # a run, and its first register: a search may begin there
+        self._near = (_HEADER_BYTES, 0)  # where _find() may begin: a run's offset, first register
 
     def make_dense(self) -> None:
-        """Give each register its place. Raises Damaged."""
+        """Convert to the dense encoding. Raises Damaged."""
         if not is_dense(self.data):
             self._fill(registers_of(bytes(self.data)))
 
     def note_change(self) -> None:
-        """The estimate is out of date."""
+        """Mark the cached estimate as stale."""
         self.data[_STALE_AT] |= _STALE
 
     def raise_all(self, registers: bytes) -> None:
-        """Raise the registers to these values, which are no lower. Raises Damaged."""
+        """Set the registers to these values, none of which may be lower. Raises Damaged."""
         for index, value in enumerate(registers):
             if is_dense(self.data):
                 self._fill(registers)
@@ -238,7 +242,7 @@ class Sketch:
                 self.raise_to(index, value)
 
     def raise_to(self, index: int, value: int) -> bool:
-        """Have a register hold at least a value; whether it held less. Raises Damaged."""
+        """Raise a register to at least `value`; return whether it changed. Raises Damaged."""
         if not is_dense(self.data):
             if value <= _SPARSE_VALUE_MAX:
                 found = self._raise_in_run(index, value)
@@ -246,7 +250,7 @@ class Sketch:
                     return found
             self.make_dense()
         at, shift = _HEADER_BYTES + index * 6 // 8, index * 6 % 8
-        pair = int.from_bytes(self.data[at : at + 2], "little")  # the last one is alone
+        pair = int.from_bytes(self.data[at : at + 2], "little")  # one byte for the last register
         before = pair >> shift & 63
         if before >= value:
             return False
@@ -261,7 +265,7 @@ class Sketch:
         self.data[_HEADER_BYTES:] = packed[::-1]
 
     def _raise_in_run(self, index: int, value: int) -> bool | None:
-        """raise_to() of the sparse form; None: it would become too long."""
+        """raise_to() for the sparse form. Return None if the string would become too long."""
         data = self.data
         at, first, before = self._find(index)
         self._near = before
@@ -278,16 +282,17 @@ class Sketch:
         return True
 
     def _find(self, index: int) -> tuple[int, int, tuple[int, int]]:
-        """(where the run of a register is, its first one, both of the run before). Raises Damaged.
+        """Find the run that contains a register. Raises Damaged.
 
-        The first run is taken to be before itself.
+        Return its offset, its first register, and these two for the previous run. The first run
+        counts as its own predecessor.
         """
         # HOT: there may be 3000 runs.
         data, spans = self.data, _SPANS
         end = len(data)
         at, first = before, before_first = self._near
         if at < end and index < first + _run_at(data, at)[0]:
-            at, first = before, before_first = _HEADER_BYTES, 0  # else no run before it is known
+            at, first = before, before_first = _HEADER_BYTES, 0  # the previous run is needed too
         while at < end:
             span, size = spans[data[at]], 1
             if not span:
@@ -299,7 +304,7 @@ class Sketch:
         raise Damaged("a register is in no run")
 
     def _join(self, at: int) -> None:
-        """Make one run of neighbours that hold the same (H1: no more of them than Redis does)."""
+        """Join adjacent runs of the same value, but no more of them than Redis does."""
         data = self.data
         for _ in range(_JOINED_OPCODES):
             if at >= len(data):
@@ -315,7 +320,7 @@ class Sketch:
 
 
 def _run(opcode: int, count: int) -> bytes:
-    """So many registers with what those of a run hold."""
+    """Encode a run of `count` registers with the same value as the run of `opcode`."""
     if count == 0:
         return b""
     if opcode >= _VALUE:

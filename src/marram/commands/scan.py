@@ -1,16 +1,15 @@
-"""SCAN, and the cursors that let it go on.
+"""SCAN, and its cursors.
 
-Owns the cursors: numbers that stand for a place in key order, "after this key". SCAN walks the
-keys in order, so a place keeps its meaning whatever is inserted or deleted meanwhile.
+SCAN walks the keys in order. A cursor is a number that stands for a position, "after this key",
+and a position keeps its meaning whatever is inserted or deleted meanwhile. So a full iteration
+returns, at least once, every key that exists from its start to its end.
 
-C1  a full iteration gives every key that exists from its start to its end at least once.
-C2  a cursor that is not known (evicted, from before a restart, made up, another keyspace's)
-    starts from the beginning, which keeps C1.
-C3  the same place in the same keyspace has the same cursor as long as it is known, and a cursor
-    may be used again: it leads to the same place.
-C4  cursors are in [1, 2**63); their number and the bytes of their keys are bounded.
+* Cursors are in [1, 2**63). The server remembers a bounded number of them, and of key bytes.
+* An unknown cursor (evicted, from before a restart, invented, or another keyspace's) starts from
+  the beginning. That may repeat keys, but skips none.
+* While a position is remembered, it always gets the same cursor. A cursor can be used repeatedly.
 
-Threading: on the thread that owns the store; one ScanCursors for all its sessions.
+Threading: the thread that owns the store; all its sessions share one ScanCursors.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ from marram.storage.store.view import View
 _CURSOR_MAX: Final = 2**63 - 1
 _DEFAULT_COUNT: Final = 10
 _MAX_COUNT: Final = 10_000
-"""Keys one call examines at most, whatever COUNT says: nobody waits longer than for these."""
+"""The most keys that one call examines, whatever COUNT says; other clients wait meanwhile."""
 
 
 class _Place(NamedTuple):
@@ -47,10 +46,10 @@ class _Place(NamedTuple):
 
 
 class ScanCursors:
-    """The places that cursors stand for, the least recently used ones forgotten first.
+    """Maps cursors to positions, and evicts the least recently used ones.
 
-    max_cursors, max_bytes: bounds on places kept and on the bytes of their keys. seed: random
-    bytes that make cursors hard to foresee, at most 64; others than before a restart are fine (C2).
+    max_cursors, max_bytes: limits on the number of positions and on the bytes of their keys.
+    seed: up to 64 random bytes that make cursors hard to predict. It may change at a restart.
 
     >>> cursors = ScanCursors()
     >>> cursor = cursors.cursor(0, b"user:17")
@@ -73,7 +72,7 @@ class ScanCursors:
         return len(self._places)
 
     def key(self, keyspace: int, cursor: int) -> bytes | None:
-        """The key after which the cursor goes on, or None where it starts from the beginning."""
+        """Return the key after which the cursor continues, or None to start from the beginning."""
         place = self._places.pop(cursor, None)
         if place is None:
             return None
@@ -81,12 +80,12 @@ class ScanCursors:
         return place.key if place.keyspace == keyspace else None
 
     def cursor(self, keyspace: int, key: bytes) -> int:
-        """The cursor that goes on after a key."""
+        """Return the cursor that continues after `key`."""
         place = _Place(keyspace, key)
         digest = blake2b(b"%d " % keyspace + key, digest_size=8, key=self._seed).digest()
         cursor = int.from_bytes(digest, "big") & _CURSOR_MAX or 1
         while self._places.get(cursor, place) != place:
-            # Another place has this number: it keeps it, or its client would skip keys.
+            # A collision. The other position keeps its number, or its client would skip keys.
             cursor = cursor % _CURSOR_MAX + 1
         if self._places.pop(cursor, None) is None:
             self.size_bytes += len(key)
@@ -122,8 +121,8 @@ class _Options(NamedTuple):
 def scan(context: Scanning, args: Args) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: [next cursor, keys], in key order.
 
-    COUNT bounds the keys examined, so a call may give fewer, or none, before the end. A pattern
-    that starts with plain bytes jumps to the keys that do.
+    COUNT limits the keys examined, so a call may return fewer, or none, before the end. If the
+    pattern has a literal prefix, only keys with that prefix are examined.
     """
     cursor = parse_cursor(args[1])
     options = _parse_options(args)
@@ -148,7 +147,7 @@ def scan(context: Scanning, args: Args) -> Reply:
 
 
 def _is_of_type(view: View, key: bytes, type_: str | None) -> bool:
-    """Whether the key exists and has the type, where one is asked for."""
+    """Whether the key exists and has the type; None matches any type."""
     entry = view.entry(key)
     return entry is not None and type_ in (None, TYPE_NAMES[entry.type])
 

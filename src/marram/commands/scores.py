@@ -1,7 +1,6 @@
-"""Scores and ranges of sorted sets, as arguments.
+"""Parses the scores and ranges in sorted set commands, and converts a range to ranks.
 
-Owns their grammar and which members a range means; not the commands (sorted_sets.py).
-
+Not here: the commands (sorted_sets.py).
 Threading: pure functions.
 """
 
@@ -20,13 +19,13 @@ _FLOAT: Final = re.compile(
 _HEX: Final = re.compile(rb"[+-]?0x[0-9a-f]*\.?[0-9a-f]*(p[+-]?[0-9]+)?", re.IGNORECASE)
 _ENDLESS: Final = {b"-inf": float("-inf"), b"+inf": float("inf")}
 _ZERO: Final = re.compile(rb"[^1-9]*(e.*)?", re.IGNORECASE)
-_EXACT: Final = 16  # so many digits are too many for a double, perhaps
+_EXACT: Final = 16  # a double may not hold an integer of this many digits exactly
 _NO_RANGE: Final = "ERR min or max is not a float"
 _NO_WORDS: Final = "ERR min or max not valid string range item"
 
 
 def score_of(text: bytes, refusal: str = NOT_A_FLOAT) -> float:
-    """A score. Raises CommandError(refusal)."""
+    """Parse a score. Raises CommandError(refusal)."""
     if len(text) < _EXACT and text.isdigit():  # HOT
         return float(text)
     if text in _ENDLESS:  # HOT
@@ -45,7 +44,7 @@ def score_of(text: bytes, refusal: str = NOT_A_FLOAT) -> float:
 
 
 class Range:
-    """Where the members are in order: [start, stop)."""
+    """A range of ranks, [start, stop)."""
 
     __slots__ = ("start", "stop")
 
@@ -55,21 +54,21 @@ class Range:
 
     @property
     def size(self) -> int:
-        """How many there are."""
+        """The number of members in the range."""
         return max(0, self.stop - self.start)
 
 
 End = tuple[float, bool]
-"""(score, whether it is left out)."""
+"""A bound of a range of scores: (score, whether it is exclusive)."""
 
 
 def ends_of(least: bytes, most: bytes) -> tuple[End, End]:
-    """What two arguments mean; "(" leaves the score out. Raises CommandError."""
+    """Parse a minimum and a maximum score; "(" makes one exclusive. Raises CommandError."""
     return _end(least), _end(most)
 
 
 def by_score(held: SortedSet, ends: tuple[End, End]) -> Range:
-    """The members with scores from one to the other."""
+    """The ranks of the members whose scores are between the bounds."""
     (low, without_low), (high, without_high) = ends
     return Range(held.below(low, without_low), held.below(high, not without_high))
 
@@ -80,9 +79,10 @@ def _end(text: bytes) -> End:
 
 
 def by_name(held: SortedSet | None, least: bytes, most: bytes) -> Range:
-    """The members from `least` to `most`, if all scores are equal: "[a", "(a", "-", "+".
+    """The ranks of the members between two lexicographic bounds: "[a", "(a", "-" or "+".
 
-    Raises CommandError.
+    The result is meaningful if all scores are equal. Without a sorted set, this only validates the
+    bounds. Raises CommandError.
     """
     for text in (least, most):
         if text not in (b"-", b"+") and text[:1] not in (b"[", b"("):
@@ -97,7 +97,7 @@ def _place(held: SortedSet, text: bytes, is_end: bool) -> int:
         return 0 if text == b"-" else held.count()
     low, high = 0, held.count()
     member, with_equal = text[1:], is_end == (text[:1] == b"[")
-    while low < high:  # by rank: whatever the scores are, as Redis's skip list does
+    while low < high:  # a binary search that ignores the scores, as Redis's skip list does
         middle = (low + high) // 2
         (found,) = held.members(middle, middle + 1)
         if found < member or (with_equal and found == member):
@@ -108,7 +108,7 @@ def _place(held: SortedSet, text: bytes, is_end: bool) -> int:
 
 
 def limited(found: Range, offset: int, count: int, reverse: bool) -> Range:
-    """LIMIT's part of a range; a negative count is all."""
+    """Apply LIMIT offset count to a range; a negative count means no limit."""
     if offset < 0:
         return Range(0, 0)
     size = found.size - offset if count < 0 else min(count, found.size - offset)

@@ -1,8 +1,6 @@
 """Commands on sets: SADD, SMEMBERS, SINTER, SPOP, ...
 
-Owns their handlers and rows.
-
-Threading: pure handlers.
+Threading: pure handlers (spec.py).
 """
 
 from __future__ import annotations
@@ -35,14 +33,14 @@ from marram.foundation.native.elements import NAMES
 from marram.foundation.protocol.replies import SetReply
 from marram.storage.store.view import View
 
-_LISTED_MAX: Final = 128  # members that SSCAN gives at once
+_LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in one call
 
 
 _EMPTY: Final = Set(0)
 
 
 def _held(view: View, key: bytes) -> Set:
-    """The set, only to be read; an empty one if there is none."""
+    """The set at a key, or an empty one if the key is missing. Don't modify it."""
     held = view.collection(key, SET)
     return _EMPTY if held is None else held
 
@@ -55,7 +53,7 @@ def sadd(view: View, args: Args) -> Reply:
 
 
 def srem(view: View, args: Args) -> Reply:
-    """SREM key member [member ...]: how many there were."""
+    """SREM key member [member ...]: how many were removed."""
     held = _held(view, args[1])
     found = known(held, args, True)
     if not found:
@@ -89,7 +87,7 @@ def smembers(view: View, args: Args) -> Reply:
 
 
 def _in_order(members: list[bytes]) -> list[bytes]:
-    """A few integers ascend, as in Redis."""
+    """Sort the members if they are a small set of integers, as Redis's intset does."""
     return sorted(members, key=int) if are_few_integers(members) else members
 
 
@@ -108,7 +106,7 @@ def smove(view: View, args: Args) -> Reply:
     return Batch(1, changes)
 
 
-# -- of several sets -------------------------------------------------------------------------------
+# -- union, intersection, difference ---------------------------------------------------------------
 
 
 def _union(sets: list[Set]) -> list[bytes]:
@@ -156,7 +154,7 @@ def sintercard(view: View, args: Args) -> Reply:
 
 
 def limit_of(rest: Args) -> int:
-    """Of SINTERCARD's and ZINTERCARD's "[LIMIT limit]"; 0 for none. Raises CommandError."""
+    """Parse "[LIMIT limit]" of SINTERCARD and ZINTERCARD; 0 for none. Raises CommandError."""
     if not rest:
         return 0
     if len(rest) != 2 or rest[0].upper() != b"LIMIT":
@@ -171,13 +169,13 @@ def limit_of(rest: Args) -> int:
 
 
 def _any_one(view: View, held: Set) -> bytes:
-    """One of the members there are."""
+    """A random member of a set that is not empty."""
     place = view.random_below(held.count())
     return held.names(place, place + 1)[0]
 
 
 def _some(view: View, held: Set, count: int) -> list[bytes]:
-    """Members by SRANDMEMBER's count."""
+    """Random members; `count` means what it does for SRANDMEMBER."""
     return sample(view, held.count(), held.names, count) if held.count() else []
 
 
@@ -199,7 +197,7 @@ def spop(view: View, args: Args) -> Reply:
 
 
 def srandmember(view: View, args: Args) -> Reply:
-    """SRANDMEMBER key [count]: any, also more than once, for a count below 0."""
+    """SRANDMEMBER key [count]: with a negative count, members may repeat."""
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=False)

@@ -1,8 +1,7 @@
-"""Commands on sorted sets: ZADD, ZRANGE, ZUNIONSTORE, ZPOPMIN, ... and those that wait.
+"""Commands on sorted sets: ZADD, ZRANGE, ZUNIONSTORE, ZPOPMIN, ... and their blocking variants.
 
-Owns their handlers and rows; scores.py has what a range means.
-
-Threading: pure handlers; those that wait are control handlers (spec.py).
+Not here: parsing scores, and finding the members of a range (scores.py).
+Threading: pure handlers; those that may block are control handlers (spec.py).
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ from marram.foundation.protocol.replies import NULL_ARRAY, Pairs
 from marram.foundation.protocol.resp import format_double
 from marram.storage.store.view import View
 
-_LISTED_MAX: Final = FEW  # members that ZSCAN gives at once
+_LISTED_MAX: Final = FEW  # ZSCAN returns a sorted set of up to this many members in one call
 _NOT_A_NUMBER: Final = "ERR resulting score is not a number (NaN)"
 _SIDES: Final = (b"MIN", b"MAX")
 _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
@@ -58,7 +57,7 @@ _EMPTY: Final = SortedSet(0)
 
 
 def _held(view: View, key: bytes) -> SortedSet:
-    """The sorted set, only to be read; an empty one if there is none."""
+    """The sorted set at a key, or an empty one if the key is missing. Don't modify it."""
     held = view.collection(key, SORTED_SET)
     return _EMPTY if held is None else held
 
@@ -73,7 +72,7 @@ def items_of(pairs: Iterable[Pair]) -> list[bytes]:
 
 def zadd(view: View, args: Args) -> Reply:
     """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]."""
-    if len(args) == 4 and args[2] < b":":  # HOT: one score, which begins like a number
+    if len(args) == 4 and args[2] < b":":  # HOT: one pair; options begin with a letter
         given_score, member = score_of(args[2]), args[3]
         score = _held(view, args[1]).score(member)
         if score == given_score:
@@ -150,7 +149,7 @@ def zincrby(view: View, args: Args) -> Reply:
     return adding(score, view, args[1], SORTED_SET, ADD, [score_bytes(score), member])
 
 
-# -- looking ---------------------------------------------------------------------------------------
+# -- reading ---------------------------------------------------------------------------------------
 
 
 def zcard(view: View, args: Args) -> Reply:
@@ -189,7 +188,7 @@ def zcount(view: View, args: Args) -> Reply:
 
 def zlexcount(view: View, args: Args) -> Reply:
     """ZLEXCOUNT key min max."""
-    by_name(None, args[2], args[3])  # what is wrong with them comes before the key's type
+    by_name(None, args[2], args[3])  # report a bad bound before a wrong type
     return by_name(_held(view, args[1]), args[2], args[3]).size
 
 
@@ -197,7 +196,7 @@ def zlexcount(view: View, args: Args) -> Reply:
 
 
 class _Wanted:
-    """What a command of ZRANGE's kind asks for."""
+    """The options of ZRANGE or a variant. by: BYSCORE, BYLEX, or b"" for ranks."""
 
     __slots__ = ("by", "limit", "offset", "reverse", "with_scores")
 
@@ -210,7 +209,7 @@ class _Wanted:
 
 
 def _wanted(args: Args, found: _Wanted, allowed: tuple[bytes, ...]) -> _Wanted:
-    """`found`, with the options behind the range. Raises CommandError."""
+    """Parse the options after the range into `found`, and return it. Raises CommandError."""
     is_limited = False
     words = iter(args)
     for given in words:
@@ -238,9 +237,9 @@ def _wanted(args: Args, found: _Wanted, allowed: tuple[bytes, ...]) -> _Wanted:
 
 
 def _selected(view: View, key: bytes, first: bytes, last: bytes, wanted: _Wanted) -> list[Pair]:
-    """The members of a range, in order. What is wrong with its ends comes before the key's type.
+    """Return the members of a range with their scores, in order.
 
-    Raises CommandError.
+    Raises CommandError for a bad bound, before the key's type is checked.
     """
     reverse = wanted.reverse
     if not wanted.by:
@@ -270,7 +269,7 @@ def _shown(pairs: list[Pair], with_scores: bool) -> Reply:
 
 
 def _range(by: bytes, reverse: bool, allowed: tuple[bytes, ...], view: View, args: Args) -> Reply:
-    """ZRANGE and its older kin: key start stop [options]."""
+    """ZRANGE and its older variants: key start stop [options]."""
     wanted = _wanted(args[4:], _Wanted(by, reverse), allowed)
     return _shown(_selected(view, args[1], args[2], args[3], wanted), wanted.with_scores)
 
@@ -292,11 +291,11 @@ def zrangestore(view: View, args: Args) -> Reply:
     return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))
 
 
-# -- taking away -----------------------------------------------------------------------------------
+# -- removing --------------------------------------------------------------------------------------
 
 
 def _without(reply: Any, view: View, key: bytes, members: Args, total: int) -> Batch:
-    """The reply of a command that takes members away."""
+    """The batch that removes members, and replies with `reply`. total: the size before."""
     return taking(reply, view, key, SORTED_SET, REMOVE, members, total - len(members))
 
 
@@ -316,7 +315,7 @@ def _remove_range(view: View, args: Args, *, by: bytes) -> Reply:
 
 
 def _outermost(held: SortedSet, count: int, *, most: bool) -> list[Pair]:
-    """The members with the least scores, or the greatest."""
+    """Up to `count` members with the lowest scores, or with the highest if `most`."""
     total = held.count()
     count = min(count, total)
     if not count:
@@ -391,11 +390,11 @@ def _bzmpop(context: Context, args: Args) -> Reply:
     return context.wait_for(wish, args[1])
 
 
-# -- of several ------------------------------------------------------------------------------------
+# -- union, intersection, difference ---------------------------------------------------------------
 
 
 def _any_scores(view: View, key: bytes) -> dict[bytes, float]:
-    """Of a sorted set, or of a set, whose members have 1. Raises WrongType."""
+    """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
     try:
         held = _held(view, key)
         return {member: score for score, member in held.pairs(0, held.count())}
@@ -405,7 +404,10 @@ def _any_scores(view: View, key: bytes) -> dict[bytes, float]:
 
 
 def _combined(view: View, args: Args, name: str, *, can_show: bool) -> tuple[list[Pair], bool]:
-    """(pairs in order, WITHSCORES) of "numkeys key [key ...] [options]". Raises CommandError."""
+    """Combine the sets of "numkeys key [key ...] [options]" as the command `name` does.
+
+    Return the sorted pairs, and whether WITHSCORES was given. Raises CommandError.
+    """
     keys, rest = _input_keys(args, name)
     sets, count = [_any_scores(view, key) for key in keys], len(keys)
     kind = name.removesuffix("store")
@@ -431,7 +433,7 @@ def _combined(view: View, args: Args, name: str, *, can_show: bool) -> tuple[lis
 
 
 def _input_keys(args: Args, name: str) -> tuple[Args, Args]:
-    """(keys, what follows) of "numkeys key [key ...] ...". Raises CommandError."""
+    """Split "numkeys key [key ...] ..." into the keys and the rest. Raises CommandError."""
     count = integer(args[0])
     if count < 1:
         raise CommandError(f"ERR at least 1 input key is needed for '{name}' command")
@@ -521,7 +523,7 @@ _JOIN: Final = "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM|MIN|MAX)]"
 
 
 def _destination_and_keys(args: Args) -> list[int]:
-    """Where the keys of "destination numkeys key [key ...]" are; none without a number."""
+    """The indexes of the keys in "destination numkeys key [key ...]"; none if numkeys is bad."""
     keys = counted_keys(args, 2)
     return [1, *keys] if keys else []
 

@@ -1,6 +1,4 @@
-"""SORT and SORT_RO: the elements of a list, a set or a sorted set in another order.
-
-Owns their handler and rows.
+"""SORT and SORT_RO: sort the elements of a list, a set or a sorted set.
 
 Threading: pure handlers (spec.py).
 """
@@ -33,7 +31,11 @@ _FIRST: Final = b""
 
 
 class _Options(NamedTuple):
-    """by: where the weights are, None for the elements themselves; gets: what is given of each."""
+    """The parsed options of SORT.
+
+    by: the pattern of the keys that hold the weights; None to sort by the elements themselves.
+    gets: the patterns of what to return for each element. target: the key after STORE.
+    """
 
     by: bytes | None = None
     gets: tuple[bytes, ...] = ()
@@ -45,7 +47,7 @@ class _Options(NamedTuple):
 
     @property
     def keeps_order(self) -> bool:
-        """Whether the weights are all the same, which says: do not sort."""
+        """Whether BY names a constant key, which means: do not sort."""
         return self.by is not None and b"*" not in self.by
 
 
@@ -77,7 +79,7 @@ def _options(args: Args) -> _Options:
 
 
 def _elements(view: View, key: bytes, *, is_descending: bool, keeps_order: bool) -> list[bytes]:
-    """What there is to sort. Raises WrongType."""
+    """Return the elements of the collection at a key. Raises WrongType."""
     entry = view.stored(key)
     if entry is None:
         return []
@@ -94,7 +96,7 @@ def _elements(view: View, key: bytes, *, is_descending: bool, keeps_order: bool)
 
 
 def _looked_up(view: View, pattern: bytes, element: bytes) -> bytes | None:
-    """What a pattern finds for an element: "#", "weight_*" or "object_*->field"."""
+    """Return the value that a pattern ("#", "weight_*", "object_*->field") names for an element."""
     if pattern == b"#":
         return element
     before, star, after = pattern.partition(b"*")
@@ -131,7 +133,7 @@ def _in_order(view: View, elements: list[bytes], options: _Options) -> list[byte
 
 
 def _number_of(weight: bytes | None) -> float:
-    """As C reads it: none, and an empty one, are 0, and spaces before it do not count."""
+    """Parse a weight as C does: leading spaces are skipped, and a missing or empty one is 0."""
     return score_of(weight.lstrip() or weight, _NO_NUMBER) if weight else 0.0
 
 
@@ -141,8 +143,8 @@ def _is_set(view: View, key: bytes) -> bool:
 
 
 def sort(view: View, args: Args) -> Reply:
-    """SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE
-    key].
+    """SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA]
+    [STORE destination].
     """
     options = _options(args)
     elements = _elements(
@@ -165,7 +167,7 @@ def sort(view: View, args: Args) -> Reply:
 
 
 def _keys(args: Args) -> list[int]:
-    """Where the keys are: the first argument, and what STORE names last."""
+    """The indexes of the keys: the first argument, and the one after the last STORE."""
     stores = [at + 1 for at, word in enumerate(args[:-1]) if at > 1 and word.upper() == b"STORE"]
     return [1, *stores[-1:]] if len(args) > 1 else []
 

@@ -1,25 +1,29 @@
-"""The row of the command table, what a handler is, and how it reads its arguments.
+"""What a command is: its row in the command table, its handler, and helpers to parse arguments.
 
-Owns the shape of a row and of a handler's answer, and what an integer, a count or a deadline is in
-an argument; the rows themselves are in the family modules, collected by table.py.
+A row (Command) holds all facts about one command. There are two kinds of handler.
 
-Two kinds of handler:
+A data handler is a pure function of a view of the store and the arguments:
 
-  data      run(view, args) -> reply                     reads only
-            run(view, args) -> Batch(reply, changes)     writes: the store logs and applies them
-            run(view, args) -> put_of(reply, ...)        likewise, one string
-            If the row only reads, its changes are made where the store takes writes just then.
-            If the client waits for what is not there yet, it raises context.MustWait.
-            Pure: no clock, no randomness (view.now_ms, view.random_below() and args are all there
-            is), no I/O. Runs one at a time; sees every earlier write, and never its own changes
-            applied.
-  control   run(context, args) -> reply                  sessions, configuration, administration;
-            `context` is commands.context.Context, which the node implements.
+    run(view, args) -> reply                     it only reads
+    run(view, args) -> Batch(reply, changes)     it writes: the store logs and applies the changes
+    run(view, args) -> put_of(reply, ...)        the same, for one string
 
-args[0] is the command's name as sent; arity has been checked. A handler refuses with CommandError,
-whose text goes to the client as it is; it changes nothing then (P7).
+It does no I/O, and gets time and randomness only from view.now_ms and view.random_below(). Data
+handlers run one at a time. Each sees all earlier writes, but never its own changes. A read-only
+command may return changes too, as PFCOUNT does to cache its result; they are dropped if the store
+is not accepting writes. A handler that has to block the client raises context.MustWait.
 
-Threading: rows are immutable after import; handlers run on whichever thread owns the store.
+A control handler deals with sessions, configuration or administration. It gets a Context
+(context.py), which the node implements:
+
+    run(context, args) -> reply
+
+args[0] is the command's name as the client sent it, and the arity has been checked. A handler
+rejects a call by raising CommandError, whose text is the error reply. Nothing is changed then (P7).
+
+Not here: the rows themselves. Each family of commands has them in its module, and
+server/commands/table.py collects them.
+Threading: rows are immutable after import; handlers run on the thread that owns the store.
 """
 
 from __future__ import annotations
@@ -43,17 +47,17 @@ Reply = Any
 
 
 KeyRange = tuple[bytes, bytes | None]
-"""The keys of [start, stop); stop None: to the last one."""
+"""The keys in [start, stop); a stop of None means no upper bound."""
 
 _COLLECTION_GROUPS: Final = ("geo", "hash", "list", "set", "sorted-set", "stream")
 
 
 class CommandError(Error):
-    """A command is refused; the text is the error reply, its first word the code."""
+    """A command is rejected. The text is the error reply, and its first word the error code."""
 
 
 class Support(Enum):
-    """How much of Redis's command of that name there is; docs/protocols/resp.md says it."""
+    """How completely Redis's command is implemented; shown in docs/protocols/resp.md."""
 
     FULL = "full"
     PARTIAL = "partial"
@@ -62,10 +66,11 @@ class Support(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Arg:
-    """One argument in a command's grammar, for COMMAND DOCS, hints and the document.
+    """One argument in a command's grammar, for COMMAND DOCS, HELP and the shell's hints.
 
-    type: Redis's: key, string, integer, double, pattern, unix-time, pure-token, oneof, block.
-    token: the literal word before it, e.g. EX. parts: alternatives of oneof, members of block.
+    type: one of Redis's: key, string, integer, double, pattern, unix-time, pure-token, oneof,
+    block. token: the keyword before it, e.g. EX. parts: the choices of a oneof, or the members of a
+    block.
     """
 
     name: str
@@ -247,7 +252,7 @@ def flags(words: str) -> frozenset[str]:
     return frozenset(words.split())
 
 
-# -- refusals every family uses, in Redis's words -------------------------------------------------
+# -- errors that many commands use, in Redis's words ----------------------------------------------
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
@@ -257,12 +262,12 @@ NO_SUCH_KEY = "ERR no such key"
 
 
 def wrong_arity(name: str) -> CommandError:
-    """The refusal of a call with too many or too few arguments; name in lower case."""
+    """The error for too many or too few arguments. name: the command's, in lower case."""
     return CommandError(f"ERR wrong number of arguments for '{name}' command")
 
 
 def invalid_time(name: str) -> CommandError:
-    """The refusal of a deadline that is out of range; name in lower case."""
+    """The error for a deadline that is out of range. name: the command's, in lower case."""
     return CommandError(f"ERR invalid expire time in '{name}' command")
 
 
@@ -270,16 +275,16 @@ def invalid_time(name: str) -> CommandError:
 
 _DIGITS_MAX = 20  # of a 64-bit integer, sign included
 _CURSOR: Final = re.compile(rb"[+-]?[0-9]{1,40}")  # without the spaces that strtoul skips
-_MAX_MS = MAX_MS  # again, which compiled code has as a number
+_MAX_MS = MAX_MS  # an alias, which spec.pxd declares as a C integer
 
-# Compiled, a few digits are read where they are; interpreted, int() is quicker than a loop.
+# Compiled, a loop over the digits is fastest; interpreted, int() is.
 _COMPILED = compiled.state() == "compiled"
 _DIGITS_SHORT = 18
 _NO_INTEGER = 10**18
 
 
 def short_integer(text: bytes) -> int:
-    """integer() of up to _DIGITS_SHORT bytes; _NO_INTEGER where it is none."""
+    """integer() for up to _DIGITS_SHORT bytes. Returns _NO_INTEGER instead of raising."""
     size = len(text)
     is_negative = size > 1 and text[0] == 45
     at = 1 if is_negative else 0
@@ -295,7 +300,7 @@ def short_integer(text: bytes) -> int:
 
 
 def integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
-    """A signed 64-bit integer written the one canonical way. Raises CommandError(error)."""
+    """Parse a signed 64-bit integer: no "+", spaces or leading 0s. Raises CommandError(error)."""
     if _COMPILED and len(text) <= _DIGITS_SHORT:
         short = short_integer(text)
         if short == _NO_INTEGER:
@@ -311,8 +316,8 @@ def integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
 
 
 def parse_cursor(text: bytes) -> int:
-    """Where a scan goes on: what C's strtoul takes whole. Raises CommandError."""
-    if text == b"":  # a client may well send that
+    """Parse a scan's cursor as C's strtoul does, if it takes all the text. Raises CommandError."""
+    if text == b"":  # Redis accepts that as 0
         return 0
     if _CURSOR.fullmatch(text) is None or abs(int(text)) >= 2**64:
         raise CommandError("ERR invalid cursor")
@@ -320,7 +325,7 @@ def parse_cursor(text: bytes) -> int:
 
 
 def following(words: Iterator[bytes]) -> bytes:
-    """The argument of the option that was just read. Raises CommandError: there is none."""
+    """Return the argument of the option that was just read. Raises CommandError if it is absent."""
     found = next(words, None)
     if found is None:
         raise CommandError(SYNTAX)
@@ -328,9 +333,9 @@ def following(words: Iterator[bytes]) -> bytes:
 
 
 def counted(args: Args, at: int, least: int) -> int:
-    """The number at `at`, of items that follow: each takes `least` arguments or more.
+    """Parse args[at] as the number of items that follow, each of at least `least` arguments.
 
-    Raises CommandError: it is none, or there are not as many.
+    Raises CommandError if it is not a count, or if too few arguments follow.
     """
     if at >= len(args):
         raise CommandError(SYNTAX)
@@ -341,7 +346,7 @@ def counted(args: Args, at: int, least: int) -> int:
 
 
 class Unit:
-    """How an option tells a deadline: ms per unit, and whether from now on or from 1970."""
+    """How an option gives a deadline: ms per unit, and whether it counts from now or from 1970."""
 
     __slots__ = ("ms", "relative")
 
@@ -356,13 +361,13 @@ UNITS: Final = {
     b"EXAT": Unit(1000, relative=False),
     b"PXAT": Unit(1, relative=False),
 }
-"""Those options of SET, GETEX and their kin. EXPIRE itself takes past times: expiry.py."""
+"""The expiry options of SET, GETEX and others. EXPIRE also takes negative times: expiry.py."""
 
 
 def deadline(text: bytes, unit: Unit, view: View, command: str) -> int:
-    """The deadline that an option's argument names, in [1, 2**63); it may have passed.
+    """Parse an expiry option's argument into a deadline in [1, 2**63), which may have passed.
 
-    Raises CommandError: no integer, not positive, or too far away.
+    Raises CommandError if it is not an integer, not positive, or too large.
     """
     count = integer(text)
     since_ms = view.now_ms if unit.relative else 0
@@ -373,7 +378,7 @@ def deadline(text: bytes, unit: Unit, view: View, command: str) -> int:
 
 
 def wall_deadline(text: bytes, command: str) -> int:
-    """The deadline of a PUT in a batch: ms by the wall clock, 0 for none. Raises CommandError."""
+    """Parse the deadline of a PUT in a batch: Unix time in ms, or 0. Raises CommandError."""
     at_ms = integer(text)
     if not 0 <= at_ms <= MAX_MS:
         raise invalid_time(command)

@@ -80,7 +80,7 @@ def _entries_read(text: bytes) -> int:
 
 
 def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
-    """Of XGROUP's key and group. Raises CommandError."""
+    """The stream and the group that args[2] and args[3] name. Raises CommandError."""
     held = stream_at(view, args[2])
     if held is None:
         raise CommandError(_NO_KEY)
@@ -123,7 +123,7 @@ def _xgroup_createconsumer(view: View, args: Args) -> Reply:
 
 
 def _xgroup_delconsumer(view: View, args: Args) -> Reply:
-    """XGROUP DELCONSUMER key group consumer: how many entries it had."""
+    """XGROUP DELCONSUMER key group consumer: how many entries were pending for it."""
     _, group = _known_group(view, args)
     if args[4] not in group.consumers:
         return 0
@@ -177,7 +177,7 @@ def _sub(
 
 
 def _on_view(run: Any) -> Any:
-    """A subcommand's handler, which is a control handler, of one that is pure."""
+    """Wrap a pure handler as a control handler, which subcommand() expects."""
 
     def handler(context: Context, args: Args) -> Reply:
         reply = run(context.view, args)

@@ -1,6 +1,7 @@
-"""Ids of a stream's entries; how many trimming takes, and how many a group has read.
+"""Stream arithmetic: parsing entry ids, how many entries to trim, and a consumer group's lag.
 
-Owns how clients write them; 16 bytes are coding/streams.py's form.
+Clients write an id as "ms-seq". These functions return it in its stored form of 16 bytes, which
+foundation/coding/streams.py defines.
 
 Threading: pure functions.
 """
@@ -14,14 +15,14 @@ from marram.foundation.coding.streams import LAST_ID, NO_ID, Group, Stream
 from marram.foundation.native.digits import entry_id, next_id
 
 _MAX: Final = 2**64 - 1
-_DIGITS_MAX: Final = 127  # zeros that lead it included
+_DIGITS_MAX: Final = 127  # including leading zeros
 _INVALID: Final = "ERR Invalid stream ID specified as stream command argument"
 _EXHAUSTED: Final = "ERR The stream has exhausted the last possible ID, unable to add more items"
 TWO_TRIMS: Final = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible"
 NOT_ZERO: Final = "ERR The ID specified in XADD must be greater than 0-0"
 _NODE_ENTRIES: Final = 100
 _NODE_BYTES: Final = 4096
-"""Redis keeps so many entries together, in so many bytes; "~" trims no part of these."""
+"""Redis's limits for one node of a stream. Trimming with "~" removes only whole nodes."""
 _ROUGH_LIMIT: Final = 10_000  # entries that "~" trims at once, if no LIMIT says otherwise
 
 
@@ -33,7 +34,7 @@ def _part(text: bytes) -> int:
 
 
 def id_of(text: bytes, missing: int = 0, may_end_in_star: bool = False) -> bytes:
-    """The id that a text means; missing: its second part, if it has none. Raises CommandError."""
+    """Parse an id. missing: the sequence number to use if it has none. Raises CommandError."""
     ms, dash, rest = text.partition(b"-")
     if may_end_in_star and rest == b"*":
         return entry_id(_part(ms), 0)
@@ -41,7 +42,7 @@ def id_of(text: bytes, missing: int = 0, may_end_in_star: bool = False) -> bytes
 
 
 def bound(text: bytes, *, is_end: bool) -> bytes:
-    """The first or last id of a range: an id, "-", "+", or "(" and an id that is left out."""
+    """Parse one end of a range to an inclusive id: an id, "-", "+", or "(id" to exclude it."""
     if text in (b"-", b"+"):
         return NO_ID if text == b"-" else LAST_ID
     is_open = text[:1] == b"("
@@ -54,12 +55,12 @@ def bound(text: bytes, *, is_end: bool) -> bytes:
 
 
 def before(id_: bytes) -> bytes:
-    """The one before, of one that is not the first."""
+    """The id before this one, which must not be 0-0."""
     return (int.from_bytes(id_, "big") - 1).to_bytes(16, "big")
 
 
 def new_id(wanted: bytes, last: bytes, now_ms: int) -> bytes:
-    """XADD's id, of "*", "ms-*" or an id. Raises CommandError: it is not after the last one."""
+    """XADD's id for "*", "ms-*" or a full id. Raises CommandError unless it is above `last`."""
     if last == LAST_ID:
         raise CommandError(_EXHAUSTED)
     too_small = "ERR The ID specified in XADD is equal or smaller than the target stream top item"
@@ -82,9 +83,11 @@ def new_id(wanted: bytes, last: bytes, now_ms: int) -> bytes:
 
 
 class Trim(NamedTuple):
-    """What to leave. least: the first id that may stay, else None. limit: most that may go; 0: all.
+    """How to trim a stream.
 
-    is_rough: entries that Redis keeps together go together; here these are of the average size.
+    length: MAXLEN. least: MINID, or None to trim by length. limit: the most entries to remove; 0
+    for no limit. is_rough: "~". Redis then removes only whole nodes; their size is estimated here
+    from the average size of an entry.
     """
 
     length: int = 0
@@ -93,7 +96,7 @@ class Trim(NamedTuple):
     limit: int = 0
 
     def count(self, held: Stream | None, made: bytes | None = None) -> int:
-        """How many entries go, from the start; made: the id of one that comes before that."""
+        """How many of the oldest entries to remove. made: the id of an entry added just before."""
         if self.least is not None:
             gone = 0 if held is None else held.below(self.least)
             gone += made is not None and made < self.least
@@ -103,14 +106,14 @@ class Trim(NamedTuple):
         if self.limit:
             gone = min(gone, self.limit)
         if self.is_rough and held is not None and gone < held.count() + (made is not None):
-            size_bytes = held.weight() - len(NO_ID) * held.count()  # an id takes little there
+            size_bytes = held.weight() - len(NO_ID) * held.count()  # Redis's ids take little room
             together = _NODE_BYTES * held.count() // max(1, size_bytes)
             gone -= gone % max(1, min(together, _NODE_ENTRIES))
         return gone
 
 
 def trim_options(args: Args, at: int) -> tuple[Trim, int]:
-    """(what "MAXLEN|MINID [=|~] threshold [LIMIT count]" means, where it ends)."""
+    """Parse "MAXLEN|MINID [=|~] threshold [LIMIT count]"; also return the index after it."""
     by_id = args[at].upper() == b"MINID"
     at += 1
     is_rough = args[at : at + 1] == [b"~"]
@@ -142,13 +145,13 @@ def trim_options(args: Args, at: int) -> tuple[Trim, int]:
 
 
 def _has_gaps_after(held: Stream, id_: bytes) -> bool:
-    """Whether an entry behind this id was deleted, and one before that is there."""
+    """Whether XDEL may have left a gap at or after this id, behind the stream's first entry."""
     first = held.end()
     return first is not None and first <= held.most_deleted and id_ <= held.most_deleted
 
 
 def _place(held: Stream, id_: bytes) -> int:
-    """How many entries there ever were up to an id; -1: nobody knows."""
+    """How many entries were ever added up to and including an id; -1 if that is unknown."""
     if not held.added:
         return 0
     first = held.end()
@@ -162,12 +165,12 @@ def _place(held: Stream, id_: bytes) -> int:
 
 
 def read_after(held: Stream, read: int, id_: bytes) -> int:
-    """How many entries a group has read once it got this one; read: before; -1: not known."""
+    """A group's entries-read after it gets entry `id_`. read: the count before. -1: unknown."""
     return read + 1 if read >= 0 and not _has_gaps_after(held, id_) else _place(held, id_)
 
 
 def lag_of(held: Stream, group: Group) -> int | None:
-    """How many entries a group has not read; None: nobody knows."""
+    """How many entries a group has not read yet; None if that is unknown."""
     if not held.added:
         return 0
     read = group.read

@@ -1,4 +1,4 @@
-"""What XINFO tells of a stream, its groups and their consumers, under Redis's names.
+"""XINFO's replies about a stream, its consumer groups and their consumers, with Redis's fields.
 
 Threading: pure functions.
 """
@@ -17,7 +17,7 @@ Told = dict[bytes, Any]
 
 
 def in_short(held: Stream) -> Told:
-    """A stream, with its first and last entry."""
+    """XINFO STREAM: a summary, with the first and the last entry."""
     first, last = held.end(), held.end(reverse=True)
     return _common(held) | {
         b"groups": len(held.groups),
@@ -27,7 +27,7 @@ def in_short(held: Stream) -> Told:
 
 
 def in_full(held: Stream, count: int) -> Told:
-    """A stream with all of its groups, and `count` entries of each of them; 0 for all."""
+    """XINFO STREAM FULL: with all groups, and up to `count` entries in each list; 0 for all."""
     groups = sorted(held.groups.items())
     return _common(held) | {
         b"entries": held.bulks(NO_ID, LAST_ID, count or -1),
@@ -36,7 +36,7 @@ def in_full(held: Stream, count: int) -> Told:
 
 
 def of_groups(held: Stream) -> list[Told]:
-    """Each group, by name."""
+    """XINFO GROUPS: the groups, sorted by name."""
     return [
         {
             b"name": name,
@@ -51,7 +51,7 @@ def of_groups(held: Stream) -> list[Told]:
 
 
 def of_consumers(group: Group, now_ms: int) -> list[Told]:
-    """Each consumer, by name."""
+    """XINFO CONSUMERS: a group's consumers, sorted by name."""
     return [
         {
             b"name": name,
@@ -63,7 +63,7 @@ def of_consumers(group: Group, now_ms: int) -> list[Told]:
 
 
 def _common(held: Stream) -> Told:
-    nodes = -(-held.count() // 100)  # Redis keeps about so many entries in each
+    nodes = -(-held.count() // 100)  # Redis keeps about 100 entries in a node
     return {
         b"length": held.count(),
         b"radix-tree-keys": nodes,

@@ -1,9 +1,10 @@
-"""Commands on streams: XADD, XRANGE, XREAD, XGROUP, XREADGROUP, XACK, ...
+"""Commands that add, read and claim the entries of streams: XADD, XRANGE, XREADGROUP, XACK, ...
 
-Owns their handlers and rows; not ids and trimming (stream_ids.py), nor what XINFO tells
-(stream_info.py).
+An entry that is delivered to a consumer is pending until XACK acknowledges it. XCLAIM and
+XAUTOCLAIM transfer pending entries to another consumer of the group.
 
-Threading: pure handlers.
+Not here: XGROUP and XINFO (stream_admin.py), ids and trimming (stream_ids.py).
+Threading: pure handlers (spec.py).
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ from marram.foundation.protocol.replies import NULL_ARRAY, OK, ByKey
 from marram.storage.store.view import View
 
 _LONGEST_MS: Final = 2**53
-_COUNT_MAX: Final = 2**63 - 1  # of deliveries
+_COUNT_MAX: Final = 2**63 - 1  # the highest delivery count
 _READING: Final = " in XREADGROUP with GROUP option"
 _NOT_IN_XREAD: Final = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> "
@@ -82,7 +83,10 @@ def stream_at(view: View, key: bytes) -> Stream | None:
 def stream_edit(
     view: View, key: bytes, steps: Sequence[bytes], *, takes_away: bool = False
 ) -> Change:
-    """The change that applies `steps` to a stream. takes_away: as in batch.edit()."""
+    """The change that applies `steps` to a stream.
+
+    takes_away: the change is reported with the event for removed elements, not for added ones.
+    """
     return edit(view.keyspace, key, STREAM, b"".join(steps), takes_away=takes_away)
 
 
@@ -137,7 +141,7 @@ def xlen(view: View, args: Args) -> Reply:
 
 
 def _shown(held: Stream, ids: Sequence[bytes]) -> list[Any]:
-    """Entries as replies; None in the place of one that is gone."""
+    """Entries as replies, [id, fields]; the fields of a deleted entry are None."""
     return [[id_text(id_), held.get(id_)] for id_ in ids]
 
 
@@ -224,8 +228,12 @@ def xsetid(view: View, args: Args) -> Reply:
 # -- reading ---------------------------------------------------------------------------------------
 
 
-class _Read:  # HOT: no named tuple, which takes longer to make than to be read
-    """What XREAD and XREADGROUP ask for. ids: as they are given; limit: -1 for none."""
+class _Read:  # HOT: a named tuple would be slower to build
+    """The parsed arguments of XREAD or XREADGROUP.
+
+    ids: as the client gave them, until xread() replaces each by the first id to return.
+    limit: COUNT, or -1 for none.
+    """
 
     __slots__ = ("acknowledges", "block_ms", "consumer", "group", "ids", "keys", "limit")
 
@@ -233,13 +241,13 @@ class _Read:  # HOT: no named tuple, which takes longer to make than to be read
         self.keys: list[bytes] = []
         self.ids: list[bytes] = []
         self.limit: int = -1
-        self.block_ms: int = -1  # for no wait
+        self.block_ms: int = -1  # -1: don't block
         self.group: bytes = b""
         self.consumer: bytes = b""
         self.acknowledges: bool = False
 
     def read(self, view: View, keys: Args) -> Reply:
-        """What there is in any of these keys, from the ids on."""
+        """XREAD's reply for those of its streams that are in `keys`."""
         found: list[tuple[bytes, Any]] = []
         for at in range(len(self.keys)):
             key = self.keys[at]
@@ -292,7 +300,7 @@ def _read_options(args: Args, of_group: bool) -> _Read:
 
 
 def _streams_keys(args: Args) -> list[int]:
-    """Where the keys of XREAD and XREADGROUP are; a group may be called "streams", too."""
+    """The indexes of the keys of XREAD and XREADGROUP. A group may itself be named "streams"."""
     at, sizes = 1, {b"GROUP": 3, b"COUNT": 2, b"BLOCK": 2}
     while at < len(args) and args[at].upper() != b"STREAMS":
         at += sizes.get(args[at].upper(), 1)
@@ -323,7 +331,7 @@ def xread(view: View, args: Args) -> Reply:
             last = id_of(text)
         else:
             last = NO_ID if held is None else held.last
-        if last != LAST_ID:  # which nothing follows
+        if last != LAST_ID:  # no entry can follow that id
             keys.append(key)
             ids.append(next_id(last))
     wanted.keys, wanted.ids = keys, ids
@@ -345,13 +353,13 @@ def xreadgroup(view: View, args: Args) -> Reply:
     def attempt(view: View, keys: Args) -> Reply:
         found: list[tuple[bytes, Any]] = []
         changes: list[Change] = []
-        reached: dict[bytes, tuple[bytes, int]] = {}  # by key, where one may be given twice
+        reached: dict[bytes, tuple[bytes, int]] = {}  # progress by key; one may be given twice
         for key, text in zip(wanted.keys, wanted.ids, strict=True):
             if key not in keys:
                 continue
             held = stream_at(view, key)
             group = None if held is None else held.groups.get(wanted.group)
-            if held is None or group is None:  # it was there when the command came
+            if held is None or group is None:  # it was deleted while the client was blocked
                 raise CommandError(_GROUP_GONE)
             steps: list[bytes] = []
             if text != b">":
@@ -379,7 +387,7 @@ def xreadgroup(view: View, args: Args) -> Reply:
 
 
 def _own(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
-    """What a consumer has and did not acknowledge, after an id."""
+    """Up to `count` ids that are pending for a consumer, after the id `last`."""
     if last == LAST_ID:
         return []
     own = group.consumers.get(consumer, Ids())
@@ -389,9 +397,10 @@ def _own(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
 def _given(
     view: View, key: bytes, group: Group, names: Args, steps: list[bytes], *, is_any: bool
 ) -> list[Change]:
-    """What gives entries to a consumer, who may be new, and is seen now if it gets any.
+    """The changes of a delivery to a consumer: `steps`, and the consumer's own update.
 
-    names: the group's and the consumer's.
+    names: the group's and the consumer's. is_any: the consumer gets entries; it is then created if
+    it is new, and its seen time is updated.
     """
     changes: list[Change] = []
     if is_any:
@@ -406,7 +415,7 @@ def _given(
 
 
 def _delivered(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[bytes]:
-    """The steps of giving new entries to a consumer. read: as Group has it, afterwards."""
+    """The steps that deliver new entries to a consumer. read: the group's new entries-read."""
     steps = [step(GROUP, [wanted.group, ids[-1], number(read + 1)])]
     if not wanted.acknowledges:
         now, one = number(now_ms), number(1)
@@ -426,7 +435,7 @@ def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream
     return held, group
 
 
-# -- groups ----------------------------------------------------------------------------------------
+# -- pending entries -------------------------------------------------------------------------------
 
 
 def xack(view: View, args: Args) -> Reply:
@@ -479,8 +488,11 @@ def _summary(group: Group) -> Reply:
 
 
 class _Claim(NamedTuple):
-    """How entries change hands. time_ms: when they count as delivered; deliveries: how often it
-    was; None: once more."""
+    """The options for claiming entries.
+
+    time_ms: their new delivery time. deliveries: their new delivery count; None to increment it.
+    forces: FORCE. just_id: JUSTID, with which the count is not incremented.
+    """
 
     time_ms: int
     deliveries: int | None = None
@@ -491,7 +503,10 @@ class _Claim(NamedTuple):
 def _claimed(
     held: Stream, group: Group, name: bytes, consumer: bytes, ids: list[bytes], how: _Claim
 ) -> tuple[list[bytes], list[bytes]]:
-    """(the ids that are there, the steps); what was deleted from the stream is acknowledged."""
+    """Claim entries for a consumer; return the ids that it gets, and the steps.
+
+    A pending entry that was deleted from the stream is acknowledged instead.
+    """
     given: list[bytes] = []
     steps: list[bytes] = []
     for id_ in ids:
@@ -510,7 +525,7 @@ def _claimed(
 
 
 def _is_due(held: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
-    """Whether what is pending was delivered by then, or is gone from the stream."""
+    """Whether a pending entry was delivered by `until_ms`, or was deleted from the stream."""
     return group.pending[id_].time_ms <= until_ms or held.get(id_) is None
 
 
@@ -519,7 +534,7 @@ def xclaim(view: View, args: Args) -> Reply:
     held, group = _group(view, args[1], args[2])
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
     now_ms, at, ids = wall_ms(view), 5, []
-    with suppress(CommandError):  # from the first that is none on, they are options
+    with suppress(CommandError):  # the options begin at the first argument that is not an id
         while at < len(args):
             ids.append(id_of(args[at]))
             at += 1

@@ -1,12 +1,12 @@
 """Commands on whole strings and their parts: SET, GET, MSET, APPEND, GETRANGE, ...
 
-Owns their handlers and rows; counters.py has INCR and its kin, lcs.py LCS, bitmaps.py the bits.
-Replies and refusals are Redis 7.0's, byte for byte.
+Replies and errors are those of Redis 7.0, byte for byte.
 
-SET with three arguments, GET and MSET are straight lines, for they are what servers mostly run.
-Measured alone (Python 3.11): GET 0.12 us, of which the view takes 0.10; SET 0.22 us; MSET 0.11 us
-a pair. SET with a deadline takes 0.4 us, as locks use it 0.6.
+SET without options, GET and MSET make up most of a server's load, so their handlers do as little
+as possible. Measured in isolation on Python 3.11: GET 0.12 us, of which the view takes 0.10; SET
+0.22 us; MSET 0.11 us a pair; SET with a deadline 0.4 us, and in the form that locks use 0.6 us.
 
+Not here: INCR and similar commands (counters.py), LCS (lcs.py), bit operations (bitmaps.py).
 Threading: pure handlers (spec.py).
 """
 
@@ -91,7 +91,7 @@ def getrange(view: View, args: Args) -> Reply:
     value = view.string(args[1]) or b""
     size = len(value)
     if start < 0 and end < start:
-        # Both count from the end, the wrong way round: empty, even where both would be cut to 0.
+        # A reversed range of negative indexes is empty, even if both would be clamped to 0.
         return b""
     start = max(start + size, 0) if start < 0 else start
     end = max(end + size, 0) if end < 0 else end
@@ -112,8 +112,11 @@ def set_(view: View, args: Args) -> Reply:
 @cython.no_gc
 @cython.cclass
 class _SetOptions:
-    """condition: NX, XX, IFEQ, IFNE or b""; operand: of the last two. expiry: EX, PX, EXAT, PXAT,
-    KEEPTTL or b""; unit, time: of the first four. get: the old value is asked for.
+    """The parsed options of SET.
+
+    condition: NX, XX, IFEQ, IFNE or b"". operand: the value that IFEQ or IFNE compares with.
+    expiry: EX, PX, EXAT, PXAT, KEEPTTL or b"". unit, time: the unit and argument of the first four.
+    get: reply with the old value.
     """
 
     __slots__ = ("condition", "expiry", "get", "operand", "time", "unit")
@@ -124,10 +127,10 @@ class _SetOptions:
         self.unit: Unit | None = None
 
 
-_UNITS = UNITS  # again, which compiled code has as a dict
+_UNITS = UNITS  # an alias, which strings.pxd declares as a dict
 _COMPARING: Final = frozenset((b"IFEQ", b"IFNE"))
 _SET_CONDITIONS: Final = _COMPARING | {b"NX", b"XX"}
-# HOT: as clients mostly write them, so that no other bytes are made of them.
+# HOT: the usual spellings of each option. A lookup here avoids the allocation in upper().
 _SPELLED = {
     spelled: word
     for word in (*UNITS, *_SET_CONDITIONS, b"KEEPTTL", b"GET")
@@ -136,7 +139,7 @@ _SPELLED = {
 
 
 def _set_options(args: Args) -> _SetOptions:
-    """What follows a SET's value. Raises CommandError."""
+    """Parse the options after SET's value. Raises CommandError."""
     options = _SetOptions()
     at, count = 3, len(args)
     while at < count:
@@ -178,13 +181,13 @@ def _set_with_options(view: View, args: Args) -> Reply:
     if not _allows(options, previous):
         return previous if options.get else None
     reply = previous if options.get else OK
-    if 0 < at_ms <= view.now_ms:  # it would never be seen
+    if 0 < at_ms <= view.now_ms:  # the value has expired already
         return delete_of(reply, view.keyspace, key)
     return put_of(reply, view.keyspace, key, args[2], at_ms)
 
 
 def _allows(options: _SetOptions, previous: bytes | None) -> bool:
-    """Whether the condition holds for what the key holds."""
+    """Whether SET's condition holds for the key's current value."""
     condition = options.condition
     if condition == b"NX":
         return previous is None
@@ -220,12 +223,12 @@ def psetex(view: View, args: Args) -> Reply:
 
 
 def mset(view: View, args: Args) -> Reply:
-    """MSET key value ...: of a key named twice the last value stays."""
+    """MSET key value ...: if a key is named twice, its last value wins."""
     return _puts(OK, view, args, "mset")
 
 
 def msetnx(view: View, args: Args) -> Reply:
-    """MSETNX key value ...: all of them, or none where any key exists."""
+    """MSETNX key value ...: sets all keys, or none if any of them exists."""
     batch = _puts(1, view, args, "msetnx")
     return 0 if any(map(view.exists, args[1::2])) else batch
 
@@ -252,7 +255,7 @@ def getdel(view: View, args: Args) -> Reply:
 
 
 def getex(view: View, args: Args) -> Reply:
-    """GETEX key, and what to do with its deadline."""
+    """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     expiry = time = b""
     words = iter(args[2:])
     for given in words:
@@ -264,7 +267,7 @@ def getex(view: View, args: Args) -> Reply:
     key = args[1]
     held = string_entry(view, key)
     if held is None:
-        return None  # before the time is looked at, as in Redis
+        return None  # before the time is validated, as in Redis
     if expiry == b"PERSIST" and held.deadline_ms:
         return Batch(held.value, [expire(view.keyspace, key, 0)])
     if expiry in UNITS:

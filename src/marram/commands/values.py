@@ -1,8 +1,7 @@
-"""What commands on strings share: reading one with its deadline, and the size limit.
+"""Helpers for commands on strings: reading one with its deadline, writing one, and the size limit.
 
-Owns the limit on a string's size and its refusal; not the store's own limits on keys and values,
-which the node checks against the keys a row names and the changes a handler gives.
-
+Not here: the store's own limits on keys and values. The node checks those, on the keys that a row
+names and the changes that a handler returns.
 Threading: pure functions.
 """
 
@@ -16,7 +15,7 @@ from marram.foundation.coding.entry import TYPE_STRING, Entry, WrongType
 from marram.storage.store.view import View
 
 MAX_STRING_BYTES: Final = 512 << 20
-"""How long a command may make a string, bytes; Redis's default for proto-max-bulk-len."""
+"""The longest string that a command may build; Redis's default for proto-max-bulk-len."""
 
 TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
@@ -30,15 +29,15 @@ def string_entry(view: View, key: bytes) -> Entry | None:
 
 
 def check_size(size_bytes: int) -> None:
-    """Refuse a string of that size before anything is built. Raises CommandError."""
+    """Raise CommandError if a string of this size is too long. Call it before building one."""
     if size_bytes > MAX_STRING_BYTES:
         raise CommandError(TOO_LONG)
 
 
 def write(view: View, key: bytes, value: bytes, deadline_ms: int) -> list[Change]:
-    """Store a string; one whose deadline has passed already is not stored but removed.
+    """Return the changes that store a string, or delete the key if the deadline has passed.
 
-    So no value enters the log that no reader may ever see.
+    So the log never gets a value that no reader could see.
     """
     if 0 < deadline_ms <= view.now_ms:
         return [delete(view.keyspace, key)]
@@ -46,14 +45,14 @@ def write(view: View, key: bytes, value: bytes, deadline_ms: int) -> list[Change
 
 
 def overwrite(view: View, key: bytes, held: Entry | None, offset: int, data: bytes) -> list[Change]:
-    """Write `data` into a string from byte `offset` on, zero-filling a gap.
+    """Return the changes that write `data` into a string at `offset`; a gap is filled with zeros.
 
-    held: what is there. Empty data still grows the string to `offset`. The log gets the data
-    alone, whatever the size of the string.
+    entry: the key's current entry. Empty data still grows the string to `offset`. Only the data is
+    logged, however long the string is.
     """
     keyspace = view.keyspace
     if held is None:
-        # PUT first: a PATCH would build on what a key past its deadline still holds.
+        # PUT first: a PATCH alone would apply to the old value of a key that has expired.
         if offset == 0:
             return [put(keyspace, key, data)]
         return [put(keyspace, key, b""), patch(keyspace, key, offset, data)]

@@ -1,9 +1,10 @@
-"""Where a client of a group has to go: the refusals that send it on.
+"""Decides whether this node may run a command, and builds the redirect if it may not.
 
-Owns the texts, which are Redis Cluster's, so that its clients follow them; not who leads
-(membership.py), nor which slots this group has (cluster/shard.py). Redis's commands are held to
-one slot each, as its clients expect; marram's own client may use any keys that one group has.
+The errors are those of Redis Cluster (MOVED, CROSSSLOT, ...), so its clients follow them. As those
+clients expect, all keys of a command must be in one slot. marram's own client may combine any keys
+that one shard owns.
 
+Not here: which node is the leader (membership.py), and which slots this shard owns (shard.py).
 Threading: pure functions.
 """
 
@@ -24,7 +25,7 @@ OWN_CLIENT: Final = b"marram"
 """The library name by which marram's own clients introduce themselves."""
 CROSSSLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
 REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
-"""First words of refusals that a cluster's client acts on: EXEC gives them as they are."""
+"""The codes of the errors that a cluster client acts on. EXEC passes them on unchanged."""
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
@@ -32,9 +33,7 @@ ON_ITS_WAY: Final = "TRYAGAIN the slot is on its way to another group"
 
 
 def refusal(membership: Membership, session: Session, row: Row, args: list[bytes]) -> str:
-    """Why this member does not run a command; "" where it does, or where the command has to
-    wait.
-    """
+    """Return the error that rejects or redirects a command; "" if it runs here, or has to wait."""
     channels = row.command.channels
     if channels is not None and channels.is_sharded and channels.is_checked:
         return _refused_channel(membership, channels.named_in(args))
@@ -62,7 +61,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
 
 
 def is_elsewhere(membership: Membership, row: Row, args: list[bytes]) -> bool:
-    """Whether another group has a key of a command in a script, which did not declare it."""
+    """Whether a command in a script uses an undeclared key that another shard owns."""
     served = membership.shard.served
     if served is None:
         return False
@@ -72,7 +71,7 @@ def is_elsewhere(membership: Membership, row: Row, args: list[bytes]) -> bool:
 
 
 def is_moving(membership: Membership, session: Session, row: Row, args: list[bytes]) -> bool:
-    """Whether a command waits until the group that takes its keys has them."""
+    """Whether a command has to wait, because one of its slots is being handed to another shard."""
     if not membership.leads:
         return False
     slots, _ = _asked(session, row, args)
@@ -88,7 +87,7 @@ def _moved(membership: Membership, slot: int) -> str:
 
 
 def redirect(slot: int, address: str) -> str:
-    """In Redis's words: IPv6 addresses have no brackets there.
+    """The MOVED error. As in Redis, an IPv6 address has no brackets in it.
 
     >>> redirect(7, "[::1]:7379")
     'MOVED 7 ::1:7379'
@@ -98,7 +97,7 @@ def redirect(slot: int, address: str) -> str:
 
 
 def _asked(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | None, bool]:
-    """The slots of a command's keys, and whether it writes; None where any member may run it."""
+    """The slots of a command's keys (None if any node may run it), and whether it writes."""
     if row.name == "exec" and session.queue is not None:
         keys = [key for queued, words in session.queue for key in _keys(queued, words)]
         writes = any(queued.writes for queued, _ in session.queue)
@@ -111,7 +110,7 @@ def _asked(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | No
 
 
 def _option_of_others(row: Row, args: list[bytes]) -> str:
-    """SORT's BY or GET, if its pattern may name keys of another group; "" if none does."""
+    """SORT's option BY or GET, if its pattern may name keys in another slot; "" if neither does."""
     find_patterns = row.command.find_patterns
     if find_patterns is None:
         return ""
@@ -124,7 +123,7 @@ def _option_of_others(row: Row, args: list[bytes]) -> str:
 
 
 def _refused_channel(membership: Membership, names: Sequence[bytes]) -> str:
-    """Where a sharded channel is, if that is another group; any member of its own will do."""
+    """refusal() for sharded channels. Any node of the shard that owns their slot may serve them."""
     slots = {slot_of(name) for name in names}
     if len(slots) > 1:
         return CROSSSLOT

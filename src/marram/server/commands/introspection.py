@@ -1,8 +1,10 @@
 """COMMAND: the command table as clients see it.
 
-Owns how a row reads as COMMAND INFO's entry and COMMAND DOCS's map; shells and client libraries
-build their help, hints, key extraction and routing from these.
+This module turns a row into COMMAND INFO's entry and COMMAND DOCS's map, from which shells and
+client libraries build their help, hints, key extraction and routing. It also derives what the ACL
+check needs from a row: its categories, and the rights that a call needs on each key.
 
+Not here: facts about particular commands; those are all in the rows (commands/spec.py).
 Threading: control handlers (spec.py).
 """
 

@@ -1,9 +1,8 @@
-"""The command table: every command by name.
+"""The command table: collects the rows of all families, and finds a command by its name.
 
-Owns the collection of the families' rows and the look-up; not the rows themselves.
+Each name occurs once. Subcommands are not listed here, but in their container's row.
 
-T1  a name is there once; subcommands are under their container, not here.
-
+Not here: the rows themselves, which stand beside their handlers.
 Threading: immutable after import.
 """
 
@@ -91,7 +90,7 @@ TABLE: Final[dict[bytes, Command]] = {
 }
 """Every command by its name in lower case."""
 
-assert len(TABLE) == sum(map(len, _FAMILIES)), "T1"
+assert len(TABLE) == sum(map(len, _FAMILIES)), "two commands have the same name"
 
 
 def lookup(name: bytes) -> Command | None:

@@ -1,12 +1,14 @@
-"""Keyspace notifications: what was done to which key, as messages to subscribers.
+"""Keyspace notifications: Pub/Sub messages that report what happened to which key.
 
-Owns the events' names and channels, which are Redis's; not who subscribed (pubsub.py). Whoever must
-not miss one reads the change feed instead (feeds.py): these are told once, to whoever listens.
+Before a command's batch is written, of() derives the events from its changes and from the names
+in the command's row (Command.events). tell() then publishes them on Redis's channels, but not
+before the batch is committed. With notifications off, a write pays for one truth test.
 
-K1  nothing is told before it is committed.
-K2  with no event asked for, a write pays one truth test.
+A message is sent once, to the clients that are subscribed at that time. A client that must not miss
+a change reads the change feed instead (feeds.py).
 
-Threading: the thread that owns the node; gone() from any.
+Not here: the subscriptions (pubsub.py).
+Threading: the thread that owns the node; gone() from any thread.
 """
 
 from __future__ import annotations
@@ -37,13 +39,13 @@ if TYPE_CHECKING:
     from marram.server.node.rows import Row
 
 CLASSES: Final = "g$lshzxetdn"
-"""What events there are, a letter a class, in the order in which CONFIG GET shows them."""
+"""The letters of the event classes, in the order in which CONFIG GET shows them."""
 _ALL: Final = CLASSES.rstrip("n")
 _BY_KEY, _BY_EVENT, _MISSES = "K", "E", "m"
 LETTERS: Final = frozenset(CLASSES + "AKEm")
 
 _LETTERS: Final = {TYPE_STRING: "$", LIST: "l", SET: "s", HASH: "h", SORTED_SET: "z", STREAM: "t"}
-"""The class of what is done to elements, by the collection's type."""
+"""The class of the events on a value, by the value's type."""
 
 
 def _keymiss_indexes(command: Command, args: list[bytes]) -> list[int]:
@@ -58,7 +60,7 @@ def _keymiss_indexes(command: Command, args: list[bytes]) -> list[int]:
 
 
 def _of_deadlines(steps: bytes) -> str:
-    """What it is called if fields of a hash get a deadline, or lose it; "" for other steps."""
+    """The event for steps that set or clear the deadlines of hash fields; "" for other steps."""
     kind, items = read_steps(steps)[0]
     if kind != UNTIL:
         return ""
@@ -70,7 +72,7 @@ Notice = tuple[str, int, bytes]
 
 
 def normal_form(letters: str) -> str:
-    """The classes as CONFIG GET shows them."""
+    """A value of notify-keyspace-events as CONFIG GET shows it."""
     chosen = set(letters)
     if "A" in chosen or chosen >= set(_ALL):
         kinds = "A"
@@ -80,15 +82,15 @@ def normal_form(letters: str) -> str:
 
 
 class Notices:
-    """The node's part. classes: the letters of what is told; "" for nothing."""
+    """A node's keyspace notifications. classes: the enabled letters; empty if nothing is sent."""
 
     def __init__(self, node: Node) -> None:
         self.classes: frozenset[str] = frozenset()
         self._node = node
-        self.command: tuple[Row, list[bytes]] | None = None  # what runs, and its arguments
+        self.command: tuple[Row, list[bytes]] | None = None  # the running command, its arguments
 
     def choose(self, letters: str) -> None:
-        """Tell of these classes from now on."""
+        """Enable the classes in `letters`, a value of notify-keyspace-events, and no others."""
         chosen = set(letters)
         if "A" in chosen:
             chosen |= set(_ALL)
@@ -97,7 +99,7 @@ class Notices:
         self._node.removals.listen()
 
     def of(self, batch: Batch) -> list[Notice]:
-        """What the command that runs is about to do; before it is written."""
+        """The events of the running command's batch. Call this before the batch is applied."""
         if self.command is None:
             return []
         row, args = self.command
@@ -109,7 +111,7 @@ class Notices:
             if change[1] == OWN_KEYSPACE:
                 continue
             place = change[1], change[2]
-            if change[0] != PATCH or place not in seen:  # else it is a part of the one before
+            if change[0] != PATCH or place not in seen:  # else it continues an earlier change
                 found = self._told(events, change, is_first=place not in seen)
                 notices += [
                     (event, *place) for letter, event in found if event and letter in self.classes
@@ -120,7 +122,7 @@ class Notices:
         return notices
 
     def tell(self, notices: Iterable[Notice], position: int) -> None:
-        """Send them, once `position` is committed; in a transaction, at its end."""
+        """Publish the events once `position` is committed; in a transaction, at its end."""
         execution = self._node.transactions.execution
         for event, keyspace, key in notices:
             name, number = event.encode(), b"%d" % keyspace
@@ -136,13 +138,13 @@ class Notices:
                     execution.messages.append((self._node.channels, channel, message))
 
     def gone(self, event: str, keys: Iterable[tuple[int, bytes]]) -> None:
-        """Keys are about to be deleted, by no command."""
+        """Report keys that the store is about to delete by itself: by expiry or by eviction."""
         notices = [(event, keyspace, key) for keyspace, key in keys]
         if notices:
             self._node.loop.call_soon_threadsafe(partial(self._tell_newest, notices))
 
     def begin(self, row: Row, args: list[bytes]) -> None:
-        """A command is about to run; tell which of the keys that it reads are not there."""
+        """Note the command that is about to run, and publish "keymiss" for its missing keys."""
         self.command = row, args
         if _MISSES not in self.classes:
             return
@@ -152,7 +154,7 @@ class Notices:
         self.tell(missing, view.reads_at)
 
     def _told(self, events: Events, change: Change, *, is_first: bool) -> list[tuple[str, str]]:
-        """What a change comes to, as (class, event). is_first: of its key, in the batch."""
+        """The events of one change, as (class, event). is_first: for its key in this batch."""
         kind, keyspace, key, value, number, type_ = change
         held = self._node.store.engine.spaces[keyspace].get(key)
         if kind == DELETE:

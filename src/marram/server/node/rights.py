@@ -1,19 +1,20 @@
-"""What users may do: Redis's ACL rules, how they are read and written, and what follows from them.
-
-Owns the rules' language and whether a command fits; not who is who (node/users.py), nor when it is
-asked (the node).
+"""Redis's ACL rules: parsing them, printing them, and checking a command against them.
 
     on >secret ~cache:* %R~config:* &news:* +@read +set -keys (~jobs:* +@all)
 
-R1  a selector's commands are its rules in order, over all or nothing: the last one that speaks of a
-    command decides. A new command, or one that this version does not have, is under the same rules.
-R2  a command may run if one selector allows it whole: its name, each key as it is used, each
-    channel, and each range. A range is allowed if a pattern "prefix*" covers it.
-R3  a check takes a few microseconds, whether the password is right or not: so nobody waits for the
-    checks of others, however many strangers try. What protects a password is its length.
-R4  set() changes a user as a whole or, with RuleError, not at all.
+A user has one or more selectors: the rules outside parentheses, and each group inside. A command
+may run if a single selector allows all of it: its name, each key for the way it is used, each
+channel, and each key range. A range is allowed if a pattern of the form "prefix*" covers it.
 
-Threading: a User is not changed once others have it; set() makes a new one.
+A selector begins with all commands or none, and applies its command rules in order. The last rule
+that matches a command decides. Rules are kept as text, so they also apply to a command that this
+version lacks or a later one adds.
+
+A password check takes a few microseconds, whether it succeeds or not. So failed logins, however
+many, don't delay other clients, and only its length protects a password against guessing.
+
+Not here: the list of users (users.py), and when commands are checked (node.py).
+Threading: User and Selector are immutable apart from a cache; set() returns a new User.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from marram.server.commands.introspection import CATEGORIES, READ, WRITE, catego
 _BOTH: Final = READ | WRITE
 
 _OTHERS: Final = flags("bgrewriteaof failover lolwut pfdebug pfselftest restore-asking")
-"""Commands that Redis has and this version has not: rules may speak of them."""
+"""Commands that Redis has and this version lacks. Rules may name them."""
 
 _HASH: Final = re.compile("[0-9a-f]{64}")
 
@@ -61,18 +62,18 @@ Find = Callable[[bytes], Command | None]
 
 
 class RuleError(Error):
-    """A rule cannot be; the text is Redis's."""
+    """A rule is invalid. The text is Redis's."""
 
 
 class Denied(NamedTuple):
-    """Why a command may not run. kind: command, key or channel; name: which."""
+    """Why a command may not run. kind: command, key or channel. name: the one that is denied."""
 
     kind: str
     name: bytes
 
 
 class Pattern(NamedTuple):
-    """Keys that may be used. access: READ, WRITE or both; text: the glob."""
+    """A key pattern of a selector. access: READ, WRITE or both. text: the glob."""
 
     access: int
     text: str
@@ -83,7 +84,7 @@ class Pattern(NamedTuple):
         return f"{access}{self.text}"
 
     def covers(self, start: bytes, stop: bytes | None) -> bool:
-        """Whether every key of [start, stop) fits."""
+        """Whether every key in [start, stop) matches."""
         prefix = self.text[:-1].encode("utf-8", "surrogateescape")
         if self.glob.prefix != prefix or not self.text.endswith("*"):
             return False
@@ -93,10 +94,10 @@ class Pattern(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Selector:
-    """A set of rules.
+    """A set of rules for commands, keys and channels.
 
-    is_open: for commands that no rule speaks of. rules: "+get", "-@write", "+config|get", in order.
-    keys: None for all; channels: likewise.
+    is_open: commands that no rule matches are allowed. rules: "+get", "-@write", "+config|get", in
+    order. keys, channels: the allowed patterns; None allows all.
     """
 
     is_open: bool = False
@@ -112,17 +113,17 @@ class Selector:
 
     @property
     def commands_text(self) -> str:
-        """As ACL GETUSER shows them."""
+        """The command rules, as ACL GETUSER shows them."""
         return " ".join(["+@all" if self.is_open else "-@all", *self.rules])
 
     @property
     def keys_text(self) -> str:
-        """Likewise."""
+        """The key patterns, as ACL GETUSER shows them."""
         return "~*" if self.keys is None else " ".join(map(str, self.keys))
 
     @property
     def channels_text(self) -> str:
-        """Likewise."""
+        """The channel patterns, as ACL GETUSER shows them."""
         return "&*" if self.channels is None else " ".join(f"&{name}" for name in self.channels)
 
     def __str__(self) -> str:
@@ -130,10 +131,10 @@ class Selector:
         parts = (self.keys_text, reset, self.channels_text, self.commands_text)
         return " ".join(part for part in parts if part)
 
-    # -- asking ------------------------------------------------------------------------------------
+    # -- checking ----------------------------------------------------------------------------------
 
     def denies(self, row: Command, args: Args) -> Denied | None:
-        """Why it does not allow a command; None if it does (R2)."""
+        """Return why this selector denies a call, or None if it allows it."""
         if "no_auth" not in row.flags and not self._has_command(row, args):
             return Denied("command", row.name.encode())
         if self.keys is not None:
@@ -158,7 +159,7 @@ class Selector:
         return len(args) > 1 and args[1].lower() in allowed
 
     def allows(self, row: Command) -> bool | tuple[bytes, ...]:
-        """Whether the rules allow a command (R1), or only with which first arguments."""
+        """Whether the rules allow a command; a tuple if only with one of these first arguments."""
         allowed: bool = self.is_open
         first: tuple[bytes, ...] = ()
         container = row.name.partition("|")[0]
@@ -185,14 +186,14 @@ class Selector:
         """Whether it allows a channel, or a pattern of them."""
         if self.channels is None:
             return True
-        if is_pattern:  # nobody can tell which channels two patterns have in common
+        if is_pattern:  # it must equal an allowed pattern; globs are not compared for inclusion
             return name in (_raw(channel) for channel in self.channels)
         return any(Glob(_raw(channel)).matches(name) for channel in self.channels)
 
     # -- changing ----------------------------------------------------------------------------------
 
     def changed(self, rule: str, find: Find) -> Selector:
-        """With one more rule. Raises RuleError."""
+        """Return a copy with one more rule applied. Raises RuleError."""
         word = rule.lower()
         if word in _WHOLE:
             return replace(self, **_WHOLE[word], _known={})
@@ -226,7 +227,7 @@ _WHOLE: Final[dict[str, dict[str, Any]]] = {
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user. passwords: SHA-256 of each, 64 hex digits. selectors: the first is the user's own."""
+    """A user. passwords: their SHA-256 in hex. selectors: the first is the root selector."""
 
     name: str
     is_on: bool = False
@@ -242,7 +243,7 @@ class User:
 
     @property
     def flags(self) -> list[str]:
-        """As ACL GETUSER shows them."""
+        """The user's flags, as ACL GETUSER shows them."""
         found = ["on" if self.is_on else "off"]
         found += [] if self.needs_password else ["nopass"]
         if self.sanitizes is not None:
@@ -257,7 +258,10 @@ class User:
         return " ".join(["user", self.name, *rules])
 
     def denies(self, row: Command, args: Args) -> Denied | None:
-        """Why a command may not run; None if it may (R2). The nearest miss is told."""
+        """Return why a call may not run, or None if it may.
+
+        If all selectors deny it, the reason comes from the one that got furthest in its checks.
+        """
         found: Denied | None = None
         for selector in self.selectors:
             denied = selector.denies(row, args)
@@ -268,11 +272,11 @@ class User:
         return found
 
     def may_hear(self, name: bytes, *, is_pattern: bool) -> bool:
-        """Whether a subscription to a channel, or to a pattern of them, may go on."""
+        """Whether the user may stay subscribed to a channel, or to a pattern of channels."""
         return any(selector.has_channel(name, is_pattern=is_pattern) for selector in self.selectors)
 
     def accepts(self, password: bytes) -> bool:
-        """Whether the user may log in with it."""
+        """Whether the user may log in with this password."""
         if not self.is_on:
             return False
         given = digest_of(password)
@@ -280,7 +284,7 @@ class User:
         return not self.needs_password or any(found)
 
     def set(self, rules: Sequence[str], find: Find) -> User:
-        """As after these rules (R4). Raises RuleError, and what it says of which rule."""
+        """Return a copy with all these rules applied, or raise RuleError, naming the bad one."""
         user = self
         for rule in _joined(rules):
             try:
@@ -331,16 +335,16 @@ _USER: Final[dict[str, dict[str, Any]]] = {
 }
 
 EVERYTHING: Final = ("on", "nopass", "~*", "&*", "+@all")
-"""The rules of who may do everything."""
+"""The rules of a user that may do everything."""
 
 
 def digest_of(password: bytes) -> str:
-    """What is kept of a password."""
+    """The hash that is stored in place of a password."""
     return hashlib.sha256(password).hexdigest()
 
 
 def read_user(line: str, find: Find) -> User:
-    """A line of an ACL file: "user NAME rule ...". Raises RuleError."""
+    """Parse a line of an ACL file: "user NAME rule ...". Raises RuleError."""
     words = line.split()
     if len(words) < 2 or words[0] != "user":
         raise RuleError(f"line should start with user keyword and have a name: {line[:60]!r}")
@@ -361,7 +365,7 @@ def _without_blanks(text: str) -> str:
 
 
 def _joined(rules: Sequence[str]) -> list[str]:
-    """The rules, those between parentheses as one. Raises RuleError: one is left open."""
+    """Join the words of each selector in parentheses. Raises RuleError if one is not closed."""
     joined: list[str] = []
     open_: list[str] = []
     for rule in rules:
@@ -394,7 +398,7 @@ def _with_pattern(keys: tuple[Pattern, ...] | None, rule: str) -> tuple[Pattern,
 
 
 def _check_command(rule: str, find: Find) -> None:
-    """Whether there is what "+name" or "-@name" speaks of. Raises RuleError."""
+    """Raise RuleError unless the command or category in "+name" or "-@name" exists."""
     name = rule[1:]
     if name.startswith("@"):
         if name[1:] not in CATEGORIES:
@@ -418,7 +422,7 @@ def _check_command(rule: str, find: Find) -> None:
 
 
 def _channels(row: Command, args: Args) -> Iterable[tuple[bytes, bool]]:
-    """(channel, whether it is a pattern) of a command."""
+    """The channels of a call that the rules must allow, as (channel, whether it is a pattern)."""
     channels = row.channels
     if channels is None or not channels.is_checked:
         return ()

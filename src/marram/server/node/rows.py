@@ -1,15 +1,15 @@
-"""How a command's name becomes a row, and what is counted about each row.
+"""The node's copy of the command table: lookup by name, precomputed flags, and statistics.
 
-Owns look-up, counters and the refusals of names that are not there; not the rows (commands/) and
-not the checks (node.py).
+A Row wraps a Command with the attributes that dispatch tests on every call, and with its counters.
 
-R1  a name is found in any case. Only names of real commands enter the cache, so what clients
-    invent costs no memory.
-R2  a row is `plain` if the fast path may run it: a data handler. If its keys are not its first
-    argument alone, all of them are looked at (many_keys).
-R3  to time a command costs as much as a short one takes. So of those that take constant time one
-    call is timed after each sample(), by way of the slow path; of all others every call is.
+* A name is found in any case. Only spellings of real commands are cached, so names that clients
+  invent cost no memory.
+* A row is `plain` if the node's fast path may run it, which only data handlers can be. The fast
+  path checks the first argument as the key, or all keys if the row has `many_keys`.
+* Timing a command costs as much as running a short one. So a constant-time command is timed only
+  once after each sample(), by sending that call down the slow path. Others are timed on every call.
 
+Not here: the commands themselves (commands/), and the checks before one runs (node.py).
 Threading: the thread that owns the node.
 """
 
@@ -34,7 +34,7 @@ _MANY_KEYS: Final = (1, -1)
 
 
 class Row:
-    """One command or subcommand with what the pipeline needs to know, precomputed."""
+    """One command or subcommand: the flags that dispatch needs, and the counters for INFO."""
 
     __slots__ = (
         "adds",
@@ -93,7 +93,7 @@ class Row:
         self.most: int = command.arity if command.arity >= 0 else _ANY_NUMBER
         self.writes: bool = command.writes
         self.may_write: bool = command.writes or command.may_replicate  # a write pause holds it
-        self.adds: bool = "denyoom" in words  # it is refused where memory is short
+        self.adds: bool = "denyoom" in words  # it is rejected while memory is over the limit
         self.is_script: bool = command.runs_script
         self.no_auth: bool = "no_auth" in words
         self.no_multi: bool = "no_multi" in words
@@ -106,12 +106,12 @@ class Row:
         self.fast: bool = "fast" in words or (not command.control and command.complexity == "O(1)")
         self.timed: bool = not self.fast
         self.has_keys: bool = command.keys[0] > 0 or command.find_keys is not None
-        # Work in the background counts; waiting for others, or for a password check, does not.
+        # Time spent on background work counts; waiting for other clients or a password does not.
         self.measured_to_end: bool = "admin" in words
         self.subs: dict[bytes, Row] = {
             row.name.partition("|")[2].encode(): Row(row) for row in command.subcommands
         }
-        # Whether it reads or writes data: not so what is about the server, or the connection.
+        # Whether it reads or writes data, as opposed to the state of the server or the connection.
         self.reveals: bool = (
             self.has_keys
             or not command.control
@@ -132,7 +132,7 @@ class Row:
         self.histogram_us: list[int] = []
 
     def count_misses(self, reply: Any) -> None:
-        """Count what a look-up did not find; MGET's reply is many look-ups."""
+        """Count the misses in a lookup's reply. Each element of MGET's reply is one lookup."""
         if reply is None:
             self.misses += 1
         elif reply.__class__ is list:
@@ -140,12 +140,12 @@ class Row:
             self.more_lookups += len(reply) - 1
 
     def sample(self) -> None:
-        """Have the next call timed (R3)."""
+        """Send the next call down the slow path, where it is timed."""
         self.timed = True
         self.plain = False
 
     def guard(self, guarded: bool) -> None:
-        """Have each call checked in full, or no longer."""
+        """Send all calls down the slow path, with its full checks, or stop doing so."""
         self.guarded = guarded
         self.plain = self.may_be_plain and not guarded
 
@@ -175,7 +175,7 @@ class Rows:
 
     def __init__(self, table: Iterable[Command]) -> None:
         self._rows = {name_of(command.name.encode()): Row(command) for command in table}
-        # HOT: the node looks names up here itself.
+        # HOT: the node reads this dict directly, and calls find() only on a miss.
         self.spellings: dict[bytes, Row] = dict(self._rows)
         self.spellings.update({name_of(name.upper()): row for name, row in self._rows.items()})
         rows = self._rows.values()
@@ -192,7 +192,7 @@ class Rows:
         return None if row is None else row.command
 
     def find(self, name: bytes) -> Row | None:
-        """The row of a name, in any case (R1)."""
+        """The row of a name, in any case."""
         row = self.spellings.get(name)
         if row is None:
             row = self._rows.get(name.lower())
@@ -201,18 +201,18 @@ class Rows:
         return row
 
     def guard_writes(self, guarded: bool) -> None:
-        """Have commands that write checked in full, or no longer."""
+        """Send all commands that write down the slow path, or stop doing so."""
         for row in self._all:
             row.guard(guarded and row.writes)
 
     def sample(self) -> None:
-        """Have the next call of each command timed that is not timed always (R3)."""
+        """Time the next call of each constant-time command."""
         for row in self._fast:
             if not row.timed:
                 row.sample()
 
     def statistics(self) -> Iterator[Row]:
-        """Every row that runs: containers give way to their subcommands."""
+        """The rows to report. A container is included only if it was itself called or rejected."""
         for row in self._rows.values():
             if not row.subs or row.calls or row.rejected:
                 yield row
@@ -223,18 +223,18 @@ class Rows:
         return sum([row.calls for row in self._all])
 
     def note_rate(self, now_ns: int) -> None:
-        """Look how many have run; to be called now and then."""
+        """Record the number of calls so far, for commands_per_s(). Call this periodically."""
         self._rates.append((now_ns, self.total_calls()))
 
     def commands_per_s(self) -> int:
-        """Commands a second over the last times that note_rate() was called."""
+        """Commands per second, averaged over the recent calls of note_rate()."""
         if len(self._rates) < 2:
             return 0
         (first_ns, first), (last_ns, last) = self._rates[0], self._rates[-1]
         return round((last - first) * 1e9 / max(1, last_ns - first_ns))
 
     def lookups(self) -> tuple[int, int]:
-        """(hits, misses) of the commands that read whole strings: GET and its kin, MGET's keys."""
+        """Return (hits, misses) of the commands that count them (Command.counts_hits)."""
         rows = [row for row in self._rows.values() if row.lookup]
         misses = sum(row.misses for row in rows)
         return sum(row.calls + row.more_lookups for row in rows) - misses, misses
@@ -249,7 +249,7 @@ class Rows:
 
 
 def unknown_command(args: Sequence[bytes]) -> str:
-    """Redis's refusal of a name that is no command's, its arguments cut as Redis cuts them."""
+    """Redis's error for an unknown command, with the arguments truncated as Redis does it."""
     shown = ""
     for arg in args[1:]:
         room = _SHOWN_MAX - len(shown)
@@ -261,18 +261,18 @@ def unknown_command(args: Sequence[bytes]) -> str:
 
 
 def unknown_subcommand(args: Sequence[bytes]) -> str:
-    """Redis's refusal of a subcommand that is not there."""
+    """Redis's error for an unknown subcommand."""
     container = _c_string(args[0], _SHOWN_MAX).upper()
     name = _c_string(args[1], _SHOWN_MAX)
     return f"ERR unknown subcommand '{name}'. Try {container} HELP."
 
 
 def wrong_arity(name: str) -> str:
-    """Redis's refusal of too few or too many arguments."""
+    """Redis's error for too few or too many arguments."""
     return f"ERR wrong number of arguments for '{name}' command"
 
 
 def _c_string(text: bytes, limit: int) -> str:
-    """As C prints it: up to the first zero byte, up to the limit; line ends become blanks."""
+    """Cut a text as C prints it, at the first zero byte or the limit; line ends become spaces."""
     shown = text[:limit].partition(b"\0")[0].replace(b"\r", b" ").replace(b"\n", b" ")
     return wire_to_text(shown)
