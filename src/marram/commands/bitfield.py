@@ -64,11 +64,11 @@ class _Canvas:
 
     def read(self, start: int, stop: int) -> bytes:
         """The bytes [start, stop), zeros beyond the end."""
-        held = bytearray(self._value[start:stop].ljust(stop - start, b"\0"))
+        data = bytearray(self._value[start:stop].ljust(stop - start, b"\0"))
         for at in range(start, stop):
             if at in self._written:
-                held[at - start] = self._written[at]
-        return bytes(held)
+                data[at - start] = self._written[at]
+        return bytes(data)
 
     def write(self, start: int, data: bytes) -> None:
         """Overwrite the bytes from `start` on."""
@@ -79,8 +79,8 @@ def bitfield(view: View, args: Args) -> Reply:
     """BITFIELD key [GET ... | SET ... | INCRBY ... | OVERFLOW ...] ..."""
     operations = _parse(args, read_only=False)
     key = args[1]
-    held = string_entry(view, key)
-    value = b"" if held is None else held.value
+    entry = string_entry(view, key)
+    value = b"" if entry is None else entry.value
     canvas = _Canvas(value)
     keyspace = view.keyspace
     changes: list[Change] = []
@@ -88,7 +88,7 @@ def bitfield(view: View, args: Args) -> Reply:
     if writes:
         size = max(field.last_byte for field in writes) + 1
         check_size(size)
-        if held is None:
+        if entry is None:
             changes.append(put(keyspace, key, b""))
         if size > len(value):
             changes.append(patch(keyspace, key, size, b""))  # grow first, even if no write follows

@@ -49,13 +49,13 @@ def setbit(view: View, args: Args) -> Reply:
     bit = integer(args[3], _BAD_BIT)
     if bit not in (0, 1):
         raise CommandError(_BAD_BIT)
-    held = string_entry(view, args[1])
+    entry = string_entry(view, args[1])
     at, shift = offset >> 3, 7 - (offset & 7)
-    before = 0 if held is None or at >= len(held.value) else held.value[at]
+    before = 0 if entry is None or at >= len(entry.value) else entry.value[at]
     after = before | 1 << shift if bit else before & ~(1 << shift)
-    if held is not None and at < len(held.value) and after == before:
+    if entry is not None and at < len(entry.value) and after == before:
         return bit
-    changes = overwrite(view, args[1], held, at, bytes((after,)))
+    changes = overwrite(view, args[1], entry, at, bytes((after,)))
     return Batch(before >> shift & 1, changes)
 
 

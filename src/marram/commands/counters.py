@@ -59,15 +59,15 @@ def decrby(view: View, args: Args) -> Reply:
 
 
 def _add(view: View, key: bytes, increment: int) -> Reply:
-    held = view.stored(key)
+    entry = view.stored(key)
     count = increment
     at_ms = 0
-    if held is not None:
-        if type(held) is bytes:  # HOT
-            count += integer(held)
+    if entry is not None:
+        if type(entry) is bytes:  # HOT
+            count += integer(entry)
         else:
-            count += integer(string_of(held))
-            at_ms = deadline_of(held)
+            count += integer(string_of(entry))
+            at_ms = deadline_of(entry)
         if not _MIN <= count <= _MAX:
             raise CommandError("ERR increment or decrement would overflow")
     return put_of(count, view.keyspace, key, decimal(b"", count, b""), at_ms)
@@ -75,9 +75,9 @@ def _add(view: View, key: bytes, increment: int) -> Reply:
 
 def incrbyfloat(view: View, args: Args) -> Reply:
     """INCRBYFLOAT key increment."""
-    held = string_entry(view, args[1])
+    entry = string_entry(view, args[1])
     # Parse both texts before checking for infinity, so that a malformed one is reported first.
-    number = numbers.ZERO if held is None else _number(held.value)
+    number = numbers.ZERO if entry is None else _number(entry.value)
     increment = _number(args[2])
     if number is None or increment is None:
         raise CommandError(_INFINITE)
@@ -85,7 +85,7 @@ def incrbyfloat(view: View, args: Args) -> Reply:
         text = numbers.to_text(numbers.add(number, increment))
     except numbers.Infinite:
         raise CommandError(_INFINITE) from None
-    at_ms = 0 if held is None else held.deadline_ms
+    at_ms = 0 if entry is None else entry.deadline_ms
     return Batch(text, [put(view.keyspace, args[1], text, at_ms)])
 
 

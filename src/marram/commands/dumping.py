@@ -36,10 +36,10 @@ def dump(view: View, args: Args) -> Reply:
         return None
     value = flat(entry).value
     if entry.type == HASH:
-        held = view.collection(args[1], HASH)
-        if not held.count():  # all its fields have expired
+        hash_ = view.collection(args[1], HASH)
+        if not hash_.count():  # all its fields have expired
             return None
-        value = by_clock(HASH, bytes(held), -view.ahead_ms)
+        value = by_clock(HASH, bytes(hash_), -view.ahead_ms)
     return payload_of(entry.type, value)
 
 

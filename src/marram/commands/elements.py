@@ -90,11 +90,11 @@ def span(start: int, stop: int, count: int) -> tuple[int, int]:
     return start, stop
 
 
-def known(held: Table, args: Args, is_there: bool) -> Args:
+def known(collection: Table, args: Args, is_there: bool) -> Args:
     """The distinct names in args[2:] that are in the collection (`is_there`), or are not."""
     if len(args) == 3:  # HOT
-        return args[2:] if held.has(args[2]) == is_there else []
-    return [name for name in dict.fromkeys(args[2:]) if held.has(name) == is_there]
+        return args[2:] if collection.has(args[2]) == is_there else []
+    return [name for name in dict.fromkeys(args[2:]) if collection.has(name) == is_there]
 
 
 def counted_keys(args: Args, at: int = 1) -> list[int]:
@@ -201,14 +201,18 @@ _ONE_ENCODING: Final = {LIST: b"quicklist", STREAM: b"stream"}
 _PACKED: Final = {HASH: (512, b"hashtable"), SORTED_SET: (128, b"skiplist")}
 
 
-def encoding(held: Any) -> bytes:
+def encoding(collection: Any) -> bytes:
     """OBJECT ENCODING of a collection. Unlike in Redis, only its current contents count."""
-    if held.type in _ONE_ENCODING:
-        return _ONE_ENCODING[held.type]
-    if held.type == SET:
-        return b"intset" if are_few_integers(held.names(0, _INTEGERS_MAX + 1)) else b"hashtable"
-    most, otherwise = _PACKED[held.type]
-    is_packed = held.count() <= most and all(len(word) <= _PACKED_MAX for word in held.halves())
+    if collection.type in _ONE_ENCODING:
+        return _ONE_ENCODING[collection.type]
+    if collection.type == SET:
+        return (
+            b"intset" if are_few_integers(collection.names(0, _INTEGERS_MAX + 1)) else b"hashtable"
+        )
+    most, otherwise = _PACKED[collection.type]
+    is_packed = collection.count() <= most and all(
+        len(word) <= _PACKED_MAX for word in collection.halves()
+    )
     return b"listpack" if is_packed else otherwise
 
 

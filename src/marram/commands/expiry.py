@@ -64,8 +64,8 @@ def _expire(view: View, args: Args, unit_ms: int, is_relative: bool, name: str) 
     if not _MIN_MS <= count <= MAX_MS or at_ms > MAX_MS:
         raise invalid_time(name)
     key = args[1]
-    held = view.stored(key)
-    if held is None or (options and not _may_expire(options, deadline_of(held), at_ms)):
+    entry = view.stored(key)
+    if entry is None or (options and not _may_expire(options, deadline_of(entry), at_ms)):
         return 0
     if at_ms <= view.now_ms:
         return delete_of(1, view.keyspace, key)
@@ -85,16 +85,16 @@ def _expire_options(args: Args) -> frozenset[bytes]:
     return options
 
 
-def _may_expire(options: frozenset[bytes], held_ms: int, at_ms: int) -> bool:
+def _may_expire(options: frozenset[bytes], old_ms: int, at_ms: int) -> bool:
     """Whether the options allow replacing the old deadline. 0 is none, which counts as infinite."""
     if b"NX" in options:
-        return not held_ms
-    if b"XX" in options and not held_ms:
+        return not old_ms
+    if b"XX" in options and not old_ms:
         return False
     if b"GT" in options:
-        return bool(held_ms) and at_ms > held_ms
+        return bool(old_ms) and at_ms > old_ms
     if b"LT" in options:
-        return not held_ms or at_ms < held_ms
+        return not old_ms or at_ms < old_ms
     return True
 
 

@@ -73,8 +73,8 @@ def geopos(view: View, args: Args) -> Reply:
 
 def _places(view: View, args: Args) -> list[Place | None]:
     """The positions of the members in args[2:]; None for a missing one."""
-    held: SortedSet | None = view.collection(args[1], SORTED_SET)
-    scores = [None if held is None else held.score(member) for member in args[2:]]
+    zset: SortedSet | None = view.collection(args[1], SORTED_SET)
+    scores = [None if zset is None else zset.score(member) for member in args[2:]]
     return [None if score is None else place_of(score) for score in scores]
 
 
@@ -130,7 +130,7 @@ class _Search:
     target: the key to store the results in. by_distance: store the distances as scores.
     """
 
-    held: SortedSet | None
+    zset: SortedSet | None
     center: Place | None = None
     size: tuple[float, float, float, bool] | None = None
     center_by: bytes = b""
@@ -154,8 +154,8 @@ class _Search:
         self.center_by = option
         if option == b"FROMLONLAT":
             self.center = _place(words)
-        elif self.held is not None:
-            score = self.held.score(words[0])
+        elif self.zset is not None:
+            score = self.zset.score(words[0])
             if score is None:
                 raise CommandError("ERR could not decode requested zset member")
             self.center = place_of(score)
@@ -195,10 +195,10 @@ class _Search:
 
     def run(self) -> list[_Found]:
         """Return the members within the shape, sorted and limited as the options say."""
-        assert self.held is not None and self.center is not None and self.size is not None
+        assert self.zset is not None and self.center is not None and self.size is not None
         shape = Shape(self.center, *self.size)
         found: list[_Found] = []
-        for member, score in _near(self.held, shape):
+        for member, score in _near(self.zset, shape):
             place = place_of(score)
             distance = shape.distance_to(place)
             if distance is not None:
@@ -222,12 +222,12 @@ class _Search:
         return [[each.member, *(part(each) for part in parts)] for each in found]
 
 
-def _near(held: SortedSet, shape: Shape) -> Iterator[tuple[bytes, float]]:
+def _near(zset: SortedSet, shape: Shape) -> Iterator[tuple[bytes, float]]:
     """The members that may be within a shape, with their scores."""
     for low, high in ranges(shape):
-        first, end = held.below(float(low)), held.below(float(high))
+        first, end = zset.below(float(low)), zset.below(float(high))
         for at in range(first, end, _SLICE):
-            for score, member in held.pairs(at, min(at + _SLICE, end)):
+            for score, member in zset.pairs(at, min(at + _SLICE, end)):
                 yield member, score
 
 
@@ -266,7 +266,7 @@ def _answer(view: View, search: _Search) -> Reply:
     """Run a parsed search, and store or return the results. Raises CommandError."""
     if search.any and not search.count:
         raise CommandError("ERR the ANY argument requires COUNT argument")
-    found = [] if search.held is None else search.run()
+    found = [] if search.zset is None else search.run()
     if search.target is None:
         return search.reply(found) if found else []
     pairs = sorted(
@@ -280,7 +280,7 @@ def _georadius(view: View, args: Args, *, options: dict[bytes, int], by_member: 
     """GEORADIUS key longitude latitude radius unit [options]; GEORADIUSBYMEMBER key member ..."""
     search = _Search(view.collection(args[1], SORTED_SET))
     at = 3 if by_member else 4
-    if not by_member or search.held is not None:
+    if not by_member or search.zset is not None:
         search.set_center(b"FROMMEMBER" if by_member else b"FROMLONLAT", args[2:at])
         search.set_size(b"BYRADIUS", args[at : at + 2])
     _read(search, args[at + 2 :], options, "STORE option in GEORADIUS")

@@ -43,9 +43,9 @@ _BAD_COUNT: Final = "ERR Number of fields must be a positive integer"
 _OTHER_COUNT: Final = "ERR The `numfields` parameter must match the number of arguments"
 
 
-def _held(view: View, key: bytes) -> Hash:
-    held = view.collection(key, HASH)
-    return Hash(0) if held is None else held
+def _hash_at(view: View, key: bytes) -> Hash:
+    hash_ = view.collection(key, HASH)
+    return Hash(0) if hash_ is None else hash_
 
 
 def _fields(args: Args, at: int, refusal: str = _BAD_COUNT) -> Args:
@@ -73,13 +73,13 @@ def _time(view: View, text: bytes, unit: Unit, command: str) -> int:
 
 
 def _limits(
-    view: View, key: bytes, held: Hash, fields: Sequence[bytes], at_ms: int
+    view: View, key: bytes, hash_: Hash, fields: Sequence[bytes], at_ms: int
 ) -> list[Change]:
     """The changes that set the fields' deadline, or clear it (0). They exist and are distinct."""
     if not fields:
         return []
     if 0 < at_ms <= view.now_ms:  # it has passed already
-        return [take(view, key, HASH, REMOVE, fields, held.count() - len(fields))]
+        return [take(view, key, HASH, REMOVE, fields, hash_.count() - len(fields))]
     time = number(at_ms)
     steps = step(UNTIL, [item for field in fields for item in (time, field)])
     return [edit(view.keyspace, key, HASH, steps, takes_away=True)]
@@ -90,7 +90,7 @@ def _limits(
 
 def _expire(view: View, args: Args, unit: Unit) -> Reply:
     """HEXPIRE and its variants: key time [NX | XX | GT | LT] FIELDS numfields field [field ...]."""
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     at_ms = _time(view, args[2], unit, args[0].decode().lower())
     condition = args[3].upper() if args[3].upper() in _CONDITIONS else b""
     fields = _fields(
@@ -99,15 +99,15 @@ def _expire(view: View, args: Args, unit: Unit) -> Reply:
     changed: dict[bytes, None] = {}
     replies = []
     for field in fields:
-        before_ms = at_ms if field in changed else held.deadline(field)  # it may be named twice
-        if not held.has(field) or (field in changed and at_ms <= view.now_ms):
+        before_ms = at_ms if field in changed else hash_.deadline(field)  # it may be named twice
+        if not hash_.has(field) or (field in changed and at_ms <= view.now_ms):
             replies.append(_NO_FIELD)
         elif condition and not _may_limit(condition, before_ms, at_ms):
             replies.append(_REFUSED)
         else:
             changed[field] = None
             replies.append(_REMOVED if at_ms <= view.now_ms else _DONE)
-    return Batch(replies, _limits(view, args[1], held, list(changed), at_ms))
+    return Batch(replies, _limits(view, args[1], hash_, list(changed), at_ms))
 
 
 def _may_limit(condition: bytes, before_ms: int, at_ms: int) -> bool:
@@ -121,18 +121,18 @@ def _may_limit(condition: bytes, before_ms: int, at_ms: int) -> bool:
 
 def hpersist(view: View, args: Args) -> Reply:
     """HPERSIST key FIELDS numfields field [field ...]."""
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     changed: dict[bytes, None] = {}
     replies = []
     for field in _fields(args, 2):
-        if not held.has(field):
+        if not hash_.has(field):
             replies.append(_NO_FIELD)
-        elif field in changed or not held.deadline(field):
+        elif field in changed or not hash_.deadline(field):
             replies.append(_NO_DEADLINE)
         else:
             changed[field] = None
             replies.append(_DONE)
-    return Batch(replies, _limits(view, args[1], held, list(changed), 0))
+    return Batch(replies, _limits(view, args[1], hash_, list(changed), 0))
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -140,15 +140,15 @@ def hpersist(view: View, args: Args) -> Reply:
 
 def _ask(view: View, args: Args, unit: Unit) -> Reply:
     """HTTL and its variants: key FIELDS numfields field [field ...]. Seconds are rounded up."""
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     replies = []
     for field in _fields(args, 2):
-        at_ms = held.deadline(field)
+        at_ms = hash_.deadline(field)
         if at_ms:
             shown_ms = at_ms - view.now_ms if unit.relative else wall_time(at_ms, view.ahead_ms)
             replies.append(-(-shown_ms // unit.ms))
         else:
-            replies.append(_NO_DEADLINE if held.has(field) else _NO_FIELD)
+            replies.append(_NO_DEADLINE if hash_.has(field) else _NO_FIELD)
     return replies
 
 
@@ -157,35 +157,35 @@ def _ask(view: View, args: Args, unit: Unit) -> Reply:
 
 def hgetdel(view: View, args: Args) -> Reply:
     """HGETDEL key FIELDS numfields field [field ...]."""
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     fields = _fields(args, 2)
-    found = {field: held.get(field) for field in fields if held.has(field)}
+    found = {field: hash_.get(field) for field in fields if hash_.has(field)}
     gone = list(found)
     replies = [found.pop(field, None) for field in fields]  # null for a field's second mention
     if not gone:
         return replies
-    return Batch(replies, [take(view, args[1], HASH, REMOVE, gone, held.count() - len(gone))])
+    return Batch(replies, [take(view, args[1], HASH, REMOVE, gone, hash_.count() - len(gone))])
 
 
 def hgetex(view: View, args: Args) -> Reply:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field [field ...]."""
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     option, at, at_ms = args[2].upper(), 2, 0
     if option in UNITS:
         at, at_ms = 4, _time(view, args[3], UNITS[option], "hgetex")
     elif option == b"PERSIST":
         at = 3
     fields = _fields(args, at)
-    replies = held.get_many(fields)
+    replies = hash_.get_many(fields)
     if at == 2:
         return replies
-    changed = [field for field in dict.fromkeys(fields) if held.has(field)]
+    changed = [field for field in dict.fromkeys(fields) if hash_.has(field)]
     if not at_ms:
-        changed = [field for field in changed if held.deadline(field)]
+        changed = [field for field in changed if hash_.deadline(field)]
     elif at_ms <= view.now_ms:
         replies = [None if field in fields[:place] else replies[place]
                    for place, field in enumerate(fields)]  # fmt: skip
-    return Batch(replies, _limits(view, args[1], held, changed, at_ms))
+    return Batch(replies, _limits(view, args[1], hash_, changed, at_ms))
 
 
 def hsetex(view: View, args: Args) -> Reply:
@@ -193,20 +193,20 @@ def hsetex(view: View, args: Args) -> Reply:
     FIELDS numfields field value [field value ...]: 1, or 0 if the condition does not hold.
     """
     condition, keeps, at_ms, pairs = _setting(view, args)
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     fields = list(dict.fromkeys(pairs[::2]))
-    if condition and any(held.has(field) != (condition == b"FXX") for field in fields):
+    if condition and any(hash_.has(field) != (condition == b"FXX") for field in fields):
         return 0
     if 0 < at_ms <= view.now_ms:  # the fields would expire at once: only delete existing ones
-        there = [field for field in fields if held.has(field)]
-        return Batch(1, _limits(view, args[1], held, there, at_ms))
+        there = [field for field in fields if hash_.has(field)]
+        return Batch(1, _limits(view, args[1], hash_, there, at_ms))
     changes = [add(view, args[1], HASH, ADD, pairs)]
     if at_ms:
-        changes += _limits(view, args[1], held, fields, at_ms)
+        changes += _limits(view, args[1], hash_, fields, at_ms)
     elif keeps:
         for field in fields:
-            if held.deadline(field):
-                changes += _limits(view, args[1], held, [field], held.deadline(field))
+            if hash_.deadline(field):
+                changes += _limits(view, args[1], hash_, [field], hash_.deadline(field))
     return Batch(1, changes)
 
 

@@ -10,24 +10,24 @@ from marram.storage.store.view cimport View
 
 cdef Hash _EMPTY
 
-cdef Hash _held(View view, bytes key)
+cdef Hash _hash_at(View view, bytes key)
 
-@cython.locals(held=Hash)
+@cython.locals(hash_=Hash)
 cpdef hset(View view, args)
 cpdef hget(View view, args)
 cpdef hmget(View view, args)
 cpdef hgetall(View view, args)
 cpdef hlen(View view, args)
 cpdef hexists(View view, args)
-@cython.locals(held=Hash)
+@cython.locals(hash_=Hash)
 cpdef hdel(View view, args)
-@cython.locals(held=Hash)
+@cython.locals(hash_=Hash)
 cpdef hincrby(View view, args)
 @cython.locals(at_ms="long long")
-cdef _replacing(reply, View view, args, Hash held, bytes value)
+cdef _replacing(reply, View view, args, Hash hash_, bytes value)
 
-# held=object: its methods are passed on, which C functions cannot be.
-@cython.locals(held=object)
+# Typed as object here, because its methods are passed as arguments, which C methods cannot be.
+@cython.locals(hash_=object)
 cpdef hrandfield(View view, args)
-@cython.locals(held=object, stored=object)
+@cython.locals(hash_=object, stored=object)
 cpdef hscan(View view, args)

@@ -36,10 +36,10 @@ _MIN, _MAX = -(2**63), 2**63 - 1
 _EMPTY: Final = Hash(0)
 
 
-def _held(view: View, key: bytes) -> Hash:
+def _hash_at(view: View, key: bytes) -> Hash:
     """The hash at a key, or an empty one if the key is missing. Don't modify it."""
-    held = view.collection(key, HASH)
-    return _EMPTY if held is None else held
+    hash_ = view.collection(key, HASH)
+    return _EMPTY if hash_ is None else hash_
 
 
 def _check_pairs(args: Args) -> None:
@@ -50,106 +50,106 @@ def _check_pairs(args: Args) -> None:
 def hset(view: View, args: Args) -> Reply:
     """HSET key field value [field value ...]: how many fields are new."""
     _check_pairs(args)
-    held = _held(view, args[1])
+    hash_ = _hash_at(view, args[1])
     if len(args) == 4:  # HOT
-        count = 0 if held.has(args[2]) else 1
+        count = 0 if hash_.has(args[2]) else 1
     else:
-        count = len({field for field in args[2::2] if not held.has(field)})
+        count = len({field for field in args[2::2] if not hash_.has(field)})
     return adding(count, view, args[1], HASH, ADD, args, 2)
 
 
 def hmset(view: View, args: Args) -> Reply:
     """HMSET key field value [field value ...]."""
     _check_pairs(args)
-    _held(view, args[1])  # raises WrongType if the key has another type
+    _hash_at(view, args[1])  # raises WrongType if the key has another type
     return adding(OK, view, args[1], HASH, ADD, args, 2)
 
 
 def hsetnx(view: View, args: Args) -> Reply:
     """HSETNX key field value."""
-    if _held(view, args[1]).has(args[2]):
+    if _hash_at(view, args[1]).has(args[2]):
         return 0
     return adding(1, view, args[1], HASH, ADD, args[2:])
 
 
 def hget(view: View, args: Args) -> Reply:
     """HGET key field."""
-    return _held(view, args[1]).get(args[2])
+    return _hash_at(view, args[1]).get(args[2])
 
 
 def hmget(view: View, args: Args) -> Reply:
     """HMGET key field [field ...]."""
-    return _held(view, args[1]).get_many(args[2:])
+    return _hash_at(view, args[1]).get_many(args[2:])
 
 
 def hgetall(view: View, args: Args) -> Reply:
     """HGETALL key."""
-    return _held(view, args[1]).bulks(NAMES | VALUES, MAP)
+    return _hash_at(view, args[1]).bulks(NAMES | VALUES, MAP)
 
 
 def hkeys(view: View, args: Args) -> Reply:
     """HKEYS key."""
-    return _held(view, args[1]).bulks(NAMES, ARRAY)
+    return _hash_at(view, args[1]).bulks(NAMES, ARRAY)
 
 
 def hvals(view: View, args: Args) -> Reply:
     """HVALS key."""
-    return _held(view, args[1]).bulks(VALUES, ARRAY)
+    return _hash_at(view, args[1]).bulks(VALUES, ARRAY)
 
 
 def hlen(view: View, args: Args) -> Reply:
     """HLEN key."""
-    return _held(view, args[1]).count()
+    return _hash_at(view, args[1]).count()
 
 
 def hexists(view: View, args: Args) -> Reply:
     """HEXISTS key field."""
-    return int(_held(view, args[1]).has(args[2]))
+    return int(_hash_at(view, args[1]).has(args[2]))
 
 
 def hstrlen(view: View, args: Args) -> Reply:
     """HSTRLEN key field."""
-    return len(_held(view, args[1]).get(args[2]) or b"")
+    return len(_hash_at(view, args[1]).get(args[2]) or b"")
 
 
 def hdel(view: View, args: Args) -> Reply:
     """HDEL key field [field ...]: how many fields were deleted."""
-    held = _held(view, args[1])
-    found = known(held, args, True)
+    hash_ = _hash_at(view, args[1])
+    found = known(hash_, args, True)
     if not found:
         return 0
-    left = held.count() - len(found)
+    left = hash_.count() - len(found)
     return taking(len(found), view, args[1], HASH, REMOVE, found, left)
 
 
 def hincrby(view: View, args: Args) -> Reply:
     """HINCRBY key field increment."""
     increment = integer(args[3])
-    held = _held(view, args[1])
-    value = held.get(args[2])
+    hash_ = _hash_at(view, args[1])
+    value = hash_.get(args[2])
     total = 0 if value is None else integer(value, "ERR hash value is not an integer")
     total += increment
     if not _MIN <= total <= _MAX:
         raise CommandError("ERR increment or decrement would overflow")
-    return _replacing(total, view, args, held, decimal(b"", total, b""))
+    return _replacing(total, view, args, hash_, decimal(b"", total, b""))
 
 
 def hincrbyfloat(view: View, args: Args) -> Reply:
     """HINCRBYFLOAT key field increment."""
     increment = _float(args[3], NOT_A_FLOAT)
-    held = _held(view, args[1])
-    value = held.get(args[2])
+    hash_ = _hash_at(view, args[1])
+    value = hash_.get(args[2])
     before = numbers.ZERO if value is None else _float(value, "ERR hash value is not a float")
     try:
         text = numbers.to_text(numbers.add(before, increment))
     except numbers.Infinite:
         raise CommandError("ERR increment would produce NaN or Infinity") from None
-    return _replacing(text, view, args, held, text)
+    return _replacing(text, view, args, hash_, text)
 
 
-def _replacing(reply: Reply, view: View, args: Args, held: Hash, value: bytes) -> Reply:
+def _replacing(reply: Reply, view: View, args: Args, hash_: Hash, value: bytes) -> Reply:
     """The batch that sets the field args[2] to `value`, and keeps the field's deadline."""
-    at_ms = held.deadline(args[2])
+    at_ms = hash_.deadline(args[2])
     if not at_ms:  # HOT
         return adding(reply, view, args[1], HASH, ADD, [args[2], value])
     steps = step(ADD, [args[2], value]) + step(UNTIL, [number(at_ms), args[2]])
@@ -170,29 +170,29 @@ def hrandfield(view: View, args: Args) -> Reply:
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHVALUES"):
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=len(args) == 4)
-    held = _held(view, args[1])
-    if not held.count():
+    hash_ = _hash_at(view, args[1])
+    if not hash_.count():
         return None if len(args) == 2 else []
-    found = _drawn(view, held, count)
+    found = _drawn(view, hash_, count)
     if len(args) == 2:
         return found[0]
-    return found if len(args) == 3 else Pairs([(field, held.get(field)) for field in found])
+    return found if len(args) == 3 else Pairs([(field, hash_.get(field)) for field in found])
 
 
-def _drawn(view: View, held: Hash, count: int) -> list[bytes]:
+def _drawn(view: View, hash_: Hash, count: int) -> list[bytes]:
     """sample() for the fields of a hash.
 
     Expired fields may still be stored, and leaving them out means listing all the others. So if
     few have expired and few are wanted, draw from all stored fields, and retry on an expired one.
     """
-    stored, total = held.stored(), held.count()
-    if stored is held or 2 * total < stored.count() or abs(count) > total // 16:
-        return sample(view, total, held.names, count)
+    stored, total = hash_.stored(), hash_.count()
+    if stored is hash_ or 2 * total < stored.count() or abs(count) > total // 16:
+        return sample(view, total, hash_.names, count)
     found: list[bytes] = []
     seen: set[bytes] = set()
     while len(found) < abs(count):
         (field,) = sample(view, stored.count(), stored.names, 1)
-        if held.has(field) and field not in seen:
+        if hash_.has(field) and field not in seen:
             found.append(field)
             if count > 0:
                 seen.add(field)
@@ -201,10 +201,10 @@ def _drawn(view: View, held: Hash, count: int) -> list[bytes]:
 
 def hscan(view: View, args: Args) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count]."""
-    held = _held(view, args[1])
-    stored = held.stored()  # a cursor counts expired fields too, as long as they are stored
+    hash_ = _hash_at(view, args[1])
+    stored = hash_.stored()  # a cursor counts expired fields too, as long as they are stored
     cursor, fields = scanned(args, stored.count(), stored.names, _LISTED_MAX)
-    pairs = zip(fields, held.get_many(fields), strict=True)
+    pairs = zip(fields, hash_.get_many(fields), strict=True)
     return [cursor, flat([pair for pair in pairs if pair[1] is not None])]
 
 

@@ -38,9 +38,9 @@ _PATCHES_MAX: Final = 16  # with this many changed places, the whole string is l
 
 def pfadd(view: View, args: Args) -> Reply:
     """PFADD key [element [element ...]]."""
-    held = _held(view, args[1])
-    sketch = Sketch(EMPTY if held is None else held.value)
-    was_dense, has_changed = is_dense(sketch.data), held is None
+    entry = _sketch_at(view, args[1])
+    sketch = Sketch(EMPTY if entry is None else entry.value)
+    was_dense, has_changed = is_dense(sketch.data), entry is None
     try:
         for element in args[2:]:
             has_changed |= sketch.raise_to(*place_of(element))
@@ -51,7 +51,7 @@ def pfadd(view: View, args: Args) -> Reply:
     sketch.note_change()
     if was_dense and len(sketch.touched) < _PATCHES_MAX:
         return Batch(1, _patches(view, args[1], sketch))
-    return Batch(1, _stored(view, args[1], held, sketch))
+    return Batch(1, _stored(view, args[1], entry, sketch))
 
 
 def pfcount(view: View, args: Args) -> Reply:
@@ -59,13 +59,13 @@ def pfcount(view: View, args: Args) -> Reply:
     if len(args) > 2:
         registers, _ = _union(view, args[1:])
         return _signed(estimate(registers))
-    held = _held(view, args[1])
-    if held is None:
+    entry = _sketch_at(view, args[1])
+    if entry is None:
         return 0
-    found = cached(held.value)
+    found = cached(entry.value)
     if found is not None:
         return found
-    found = estimate(_registers(held))
+    found = estimate(_registers(entry))
     kept = patch(view.keyspace, args[1], ESTIMATE_AT, found.to_bytes(8, "little"))
     return Batch(_signed(found), [kept])
 
@@ -73,19 +73,19 @@ def pfcount(view: View, args: Args) -> Reply:
 def pfmerge(view: View, args: Args) -> Reply:
     """PFMERGE destkey [sourcekey [sourcekey ...]]."""
     registers, is_any_dense = _union(view, args[1:])
-    held = _held(view, args[1])
-    sketch = Sketch(EMPTY if held is None else held.value)
+    entry = _sketch_at(view, args[1])
+    sketch = Sketch(EMPTY if entry is None else entry.value)
     if is_any_dense:
         sketch.make_dense()
     sketch.raise_all(registers)
     sketch.note_change()
-    return Batch(OK, _stored(view, args[1], held, sketch))
+    return Batch(OK, _stored(view, args[1], entry, sketch))
 
 
 # -- private ---------------------------------------------------------------------------------------
 
 
-def _held(view: View, key: bytes) -> Entry | None:
+def _sketch_at(view: View, key: bytes) -> Entry | None:
     """The HyperLogLog at a key. Raises CommandError, WrongType."""
     entry = string_entry(view, key)
     if entry is not None and not is_sketch(entry.value):
@@ -93,9 +93,9 @@ def _held(view: View, key: bytes) -> Entry | None:
     return entry
 
 
-def _registers(held: Entry) -> bytes:
+def _registers(entry: Entry) -> bytes:
     try:
-        return registers_of(held.value)
+        return registers_of(entry.value)
     except Damaged:
         raise CommandError(_DAMAGED) from None
 
@@ -107,10 +107,10 @@ def _union(view: View, keys: Args) -> tuple[bytes, bool]:
     """
     found, is_any_dense = bytes(REGISTERS), False
     for key in keys:
-        held = _held(view, key)
-        if held is not None:
-            found = highest(found, _registers(held))
-            is_any_dense |= is_dense(held.value)
+        entry = _sketch_at(view, key)
+        if entry is not None:
+            found = highest(found, _registers(entry))
+            is_any_dense |= is_dense(entry.value)
     return found, is_any_dense
 
 
@@ -119,8 +119,8 @@ def _signed(number: int) -> int:
     return number if number < 1 << 63 else number - (1 << 64)
 
 
-def _stored(view: View, key: bytes, held: Entry | None, sketch: Sketch) -> list[Change]:
-    return write(view, key, bytes(sketch.data), 0 if held is None else held.deadline_ms)
+def _stored(view: View, key: bytes, entry: Entry | None, sketch: Sketch) -> list[Change]:
+    return write(view, key, bytes(sketch.data), 0 if entry is None else entry.deadline_ms)
 
 
 def _patches(view: View, key: bytes, sketch: Sketch) -> list[Change]:

@@ -59,7 +59,7 @@ _SOME: Final = 128  # elements fetched at a time while searching
 _FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the steps that pop one element
 
 
-def _list(view: View, key: bytes) -> List | None:
+def _list_at(view: View, key: bytes) -> List | None:
     return view.collection(key, LIST)  # type: ignore[no-any-return]
 
 
@@ -84,39 +84,39 @@ def rpushx(view: View, args: Args) -> Reply:
 
 
 def _push(view: View, args: Args, kind: int, only_if_there: bool) -> Reply:
-    held = _list(view, args[1])
-    if held is None and only_if_there:
+    list_ = _list_at(view, args[1])
+    if list_ is None and only_if_there:
         return 0
-    count = (0 if held is None else held.count()) + len(args) - 2
+    count = (0 if list_ is None else list_.count()) + len(args) - 2
     return adding(count, view, args[1], LIST, kind, args, 2)
 
 
-def _end(held: List, at_head: bool) -> bytes:
+def _end(list_: List, at_head: bool) -> bytes:
     """The first element, or the last."""
-    return held.get(0 if at_head else held.count() - 1)
+    return list_.get(0 if at_head else list_.count() - 1)
 
 
-def _each(held: List, *, backwards: bool = False) -> Iterator[bytes]:
+def _each(list_: List, *, backwards: bool = False) -> Iterator[bytes]:
     """All elements, from the tail if backwards."""
-    total = held.count()
+    total = list_.count()
     for at in range(0, total, _SOME):
         end = min(total, at + _SOME)
-        yield from held.slice(total - end, total - at)[::-1] if backwards else held.slice(at, end)
+        yield from list_.slice(total - end, total - at)[::-1] if backwards else list_.slice(at, end)
 
 
-def _outermost(held: List, count: int, at_head: bool) -> list[bytes]:
+def _outermost(list_: List, count: int, at_head: bool) -> list[bytes]:
     """Up to `count` elements from one end, in the order in which they would be popped."""
-    total = held.count()
+    total = list_.count()
     count = min(count, total)
-    return held.slice(0, count) if at_head else held.slice(total - count, total)[::-1]
+    return list_.slice(0, count) if at_head else list_.slice(total - count, total)[::-1]
 
 
-def _without(reply: Any, view: View, key: bytes, held: List, count: int, at_head: bool) -> Batch:
+def _without(reply: Any, view: View, key: bytes, list_: List, count: int, at_head: bool) -> Batch:
     """The batch that pops `count` elements from one end, and replies with `reply`."""
-    if count == 1 < held.count():  # HOT
+    if count == 1 < list_.count():  # HOT
         return edit_of(reply, view.keyspace, key, LIST, _FIRST if at_head else _LAST, True)
     kind = POP_HEAD if at_head else POP_TAIL
-    return taking(reply, view, key, LIST, kind, [number(count)], held.count() - count)
+    return taking(reply, view, key, LIST, kind, [number(count)], list_.count() - count)
 
 
 def lpop(view: View, args: Args) -> Reply:
@@ -136,42 +136,42 @@ def _pop(view: View, args: Args, at_head: bool) -> Reply:
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
     if count < 0:
         raise CommandError(NOT_POSITIVE)
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return None if len(args) == 2 else NULL_ARRAY
     if not count:
         return []
     if len(args) == 2:  # HOT
-        return _without(_end(held, at_head), view, args[1], held, 1, at_head)
-    found = _outermost(held, count, at_head)
-    return _without(found, view, args[1], held, len(found), at_head)
+        return _without(_end(list_, at_head), view, args[1], list_, 1, at_head)
+    found = _outermost(list_, count, at_head)
+    return _without(found, view, args[1], list_, len(found), at_head)
 
 
 def llen(view: View, args: Args) -> Reply:
     """LLEN key."""
-    held = _list(view, args[1])
-    return 0 if held is None else held.count()
+    list_ = _list_at(view, args[1])
+    return 0 if list_ is None else list_.count()
 
 
 def lindex(view: View, args: Args) -> Reply:
     """LINDEX key index."""
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return None
     index = integer(args[2])
-    total = held.count()
+    total = list_.count()
     if not -total <= index < total:
         return None
-    return held.get(index + total if index < 0 else index)
+    return list_.get(index + total if index < 0 else index)
 
 
 def lset(view: View, args: Args) -> Reply:
     """LSET key index element."""
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         raise CommandError(NO_SUCH_KEY)
     index = integer(args[2])
-    total = held.count()
+    total = list_.count()
     if not -total <= index < total:
         raise CommandError("ERR index out of range")
     place = number(index % total)
@@ -181,20 +181,20 @@ def lset(view: View, args: Args) -> Reply:
 def lrange(view: View, args: Args) -> Reply:
     """LRANGE key start stop."""
     start, stop = integer(args[2]), integer(args[3])
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return []
-    start, stop = span(start, stop, held.count())
-    return held.bulks(start, stop)
+    start, stop = span(start, stop, list_.count())
+    return list_.bulks(start, stop)
 
 
 def ltrim(view: View, args: Args) -> Reply:
     """LTRIM key start stop: removes the elements outside the range."""
     start, stop = integer(args[2]), integer(args[3])
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return OK
-    total = held.count()
+    total = list_.count()
     first, end = span(start, stop, total)
     parts = ((POP_TAIL, total - end), (POP_HEAD, first))
     changes = [
@@ -208,11 +208,11 @@ def ltrim(view: View, args: Args) -> Reply:
 def lrem(view: View, args: Args) -> Reply:
     """LREM key count element: from the tail for a count below 0, all of them for 0."""
     count = integer(args[2])
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return 0
-    total = held.count()
-    order = _each(held, backwards=count < 0)
+    total = list_.count()
+    order = _each(list_, backwards=count < 0)
     places = (at for at, it in enumerate(order) if it == args[3])
     found = list(islice(places, min(abs(count), _FAR) or None))
     if not found:
@@ -228,14 +228,14 @@ def linsert(view: View, args: Args) -> Reply:
     where = args[2].upper()
     if where not in (b"BEFORE", b"AFTER"):
         raise CommandError(SYNTAX)
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return 0
-    found = next((at for at, element in enumerate(_each(held)) if element == args[3]), None)
+    found = next((at for at, element in enumerate(_each(list_)) if element == args[3]), None)
     if found is None:
         return -1
     inserted = [number(found + (where == b"AFTER")), args[4]]
-    return adding(held.count() + 1, view, args[1], LIST, INSERT, inserted)
+    return adding(list_.count() + 1, view, args[1], LIST, INSERT, inserted)
 
 
 def lpos(view: View, args: Args) -> Reply:
@@ -254,11 +254,11 @@ def lpos(view: View, args: Args) -> Reply:
             count = _not_negative(operand, "COUNT")
         else:
             most = _not_negative(operand, "MAXLEN")
-    held = _list(view, args[1])
-    if held is None:
+    list_ = _list_at(view, args[1])
+    if list_ is None:
         return None if count < 0 else []
-    total = held.count()
-    order = islice(_each(held, backwards=rank < 0), most or None)
+    total = list_.count()
+    order = islice(_each(list_, backwards=rank < 0), most or None)
     matches = (at for at, element in enumerate(order) if element == args[2])
     wanted = islice(matches, min(abs(rank) - 1, _FAR), None)
     found = list(islice(wanted, 1 if count < 0 else count or None))
@@ -285,13 +285,13 @@ def _side(text: bytes) -> bool:
 
 
 def _move(view: View, source: bytes, target: bytes, from_head: bool, to_head: bool) -> Reply:
-    held = _list(view, source)
-    if held is None:
+    list_ = _list_at(view, source)
+    if list_ is None:
         return None
-    there = _list(view, target)  # raises WrongType if the key has another type
-    element = _end(held, from_head)
+    there = _list_at(view, target)  # raises WrongType if the key has another type
+    element = _end(list_, from_head)
     added = add(view, target, LIST, PUSH_HEAD if to_head else PUSH_TAIL, [element])
-    left = held.count() - (there is not held)
+    left = list_.count() - (there is not list_)
     kind = POP_HEAD if from_head else POP_TAIL
     return Batch(element, [added, take(view, source, LIST, kind, [number(1)], left)])
 
@@ -326,11 +326,11 @@ def popped_from(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, in
 
 def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
     for key in keys:
-        held = _list(view, key)
-        if held is not None:
+        list_ = _list_at(view, key)
+        if list_ is not None:
             at_head = side == b"LEFT"
-            found = _outermost(held, count, at_head)
-            return _without([key, found], view, key, held, len(found), at_head)
+            found = _outermost(list_, count, at_head)
+            return _without([key, found], view, key, list_, len(found), at_head)
     return NULL_ARRAY
 
 

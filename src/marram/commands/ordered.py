@@ -82,14 +82,14 @@ def scanrange(view: View, args: Args) -> Reply:
         for key in keys:
             if size >= MAX_ANSWER_BYTES:
                 break
-            held = None if asked.keys_only else view.stored(key)
-            if held is not None and not is_string(held):
+            entry = None if asked.keys_only else view.stored(key)
+            if entry is not None and not is_string(entry):
                 continue
             found.append(key)
             left -= 1
             size += len(key)
-            if held is not None:
-                value = string_of(held)
+            if entry is not None:
+                value = string_of(entry)
                 found.append(value)
                 size += len(value)
         if onward is None:
@@ -145,11 +145,11 @@ def cas(view: View, args: Args) -> Reply:
         expiry = option
         time = following(words) if option in UNITS else b""
     at_ms = deadline(time, UNITS[expiry], view, "cas") if expiry in UNITS else 0
-    held = string_entry(view, args[1])
-    if held is None or held.value != args[2]:
+    entry = string_entry(view, args[1])
+    if entry is None or entry.value != args[2]:
         return 0
     if expiry == b"KEEPTTL":
-        at_ms = held.deadline_ms
+        at_ms = entry.deadline_ms
     return Batch(1, write(view, args[1], args[3], at_ms))
 
 

@@ -12,6 +12,6 @@ cpdef double score_of(bytes text, str refusal=*) except? -1
 cpdef tuple ends_of(bytes least, bytes most)
 cdef tuple _end(bytes text)
 @cython.locals(low=double, high=double, without_low=bint, without_high=bint)
-cpdef Range by_score(SortedSet held, tuple ends)
+cpdef Range by_score(SortedSet zset, tuple ends)
 cpdef Range limited(Range found, Py_ssize_t offset, Py_ssize_t count, bint reverse)
-cpdef list pairs_in(SortedSet held, Range found, bint reverse=*)
+cpdef list pairs_in(SortedSet zset, Range found, bint reverse=*)

@@ -67,10 +67,10 @@ def ends_of(least: bytes, most: bytes) -> tuple[End, End]:
     return _end(least), _end(most)
 
 
-def by_score(held: SortedSet, ends: tuple[End, End]) -> Range:
+def by_score(zset: SortedSet, ends: tuple[End, End]) -> Range:
     """The ranks of the members whose scores are between the bounds."""
     (low, without_low), (high, without_high) = ends
-    return Range(held.below(low, without_low), held.below(high, not without_high))
+    return Range(zset.below(low, without_low), zset.below(high, not without_high))
 
 
 def _end(text: bytes) -> End:
@@ -78,7 +78,7 @@ def _end(text: bytes) -> End:
     return score_of(text[1:] if is_open else text, _NO_RANGE), is_open
 
 
-def by_name(held: SortedSet | None, least: bytes, most: bytes) -> Range:
+def by_name(zset: SortedSet | None, least: bytes, most: bytes) -> Range:
     """The ranks of the members between two lexicographic bounds: "[a", "(a", "-" or "+".
 
     The result is meaningful if all scores are equal. Without a sorted set, this only validates the
@@ -87,19 +87,19 @@ def by_name(held: SortedSet | None, least: bytes, most: bytes) -> Range:
     for text in (least, most):
         if text not in (b"-", b"+") and text[:1] not in (b"[", b"("):
             raise CommandError(_NO_WORDS)
-    if held is None:
+    if zset is None:
         return Range(0, 0)
-    return Range(_place(held, least, False), _place(held, most, True))
+    return Range(_place(zset, least, False), _place(zset, most, True))
 
 
-def _place(held: SortedSet, text: bytes, is_end: bool) -> int:
+def _place(zset: SortedSet, text: bytes, is_end: bool) -> int:
     if text in (b"-", b"+"):
-        return 0 if text == b"-" else held.count()
-    low, high = 0, held.count()
+        return 0 if text == b"-" else zset.count()
+    low, high = 0, zset.count()
     member, with_equal = text[1:], is_end == (text[:1] == b"[")
     while low < high:  # a binary search that ignores the scores, as Redis's skip list does
         middle = (low + high) // 2
-        (found,) = held.members(middle, middle + 1)
+        (found,) = zset.members(middle, middle + 1)
         if found < member or (with_equal and found == member):
             low = middle + 1
         else:
@@ -118,9 +118,9 @@ def limited(found: Range, offset: int, count: int, reverse: bool) -> Range:
     return Range(start, start + size)
 
 
-def pairs_in(held: SortedSet, found: Range, reverse: bool = False) -> list[Pair]:
+def pairs_in(zset: SortedSet, found: Range, reverse: bool = False) -> list[Pair]:
     """The members of a range with their scores."""
     if found.stop <= found.start:
         return []
-    pairs = held.pairs(found.start, found.stop)
+    pairs = zset.pairs(found.start, found.stop)
     return pairs[::-1] if reverse else pairs

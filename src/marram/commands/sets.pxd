@@ -7,24 +7,24 @@ from marram.storage.store.view cimport View
 
 cdef Set _EMPTY
 
-cdef Set _held(View view, bytes key)
+cdef Set _set_at(View view, bytes key)
 
-@cython.locals(held=Set)
+@cython.locals(set_=Set)
 cpdef sadd(View view, args)
-@cython.locals(held=Set)
+@cython.locals(set_=Set)
 cpdef srem(View view, args)
 cpdef scard(View view, args)
 cpdef sismember(View view, args)
 cpdef smembers(View view, args)
 
 @cython.locals(place=Py_ssize_t)
-cdef bytes _any_one(View view, Set held)
+cdef bytes _any_one(View view, Set set_)
 
-# held=object: its methods are passed on, which C functions cannot be.
-cdef list _some(View view, object held, count)
-@cython.locals(held=Set, total=Py_ssize_t)
+# Typed as object here, because its methods are passed as arguments, which C methods cannot be.
+cdef list _some(View view, object set_, count)
+@cython.locals(set_=Set, total=Py_ssize_t)
 cpdef spop(View view, args)
-@cython.locals(held=Set)
+@cython.locals(set_=Set)
 cpdef srandmember(View view, args)
-@cython.locals(held=object)
+@cython.locals(set_=object)
 cpdef sscan(View view, args)

@@ -39,51 +39,51 @@ _LISTED_MAX: Final = 128  # SSCAN returns a set of up to this many members in on
 _EMPTY: Final = Set(0)
 
 
-def _held(view: View, key: bytes) -> Set:
+def _set_at(view: View, key: bytes) -> Set:
     """The set at a key, or an empty one if the key is missing. Don't modify it."""
-    held = view.collection(key, SET)
-    return _EMPTY if held is None else held
+    set_ = view.collection(key, SET)
+    return _EMPTY if set_ is None else set_
 
 
 def sadd(view: View, args: Args) -> Reply:
     """SADD key member [member ...]: how many are new."""
-    held = _held(view, args[1])
-    new = known(held, args, False)
+    set_ = _set_at(view, args[1])
+    new = known(set_, args, False)
     return adding(len(new), view, args[1], SET, ADD, new) if new else 0
 
 
 def srem(view: View, args: Args) -> Reply:
     """SREM key member [member ...]: how many were removed."""
-    held = _held(view, args[1])
-    found = known(held, args, True)
+    set_ = _set_at(view, args[1])
+    found = known(set_, args, True)
     if not found:
         return 0
-    left = held.count() - len(found)
+    left = set_.count() - len(found)
     return taking(len(found), view, args[1], SET, REMOVE, found, left)
 
 
 def scard(view: View, args: Args) -> Reply:
     """SCARD key."""
-    return _held(view, args[1]).count()
+    return _set_at(view, args[1]).count()
 
 
 def sismember(view: View, args: Args) -> Reply:
     """SISMEMBER key member."""
-    return int(_held(view, args[1]).has(args[2]))
+    return int(_set_at(view, args[1]).has(args[2]))
 
 
 def smismember(view: View, args: Args) -> Reply:
     """SMISMEMBER key member [member ...]."""
-    held = _held(view, args[1])
-    return [int(held.has(member)) for member in args[2:]]
+    set_ = _set_at(view, args[1])
+    return [int(set_.has(member)) for member in args[2:]]
 
 
 def smembers(view: View, args: Args) -> Reply:
     """SMEMBERS key."""
-    held = _held(view, args[1])
-    if may_be_integer(held.names(0, 1)):
-        return SetReply(_in_order(held.names()))
-    return held.bulks(NAMES, AS_SET)
+    set_ = _set_at(view, args[1])
+    if may_be_integer(set_.names(0, 1)):
+        return SetReply(_in_order(set_.names()))
+    return set_.bulks(NAMES, AS_SET)
 
 
 def _in_order(members: list[bytes]) -> list[bytes]:
@@ -96,10 +96,10 @@ def smove(view: View, args: Args) -> Reply:
     source, target, member = args[1:]
     if not view.exists(source):
         return 0
-    held, there = _held(view, source), _held(view, target)
-    if source == target or not held.has(member):
-        return int(held.has(member))
-    left = held.count() - 1
+    set_, there = _set_at(view, source), _set_at(view, target)
+    if source == target or not set_.has(member):
+        return int(set_.has(member))
+    left = set_.count() - 1
     changes = [take(view, source, SET, REMOVE, [member], left)]
     if not there.has(member):
         changes.append(add(view, target, SET, ADD, [member]))
@@ -110,21 +110,21 @@ def smove(view: View, args: Args) -> Reply:
 
 
 def _union(sets: list[Set]) -> list[bytes]:
-    return list(dict.fromkeys(member for held in sets for member in held.names()))
+    return list(dict.fromkeys(member for set_ in sets for member in set_.names()))
 
 
 def _intersection(sets: list[Set]) -> list[bytes]:
-    found, *others = sorted(sets, key=lambda held: held.count())
+    found, *others = sorted(sets, key=lambda set_: set_.count())
     members = found.names()
-    for held in others:
-        members = [member for member in members if held.has(member)]
+    for set_ in others:
+        members = [member for member in members if set_.has(member)]
     return members
 
 
 def _difference(sets: list[Set]) -> list[bytes]:
     members = sets[0].names()
-    for held in sets[1:]:
-        members = [member for member in members if not held.has(member)]
+    for set_ in sets[1:]:
+        members = [member for member in members if not set_.has(member)]
     return members
 
 
@@ -132,12 +132,12 @@ _Combine = Callable[[list[Set]], list[bytes]]
 
 
 def _combined(view: View, args: Args, combine: _Combine) -> Reply:
-    found = combine([_held(view, key) for key in args[1:]])
+    found = combine([_set_at(view, key) for key in args[1:]])
     return SetReply(_in_order(found))
 
 
 def _stored(view: View, args: Args, combine: _Combine) -> Reply:
-    found = combine([_held(view, key) for key in args[2:]])
+    found = combine([_set_at(view, key) for key in args[2:]])
     return Batch(len(found), store(view, args[1], SET, ADD, found))
 
 
@@ -149,7 +149,7 @@ def sintercard(view: View, args: Args) -> Reply:
     if count > len(args) - 2:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     keys, limit = args[2 : 2 + count], limit_of(args[2 + count :])
-    count = len(_intersection([_held(view, key) for key in keys]))
+    count = len(_intersection([_set_at(view, key) for key in keys]))
     return min(count, limit) if limit else count
 
 
@@ -168,15 +168,15 @@ def limit_of(rest: Args) -> int:
 # -- at random -------------------------------------------------------------------------------------
 
 
-def _any_one(view: View, held: Set) -> bytes:
+def _any_one(view: View, set_: Set) -> bytes:
     """A random member of a set that is not empty."""
-    place = view.random_below(held.count())
-    return held.names(place, place + 1)[0]
+    place = view.random_below(set_.count())
+    return set_.names(place, place + 1)[0]
 
 
-def _some(view: View, held: Set, count: int) -> list[bytes]:
+def _some(view: View, set_: Set, count: int) -> list[bytes]:
     """Random members; `count` means what it does for SRANDMEMBER."""
-    return sample(view, held.count(), held.names, count) if held.count() else []
+    return sample(view, set_.count(), set_.names, count) if set_.count() else []
 
 
 def spop(view: View, args: Args) -> Reply:
@@ -186,12 +186,12 @@ def spop(view: View, args: Args) -> Reply:
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
     if count < 0:
         raise CommandError(NOT_POSITIVE)
-    held = _held(view, args[1])
-    total = held.count()
+    set_ = _set_at(view, args[1])
+    total = set_.count()
     if len(args) == 2:
-        found = [_any_one(view, held)] if total else []
+        found = [_any_one(view, set_)] if total else []
     else:
-        found = _some(view, held, count)
+        found = _some(view, set_, count)
     reply = SetReply(found) if len(args) == 3 else found[0] if found else None
     return taking(reply, view, args[1], SET, REMOVE, found, total - len(found)) if found else reply
 
@@ -201,16 +201,16 @@ def srandmember(view: View, args: Args) -> Reply:
     if len(args) > 3:
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=False)
-    held = _held(view, args[1])
+    set_ = _set_at(view, args[1])
     if len(args) == 2:
-        return _any_one(view, held) if held.count() else None
-    return _some(view, held, count)
+        return _any_one(view, set_) if set_.count() else None
+    return _some(view, set_, count)
 
 
 def sscan(view: View, args: Args) -> Reply:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
-    held = _held(view, args[1])
-    return list(scanned(args, held.count(), held.names, _LISTED_MAX))
+    set_ = _set_at(view, args[1])
+    return list(scanned(args, set_.count(), set_.names, _LISTED_MAX))
 
 
 _row: Final = partial(row, "set")

@@ -9,7 +9,7 @@ from marram.storage.store.view cimport View
 
 cdef SortedSet _EMPTY
 
-cdef SortedSet _held(View view, bytes key)
+cdef SortedSet _zset_at(View view, bytes key)
 
 
 cdef class _Wanted:
@@ -21,23 +21,23 @@ cdef class _Wanted:
 
 
 cdef _Wanted _wanted(args, _Wanted found, tuple allowed)
-@cython.locals(held=SortedSet, total=Py_ssize_t, found=Range, reverse=bint)
+@cython.locals(zset=SortedSet, total=Py_ssize_t, found=Range, reverse=bint)
 cdef list _selected(View view, bytes key, bytes first, bytes last, _Wanted wanted)
 cpdef zcard(View view, args)
 cpdef zscore(View view, args)
 cpdef zrank(View view, args)
-@cython.locals(held=SortedSet)
+@cython.locals(zset=SortedSet)
 cpdef zrange(View view, args)
 cdef Batch _without(object reply, View view, bytes key, list members, Py_ssize_t total)
 cpdef zpopmin(View view, list args)
 cpdef zpopmax(View view, list args)
-@cython.locals(held=SortedSet, place=Py_ssize_t)
+@cython.locals(zset=SortedSet, place=Py_ssize_t)
 cdef _pop(View view, list args, bint most)
-@cython.locals(held=SortedSet)
+@cython.locals(zset=SortedSet)
 cpdef zincrby(View view, args)
 
-# held=object: its methods are passed on, which C functions cannot be.
-@cython.locals(held=object)
+# Typed as object here, because its methods are passed as arguments, which C methods cannot be.
+@cython.locals(zset=object)
 cpdef zrandmember(View view, args)
-@cython.locals(held=object)
+@cython.locals(zset=object)
 cpdef zscan(View view, args)

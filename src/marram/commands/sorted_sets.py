@@ -56,10 +56,10 @@ _ADD_OPTIONS: Final = (b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR")
 _EMPTY: Final = SortedSet(0)
 
 
-def _held(view: View, key: bytes) -> SortedSet:
+def _zset_at(view: View, key: bytes) -> SortedSet:
     """The sorted set at a key, or an empty one if the key is missing. Don't modify it."""
-    held = view.collection(key, SORTED_SET)
-    return _EMPTY if held is None else held
+    zset = view.collection(key, SORTED_SET)
+    return _EMPTY if zset is None else zset
 
 
 def items_of(pairs: Iterable[Pair]) -> list[bytes]:
@@ -74,7 +74,7 @@ def zadd(view: View, args: Args) -> Reply:
     """ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]."""
     if len(args) == 4 and args[2] < b":":  # HOT: one pair; options begin with a letter
         given_score, member = score_of(args[2]), args[3]
-        score = _held(view, args[1]).score(member)
+        score = _zset_at(view, args[1]).score(member)
         if score == given_score:
             return 0
         items = [score_bytes(given_score), member]
@@ -93,14 +93,14 @@ def zadd(view: View, args: Args) -> Reply:
     if b"INCR" in options and len(rest) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
     given = [(score_of(rest[i]), rest[i + 1]) for i in range(0, len(rest), 2)]
-    held = _held(view, args[1])
+    zset = _zset_at(view, args[1])
     new: dict[bytes, float] = {}
     added = changed = 0
     result: float | None = None
     for score, member in given:
         before = new.get(member)
         if before is None:
-            before = held.score(member)
+            before = zset.score(member)
         after = _after(before, score, options)
         if after is None:
             continue
@@ -139,7 +139,7 @@ def _after(before: float | None, score: float, options: set[bytes]) -> float | N
 def zincrby(view: View, args: Args) -> Reply:
     """ZINCRBY key increment member."""
     score, member = score_of(args[2]), args[3]
-    before = _held(view, args[1]).score(member)
+    before = _zset_at(view, args[1]).score(member)
     if before is not None:
         score += before
         if isnan(score):
@@ -154,42 +154,42 @@ def zincrby(view: View, args: Args) -> Reply:
 
 def zcard(view: View, args: Args) -> Reply:
     """ZCARD key."""
-    return _held(view, args[1]).count()
+    return _zset_at(view, args[1]).count()
 
 
 def zscore(view: View, args: Args) -> Reply:
     """ZSCORE key member."""
-    return _held(view, args[1]).score(args[2])
+    return _zset_at(view, args[1]).score(args[2])
 
 
 def zmscore(view: View, args: Args) -> Reply:
     """ZMSCORE key member [member ...]."""
-    held = _held(view, args[1])
-    return [held.score(member) for member in args[2:]]
+    zset = _zset_at(view, args[1])
+    return [zset.score(member) for member in args[2:]]
 
 
 def zrank(view: View, args: Args) -> Reply:
     """ZRANK key member."""
-    return _held(view, args[1]).rank(args[2])
+    return _zset_at(view, args[1]).rank(args[2])
 
 
 def zrevrank(view: View, args: Args) -> Reply:
     """ZREVRANK key member."""
-    held = _held(view, args[1])
-    rank = held.rank(args[2])
-    return None if rank is None else held.count() - 1 - rank
+    zset = _zset_at(view, args[1])
+    rank = zset.rank(args[2])
+    return None if rank is None else zset.count() - 1 - rank
 
 
 def zcount(view: View, args: Args) -> Reply:
     """ZCOUNT key min max."""
     ends = ends_of(args[2], args[3])
-    return by_score(_held(view, args[1]), ends).size
+    return by_score(_zset_at(view, args[1]), ends).size
 
 
 def zlexcount(view: View, args: Args) -> Reply:
     """ZLEXCOUNT key min max."""
     by_name(None, args[2], args[3])  # report a bad bound before a wrong type
-    return by_name(_held(view, args[1]), args[2], args[3]).size
+    return by_name(_zset_at(view, args[1]), args[2], args[3]).size
 
 
 # -- ranges ----------------------------------------------------------------------------------------
@@ -244,22 +244,22 @@ def _selected(view: View, key: bytes, first: bytes, last: bytes, wanted: _Wanted
     reverse = wanted.reverse
     if not wanted.by:
         start, stop = integer(first), integer(last)
-        held = _held(view, key)
-        total = held.count()
+        zset = _zset_at(view, key)
+        total = zset.count()
         start, stop = span(start, stop, total)
         found = Range(total - stop, total - start) if reverse else Range(start, stop)
-        return pairs_in(held, found, reverse)
+        return pairs_in(zset, found, reverse)
     if reverse:
         first, last = last, first
     if wanted.by == b"BYSCORE":
         ends = ends_of(first, last)
-        held = _held(view, key)
-        found = by_score(held, ends)
+        zset = _zset_at(view, key)
+        found = by_score(zset, ends)
     else:
         by_name(None, first, last)
-        held = _held(view, key)
-        found = by_name(held, first, last)
-    return pairs_in(held, limited(found, wanted.offset, wanted.limit, reverse), reverse)
+        zset = _zset_at(view, key)
+        found = by_name(zset, first, last)
+    return pairs_in(zset, limited(found, wanted.offset, wanted.limit, reverse), reverse)
 
 
 def _shown(pairs: list[Pair], with_scores: bool) -> Reply:
@@ -279,9 +279,9 @@ def zrange(view: View, args: Args) -> Reply:
     if len(args) > 4:
         return _range(b"", False, _ALL_OPTIONS, view, args)
     start, stop = integer(args[2]), integer(args[3])  # HOT: members by their ranks
-    held = _held(view, args[1])
-    start, stop = span(start, stop, held.count())
-    return held.ranked_bulks(start, stop)
+    zset = _zset_at(view, args[1])
+    start, stop = span(start, stop, zset.count())
+    return zset.ranked_bulks(start, stop)
 
 
 def zrangestore(view: View, args: Args) -> Reply:
@@ -301,9 +301,9 @@ def _without(reply: Any, view: View, key: bytes, members: Args, total: int) -> B
 
 def zrem(view: View, args: Args) -> Reply:
     """ZREM key member [member ...]."""
-    held = _held(view, args[1])
-    found = known(held, args, True)
-    return _without(len(found), view, args[1], found, held.count()) if found else 0
+    zset = _zset_at(view, args[1])
+    found = known(zset, args, True)
+    return _without(len(found), view, args[1], found, zset.count()) if found else 0
 
 
 def _remove_range(view: View, args: Args, *, by: bytes) -> Reply:
@@ -311,16 +311,16 @@ def _remove_range(view: View, args: Args, *, by: bytes) -> Reply:
     found = [m for _, m in _selected(view, args[1], args[2], args[3], _Wanted(by))]
     if not found:
         return 0
-    return _without(len(found), view, args[1], found, _held(view, args[1]).count())
+    return _without(len(found), view, args[1], found, _zset_at(view, args[1]).count())
 
 
-def _outermost(held: SortedSet, count: int, *, most: bool) -> list[Pair]:
+def _outermost(zset: SortedSet, count: int, *, most: bool) -> list[Pair]:
     """Up to `count` members with the lowest scores, or with the highest if `most`."""
-    total = held.count()
+    total = zset.count()
     count = min(count, total)
     if not count:
         return []
-    return pairs_in(held, Range(total - count, total) if most else Range(0, count), most)
+    return pairs_in(zset, Range(total - count, total) if most else Range(0, count), most)
 
 
 def zpopmin(view: View, args: Args) -> Reply:
@@ -339,29 +339,29 @@ def _pop(view: View, args: Args, most: bool) -> Reply:
     count = integer(args[2], NOT_POSITIVE) if len(args) == 3 else 1
     if count < 0:
         raise CommandError(NOT_POSITIVE)
-    held = _held(view, args[1])
-    if not held.count():
+    zset = _zset_at(view, args[1])
+    if not zset.count():
         return []
     if len(args) == 2:  # HOT
-        place = held.count() - 1 if most else 0
-        ((score, member),) = held.pairs(place, place + 1)
-        return _without([member, score], view, args[1], [member], held.count())
-    pairs = _outermost(held, count, most=most)
+        place = zset.count() - 1 if most else 0
+        ((score, member),) = zset.pairs(place, place + 1)
+        return _without([member, score], view, args[1], [member], zset.count())
+    pairs = _outermost(zset, count, most=most)
     reply: Reply = [half for score, member in pairs for half in (member, score)]
     if len(args) == 3:
         reply = _shown(pairs, True)
     if not pairs:
         return reply
-    return _without(reply, view, args[1], [member for _, member in pairs], held.count())
+    return _without(reply, view, args[1], [member for _, member in pairs], zset.count())
 
 
 def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
     for key in keys:
-        held = _held(view, key)
-        pairs = _outermost(held, count, most=side == b"MAX")
+        zset = _zset_at(view, key)
+        pairs = _outermost(zset, count, most=side == b"MAX")
         if pairs:
             reply = [key, [[member, score] for score, member in pairs]]
-            return _without(reply, view, key, [member for _, member in pairs], held.count())
+            return _without(reply, view, key, [member for _, member in pairs], zset.count())
     return NULL_ARRAY
 
 
@@ -396,8 +396,8 @@ def _bzmpop(context: Context, args: Args) -> Reply:
 def _any_scores(view: View, key: bytes) -> dict[bytes, float]:
     """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
     try:
-        held = _held(view, key)
-        return {member: score for score, member in held.pairs(0, held.count())}
+        zset = _zset_at(view, key)
+        return {member: score for score, member in zset.pairs(0, zset.count())}
     except WrongType:
         members: Set = view.collection(key, Set.type)
         return dict.fromkeys(members.names(), 1.0)
@@ -497,19 +497,19 @@ def zrandmember(view: View, args: Args) -> Reply:
     if len(args) > 4 or (len(args) == 4 and args[3].upper() != b"WITHSCORES"):
         raise CommandError(SYNTAX)
     count = random_count(args, of_pairs=len(args) == 4)
-    held = _held(view, args[1])
-    if not held.count():
+    zset = _zset_at(view, args[1])
+    if not zset.count():
         return None if len(args) == 2 else []
-    pairs = sample(view, held.count(), held.pairs, count)
+    pairs = sample(view, zset.count(), zset.pairs, count)
     return pairs[0][1] if len(args) == 2 else _shown(pairs, len(args) == 4)
 
 
 def zscan(view: View, args: Args) -> Reply:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
-    held = _held(view, args[1])
-    members = held.members if held.count() <= _LISTED_MAX else held.names
-    cursor, found = scanned(args, held.count(), members, _LISTED_MAX)
-    scores: list[Any] = [held.score(member) for member in found]
+    zset = _zset_at(view, args[1])
+    members = zset.members if zset.count() <= _LISTED_MAX else zset.names
+    cursor, found = scanned(args, zset.count(), members, _LISTED_MAX)
+    scores: list[Any] = [zset.score(member) for member in found]
     return [cursor, flat(zip(found, map(format_double, scores), strict=True))]
 
 

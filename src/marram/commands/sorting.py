@@ -85,13 +85,13 @@ def _elements(view: View, key: bytes, *, is_descending: bool, keeps_order: bool)
         return []
     if is_string(entry) or entry[2] not in (LIST, SET, SORTED_SET):
         raise WrongType
-    held: Any = view.collection(key, entry[2])
-    if held.type == SET:
-        return held.names()  # type: ignore[no-any-return]
-    if held.type == LIST:
-        elements: list[bytes] = held.slice(0, held.count())
+    collection: Any = view.collection(key, entry[2])
+    if collection.type == SET:
+        return collection.names()  # type: ignore[no-any-return]
+    if collection.type == LIST:
+        elements: list[bytes] = collection.slice(0, collection.count())
     else:
-        elements = held.members(0, held.count())
+        elements = collection.members(0, collection.count())
     return elements[::-1] if keeps_order and is_descending else elements
 
 
@@ -106,10 +106,10 @@ def _looked_up(view: View, pattern: bytes, element: bytes) -> bytes | None:
     key = before + element + (name if arrow and field else after)
     if arrow and field:
         try:
-            held = view.collection(key, HASH)
+            collection = view.collection(key, HASH)
         except WrongType:
             return None
-        return None if held is None else held.get(field)
+        return None if collection is None else collection.get(field)
     found = view.stored(key)
     return string_of(found) if found is not None and is_string(found) else None
 
@@ -138,8 +138,8 @@ def _number_of(weight: bytes | None) -> float:
 
 
 def _is_set(view: View, key: bytes) -> bool:
-    held = view.entry(key)
-    return held is not None and held.type == SET
+    entry = view.entry(key)
+    return entry is not None and entry.type == SET
 
 
 def sort(view: View, args: Args) -> Reply:

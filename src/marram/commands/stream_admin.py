@@ -61,13 +61,13 @@ def _xgroup_create(view: View, args: Args) -> Reply:
         else:
             raise CommandError(SYNTAX)
     key, name = args[2], args[3]
-    held = stream_at(view, key)
-    if held is None and not makes:
+    stream = stream_at(view, key)
+    if stream is None and not makes:
         raise CommandError(_NO_KEY)
-    last = held.last if held is not None and args[4] == b"$" else NO_ID
+    last = stream.last if stream is not None and args[4] == b"$" else NO_ID
     if args[4] != b"$":
         last = id_of(args[4])
-    if held is not None and name in held.groups:
+    if stream is not None and name in stream.groups:
         raise CommandError("BUSYGROUP Consumer Group name already exists")
     return Batch(OK, [stream_edit(view, key, [step(GROUP, [name, last, number(read + 1)])])])
 
@@ -81,14 +81,14 @@ def _entries_read(text: bytes) -> int:
 
 def _known_group(view: View, args: Args) -> tuple[Stream, Group]:
     """The stream and the group that args[2] and args[3] name. Raises CommandError."""
-    held = stream_at(view, args[2])
-    if held is None:
+    stream = stream_at(view, args[2])
+    if stream is None:
         raise CommandError(_NO_KEY)
-    group = held.groups.get(args[3])
+    group = stream.groups.get(args[3])
     if group is None:
         shown = [word.decode("utf-8", "surrogateescape") for word in args[2:4]]
         raise CommandError(f"NOGROUP No such consumer group '{shown[1]}' for key name '{shown[0]}'")
-    return held, group
+    return stream, group
 
 
 def _xgroup_setid(view: View, args: Args) -> Reply:
@@ -98,17 +98,17 @@ def _xgroup_setid(view: View, args: Args) -> Reply:
         if len(args) != 7 or args[5].upper() != b"ENTRIESREAD":
             raise CommandError(SYNTAX)
         read = _entries_read(args[6])
-    held, _ = _known_group(view, args)
-    last = held.last if args[4] == b"$" else id_of(args[4])
+    stream, _ = _known_group(view, args)
+    last = stream.last if args[4] == b"$" else id_of(args[4])
     return Batch(OK, [stream_edit(view, args[2], [step(GROUP, [args[3], last, number(read + 1)])])])
 
 
 def _xgroup_destroy(view: View, args: Args) -> Reply:
     """XGROUP DESTROY key group."""
-    held = stream_at(view, args[2])
-    if held is None:
+    stream = stream_at(view, args[2])
+    if stream is None:
         raise CommandError(_NO_KEY)
-    if args[3] not in held.groups:
+    if args[3] not in stream.groups:
         return 0
     return Batch(1, [stream_edit(view, args[2], [step(NO_GROUP, [args[3]])], takes_away=True)])
 
@@ -136,21 +136,21 @@ def _xgroup_delconsumer(view: View, args: Args) -> Reply:
 
 
 def _known(view: View, key: bytes) -> Stream:
-    held = stream_at(view, key)
-    if held is None:
+    stream = stream_at(view, key)
+    if stream is None:
         raise CommandError("ERR no such key")
-    return held
+    return stream
 
 
 def _xinfo_stream(view: View, args: Args) -> Reply:
     """XINFO STREAM key [FULL [COUNT count]]."""
-    held = _known(view, args[2])
+    stream = _known(view, args[2])
     if len(args) == 3:
-        return stream_info.in_short(held)
+        return stream_info.in_short(stream)
     if args[3].upper() != b"FULL" or len(args) not in (4, 6):
         raise CommandError(SYNTAX)
     count = integer(args[5]) if len(args) == 6 else -1
-    return stream_info.in_full(held, 10 if count < 0 else count)
+    return stream_info.in_full(stream, 10 if count < 0 else count)
 
 
 def _xinfo_groups(view: View, args: Args) -> Reply:

@@ -95,19 +95,21 @@ class Trim(NamedTuple):
     is_rough: bool = False
     limit: int = 0
 
-    def count(self, held: Stream | None, made: bytes | None = None) -> int:
+    def count(self, stream: Stream | None, made: bytes | None = None) -> int:
         """How many of the oldest entries to remove. made: the id of an entry added just before."""
         if self.least is not None:
-            gone = 0 if held is None else held.below(self.least)
+            gone = 0 if stream is None else stream.below(self.least)
             gone += made is not None and made < self.least
         else:
-            there = 0 if held is None else held.count()
+            there = 0 if stream is None else stream.count()
             gone = max(0, there + (made is not None) - self.length)
         if self.limit:
             gone = min(gone, self.limit)
-        if self.is_rough and held is not None and gone < held.count() + (made is not None):
-            size_bytes = held.weight() - len(NO_ID) * held.count()  # Redis's ids take little room
-            together = _NODE_BYTES * held.count() // max(1, size_bytes)
+        if self.is_rough and stream is not None and gone < stream.count() + (made is not None):
+            size_bytes = (
+                stream.weight() - len(NO_ID) * stream.count()
+            )  # Redis's ids take little room
+            together = _NODE_BYTES * stream.count() // max(1, size_bytes)
             gone -= gone % max(1, min(together, _NODE_ENTRIES))
         return gone
 
@@ -144,36 +146,36 @@ def trim_options(args: Args, at: int) -> tuple[Trim, int]:
 # -- counting, as far as deleted entries allow it --------------------------------------------------
 
 
-def _has_gaps_after(held: Stream, id_: bytes) -> bool:
+def _has_gaps_after(stream: Stream, id_: bytes) -> bool:
     """Whether XDEL may have left a gap at or after this id, behind the stream's first entry."""
-    first = held.end()
-    return first is not None and first <= held.most_deleted and id_ <= held.most_deleted
+    first = stream.end()
+    return first is not None and first <= stream.most_deleted and id_ <= stream.most_deleted
 
 
-def _place(held: Stream, id_: bytes) -> int:
+def _place(stream: Stream, id_: bytes) -> int:
     """How many entries were ever added up to and including an id; -1 if that is unknown."""
-    if not held.added:
+    if not stream.added:
         return 0
-    first = held.end()
-    if id_ == held.last or (first is None and id_ < held.last):
-        return held.added
-    if id_ > held.last or first is None:
+    first = stream.end()
+    if id_ == stream.last or (first is None and id_ < stream.last):
+        return stream.added
+    if id_ > stream.last or first is None:
         return -1
-    if (held.most_deleted == NO_ID or held.most_deleted < first) and id_ <= first:
-        return held.added - held.count() + (id_ == first)
+    if (stream.most_deleted == NO_ID or stream.most_deleted < first) and id_ <= first:
+        return stream.added - stream.count() + (id_ == first)
     return -1
 
 
-def read_after(held: Stream, read: int, id_: bytes) -> int:
+def read_after(stream: Stream, read: int, id_: bytes) -> int:
     """A group's entries-read after it gets entry `id_`. read: the count before. -1: unknown."""
-    return read + 1 if read >= 0 and not _has_gaps_after(held, id_) else _place(held, id_)
+    return read + 1 if read >= 0 and not _has_gaps_after(stream, id_) else _place(stream, id_)
 
 
-def lag_of(held: Stream, group: Group) -> int | None:
+def lag_of(stream: Stream, group: Group) -> int | None:
     """How many entries a group has not read yet; None if that is unknown."""
-    if not held.added:
+    if not stream.added:
         return 0
     read = group.read
-    if read < 0 or _has_gaps_after(held, group.last):
-        read = _place(held, group.last)
-    return None if read < 0 else held.added - read
+    if read < 0 or _has_gaps_after(stream, group.last):
+        read = _place(stream, group.last)
+    return None if read < 0 else stream.added - read

@@ -16,26 +16,26 @@ from marram.foundation.native.digits import id_text
 Told = dict[bytes, Any]
 
 
-def in_short(held: Stream) -> Told:
+def in_short(stream: Stream) -> Told:
     """XINFO STREAM: a summary, with the first and the last entry."""
-    first, last = held.end(), held.end(reverse=True)
-    return _common(held) | {
-        b"groups": len(held.groups),
-        b"first-entry": first and [id_text(first), held.get(first)],
-        b"last-entry": last and [id_text(last), held.get(last)],
+    first, last = stream.end(), stream.end(reverse=True)
+    return _common(stream) | {
+        b"groups": len(stream.groups),
+        b"first-entry": first and [id_text(first), stream.get(first)],
+        b"last-entry": last and [id_text(last), stream.get(last)],
     }
 
 
-def in_full(held: Stream, count: int) -> Told:
+def in_full(stream: Stream, count: int) -> Told:
     """XINFO STREAM FULL: with all groups, and up to `count` entries in each list; 0 for all."""
-    groups = sorted(held.groups.items())
-    return _common(held) | {
-        b"entries": held.bulks(NO_ID, LAST_ID, count or -1),
-        b"groups": [_group(held, name, group, count or None) for name, group in groups],
+    groups = sorted(stream.groups.items())
+    return _common(stream) | {
+        b"entries": stream.bulks(NO_ID, LAST_ID, count or -1),
+        b"groups": [_group(stream, name, group, count or None) for name, group in groups],
     }
 
 
-def of_groups(held: Stream) -> list[Told]:
+def of_groups(stream: Stream) -> list[Told]:
     """XINFO GROUPS: the groups, sorted by name."""
     return [
         {
@@ -44,9 +44,9 @@ def of_groups(held: Stream) -> list[Told]:
             b"pending": len(group.pending),
             b"last-delivered-id": id_text(group.last),
             b"entries-read": None if group.read < 0 else group.read,
-            b"lag": lag_of(held, group),
+            b"lag": lag_of(stream, group),
         }
-        for name, group in sorted(held.groups.items())
+        for name, group in sorted(stream.groups.items())
     ]
 
 
@@ -62,20 +62,20 @@ def of_consumers(group: Group, now_ms: int) -> list[Told]:
     ]
 
 
-def _common(held: Stream) -> Told:
-    nodes = -(-held.count() // 100)  # Redis keeps about 100 entries in a node
+def _common(stream: Stream) -> Told:
+    nodes = -(-stream.count() // 100)  # Redis keeps about 100 entries in a node
     return {
-        b"length": held.count(),
+        b"length": stream.count(),
         b"radix-tree-keys": nodes,
         b"radix-tree-nodes": nodes + 1,
-        b"last-generated-id": id_text(held.last),
-        b"max-deleted-entry-id": id_text(held.most_deleted),
-        b"entries-added": held.added,
-        b"recorded-first-entry-id": id_text(held.end() or NO_ID),
+        b"last-generated-id": id_text(stream.last),
+        b"max-deleted-entry-id": id_text(stream.most_deleted),
+        b"entries-added": stream.added,
+        b"recorded-first-entry-id": id_text(stream.end() or NO_ID),
     }
 
 
-def _group(held: Stream, name: bytes, group: Group, count: int | None) -> Told:
+def _group(stream: Stream, name: bytes, group: Group, count: int | None) -> Told:
     def pending(ids: Ids) -> Iterator[tuple[bytes, Delivery]]:
         return ((id_text(id_), group.pending[id_]) for id_ in islice(ids.after(NO_ID), count))
 
@@ -83,7 +83,7 @@ def _group(held: Stream, name: bytes, group: Group, count: int | None) -> Told:
         b"name": name,
         b"last-delivered-id": id_text(group.last),
         b"entries-read": None if group.read < 0 else group.read,
-        b"lag": lag_of(held, group),
+        b"lag": lag_of(stream, group),
         b"pel-count": len(group.pending),
         b"pending": [[id_, it.consumer, it.time_ms, it.count] for id_, it in pending(group.ids)],
         b"consumers": [

@@ -19,18 +19,18 @@ cdef class _Read:
     cdef public bytes consumer
     cdef public bint acknowledges
 
-    @cython.locals(held=Stream, entries=Bulks, key=bytes, at=Py_ssize_t)
+    @cython.locals(stream=Stream, entries=Bulks, key=bytes, at=Py_ssize_t)
     cpdef read(self, View view, keys)
 
 cpdef Stream stream_at(View view, bytes key)
 cdef _read_or_wait(View view, _Read wanted, attempt, str gone=*)
 cpdef long long wall_ms(View view) except? -1
 
-@cython.locals(at=Py_ssize_t, held=Stream, wanted=bytes, last=bytes, made=bytes)
+@cython.locals(at=Py_ssize_t, stream=Stream, wanted=bytes, last=bytes, made=bytes)
 cpdef xadd(View view, list args)
 
 @cython.locals(wanted=_Read, at=Py_ssize_t, left=Py_ssize_t, half=Py_ssize_t)
 cdef _Read _read_options(list args, bint of_group)
 
-@cython.locals(wanted=_Read, at=Py_ssize_t, held=Stream, text=bytes)
+@cython.locals(wanted=_Read, at=Py_ssize_t, stream=Stream, text=bytes)
 cpdef xread(View view, list args)

@@ -116,15 +116,15 @@ def xadd(view: View, args: Args) -> Reply:
     wanted, fields = args[at], args[at + 1 :]
     if wanted != b"*" and id_of(wanted, may_end_in_star=True) == NO_ID and wanted[-1:] != b"*":
         raise CommandError(NOT_ZERO)
-    held = stream_at(view, args[1])
-    if held is None and not makes:
+    stream = stream_at(view, args[1])
+    if stream is None and not makes:
         return None
-    last = NO_ID if held is None else held.last
+    last = NO_ID if stream is None else stream.last
     made = new_id(wanted, last, wall_ms(view))
     entry = [made, *fields]
     gone = 0
     if trim is not None:
-        gone = trim.count(held, made)
+        gone = trim.count(stream, made)
     if not gone:
         return adding(id_text(made), view, args[1], STREAM, ADD, entry)
     changes = [
@@ -136,13 +136,13 @@ def xadd(view: View, args: Args) -> Reply:
 
 def xlen(view: View, args: Args) -> Reply:
     """XLEN key."""
-    held = stream_at(view, args[1])
-    return 0 if held is None else held.count()
+    stream = stream_at(view, args[1])
+    return 0 if stream is None else stream.count()
 
 
-def _shown(held: Stream, ids: Sequence[bytes]) -> list[Any]:
+def _shown(stream: Stream, ids: Sequence[bytes]) -> list[Any]:
     """Entries as replies, [id, fields]; the fields of a deleted entry are None."""
-    return [[id_text(id_), held.get(id_)] for id_ in ids]
+    return [[id_text(id_), stream.get(id_)] for id_ in ids]
 
 
 def _range(view: View, args: Args, *, reverse: bool) -> Reply:
@@ -154,20 +154,20 @@ def _range(view: View, args: Args, *, reverse: bool) -> Reply:
         if len(args) != 6 or args[4].upper() != b"COUNT":
             raise CommandError(SYNTAX)
         count = max(0, integer(args[5]))
-    held = stream_at(view, args[1])
-    if held is None:
+    stream = stream_at(view, args[1])
+    if stream is None:
         return []
     if not count:
         return NULL_ARRAY
-    return held.bulks(start, stop, count, reverse)
+    return stream.bulks(start, stop, count, reverse)
 
 
 def xdel(view: View, args: Args) -> Reply:
     """XDEL key id [id ...]."""
-    held = stream_at(view, args[1])
-    if held is None:
+    stream = stream_at(view, args[1])
+    if stream is None:
         return 0
-    found = [id_ for id_ in dict.fromkeys(map(id_of, args[2:])) if held.get(id_) is not None]
+    found = [id_ for id_ in dict.fromkeys(map(id_of, args[2:])) if stream.get(id_) is not None]
     if not found:
         return 0
     return Batch(len(found), [stream_edit(view, args[1], [step(REMOVE, found)], takes_away=True)])
@@ -180,8 +180,8 @@ def xtrim(view: View, args: Args) -> Reply:
     trim, at = trim_options(args, 2)
     if at != len(args):
         raise CommandError(TWO_TRIMS if args[at].upper() in (b"MAXLEN", b"MINID") else SYNTAX)
-    held = stream_at(view, args[1])
-    gone = trim.count(held)
+    stream = stream_at(view, args[1])
+    gone = trim.count(stream)
     if not gone:
         return 0
     return Batch(gone, [stream_edit(view, args[1], [step(TRIM, [number(gone)])], takes_away=True)])
@@ -206,21 +206,21 @@ def xsetid(view: View, args: Args) -> Reply:
                     "ERR The ID specified in XSETID is smaller than the provided "
                     "max_deleted_entry_id"
                 )
-    held = stream_at(view, args[1])
-    if held is None:
+    stream = stream_at(view, args[1])
+    if stream is None:
         raise CommandError("ERR no such key")
-    if last < (held.end(reverse=True) or NO_ID):
+    if last < (stream.end(reverse=True) or NO_ID):
         raise CommandError(
             "ERR The ID specified in XSETID is smaller than the target stream top item"
         )
-    if added is not None and added < held.count():
+    if added is not None and added < stream.count():
         raise CommandError(
             "ERR The entries_added specified in XSETID is smaller than the target stream length"
         )
     items = [
         last,
-        number(held.added if added is None else added),
-        held.most_deleted if deleted is None else deleted,
+        number(stream.added if added is None else added),
+        stream.most_deleted if deleted is None else deleted,
     ]
     return Batch(OK, [stream_edit(view, args[1], [step(SET_LAST, items)])])
 
@@ -251,9 +251,9 @@ class _Read:  # HOT: a named tuple would be slower to build
         found: list[tuple[bytes, Any]] = []
         for at in range(len(self.keys)):
             key = self.keys[at]
-            held = stream_at(view, key) if key in keys else None
-            if held is not None:
-                entries = held.bulks(self.ids[at], LAST_ID, self.limit)
+            stream = stream_at(view, key) if key in keys else None
+            if stream is not None:
+                entries = stream.bulks(self.ids[at], LAST_ID, self.limit)
                 if entries.count:
                     found.append((key, entries))
         return ByKey(found) if found else NULL_ARRAY
@@ -324,13 +324,13 @@ def xread(view: View, args: Args) -> Reply:
     wanted = _read_options(args, False)
     keys, ids = [], []
     for key, text in zip(wanted.keys, wanted.ids, strict=True):
-        held = stream_at(view, key)
+        stream = stream_at(view, key)
         if text == b">":
             raise CommandError(_NOT_IN_XREAD)
         if text != b"$":
             last = id_of(text)
         else:
-            last = NO_ID if held is None else held.last
+            last = NO_ID if stream is None else stream.last
         if last != LAST_ID:  # no entry can follow that id
             keys.append(key)
             ids.append(next_id(last))
@@ -357,25 +357,25 @@ def xreadgroup(view: View, args: Args) -> Reply:
         for key, text in zip(wanted.keys, wanted.ids, strict=True):
             if key not in keys:
                 continue
-            held = stream_at(view, key)
-            group = None if held is None else held.groups.get(wanted.group)
-            if held is None or group is None:  # it was deleted while the client was blocked
+            stream = stream_at(view, key)
+            group = None if stream is None else stream.groups.get(wanted.group)
+            if stream is None or group is None:  # it was deleted while the client was blocked
                 raise CommandError(_GROUP_GONE)
             steps: list[bytes] = []
             if text != b">":
                 ids = _own(group, wanted.consumer, id_of(text), wanted.limit)
-                shown = _shown(held, ids)
+                shown = _shown(stream, ids)
                 there = [id_ for id_, (_, entry) in zip(ids, shown, strict=True) if entry]
                 again = _Claim(wall_ms(view))
-                steps = _claimed(held, group, wanted.group, wanted.consumer, there, again)[1]
+                steps = _claimed(stream, group, wanted.group, wanted.consumer, there, again)[1]
             else:
                 last, read = reached.get(key, (group.last, group.read))
-                ids = [] if last == LAST_ID else held.ids(next_id(last), LAST_ID, wanted.limit)
+                ids = [] if last == LAST_ID else stream.ids(next_id(last), LAST_ID, wanted.limit)
                 if not ids:
                     continue
-                shown = _shown(held, ids)
+                shown = _shown(stream, ids)
                 for id_ in ids:
-                    read = read_after(held, read, id_)
+                    read = read_after(stream, read, id_)
                 reached[key] = ids[-1], read
                 steps = _delivered(wanted, ids, read, wall_ms(view))
             found.append((key, shown))
@@ -425,14 +425,14 @@ def _delivered(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[
 
 def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream, Group]:
     """A stream and one of its groups. Raises CommandError."""
-    held = stream_at(view, key)
-    group = None if held is None else held.groups.get(name)
-    if held is None or group is None:
+    stream = stream_at(view, key)
+    group = None if stream is None else stream.groups.get(name)
+    if stream is None or group is None:
         shown = [word.decode("utf-8", "surrogateescape") for word in (key, name)]
         raise CommandError(
             f"NOGROUP No such key '{shown[0]}' or consumer group '{shown[1]}'{where}"
         )
-    return held, group
+    return stream, group
 
 
 # -- pending entries -------------------------------------------------------------------------------
@@ -440,8 +440,8 @@ def _group(view: View, key: bytes, name: bytes, where: str = "") -> tuple[Stream
 
 def xack(view: View, args: Args) -> Reply:
     """XACK key group id [id ...]: how many were pending."""
-    held = stream_at(view, args[1])
-    group = None if held is None else held.groups.get(args[2])
+    stream = stream_at(view, args[1])
+    group = None if stream is None else stream.groups.get(args[2])
     if group is None:
         return 0
     ids = [id_ for id_ in dict.fromkeys(map(id_of, args[3:])) if id_ in group.pending]
@@ -501,7 +501,7 @@ class _Claim(NamedTuple):
 
 
 def _claimed(
-    held: Stream, group: Group, name: bytes, consumer: bytes, ids: list[bytes], how: _Claim
+    stream: Stream, group: Group, name: bytes, consumer: bytes, ids: list[bytes], how: _Claim
 ) -> tuple[list[bytes], list[bytes]]:
     """Claim entries for a consumer; return the ids that it gets, and the steps.
 
@@ -510,7 +510,7 @@ def _claimed(
     given: list[bytes] = []
     steps: list[bytes] = []
     for id_ in ids:
-        if held.get(id_) is None:
+        if stream.get(id_) is None:
             if id_ in group.pending:
                 steps.append(step(ACK, [name, id_]))
             continue
@@ -524,14 +524,14 @@ def _claimed(
     return given, steps
 
 
-def _is_due(held: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
+def _is_due(stream: Stream, group: Group, id_: bytes, until_ms: int) -> bool:
     """Whether a pending entry was delivered by `until_ms`, or was deleted from the stream."""
-    return group.pending[id_].time_ms <= until_ms or held.get(id_) is None
+    return group.pending[id_].time_ms <= until_ms or stream.get(id_) is None
 
 
 def xclaim(view: View, args: Args) -> Reply:
     """XCLAIM key group consumer min-idle-time id [id ...] [options]."""
-    held, group = _group(view, args[1], args[2])
+    stream, group = _group(view, args[1], args[2])
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XCLAIM"))
     now_ms, at, ids = wall_ms(view), 5, []
     with suppress(CommandError):  # the options begin at the first argument that is not an id
@@ -562,12 +562,12 @@ def xclaim(view: View, args: Args) -> Reply:
     wanted = [
         id_
         for id_ in dict.fromkeys(ids)
-        if (_is_due(held, group, id_, until_ms) if id_ in group.pending else how.forces)
+        if (_is_due(stream, group, id_, until_ms) if id_ in group.pending else how.forces)
     ]
-    found, steps = _claimed(held, group, args[2], args[3], wanted, how)
+    found, steps = _claimed(stream, group, args[2], args[3], wanted, how)
     if last is not None and last > group.last:
         steps.append(step(GROUP, [args[2], last, number(group.read + 1)]))
-    reply = [id_text(id_) for id_ in found] if how.is_quiet else _shown(held, found)
+    reply = [id_text(id_) for id_ in found] if how.is_quiet else _shown(stream, found)
     return Batch(reply, _given(view, args[1], group, args[2:4], steps, is_any=bool(found)))
 
 
@@ -585,7 +585,7 @@ def xautoclaim(view: View, args: Args) -> Reply:
                 raise CommandError("ERR COUNT must be > 0")
         else:
             raise CommandError(SYNTAX)
-    held, group = _group(view, args[1], args[2])
+    stream, group = _group(view, args[1], args[2])
     now_ms = wall_ms(view)
     onward = NO_ID
     wanted: list[bytes] = []
@@ -593,13 +593,13 @@ def xautoclaim(view: View, args: Args) -> Reply:
         if len(wanted) == count or seen == 10 * count:
             onward = id_
             break
-        if _is_due(held, group, id_, now_ms - least_ms):
+        if _is_due(stream, group, id_, now_ms - least_ms):
             wanted.append(id_)
     found, steps = _claimed(
-        held, group, args[2], args[3], wanted, _Claim(now_ms, is_quiet=is_quiet)
+        stream, group, args[2], args[3], wanted, _Claim(now_ms, is_quiet=is_quiet)
     )
-    gone = [id_text(id_) for id_ in wanted if held.get(id_) is None]
-    shown = [id_text(id_) for id_ in found] if is_quiet else _shown(held, found)
+    gone = [id_text(id_) for id_ in wanted if stream.get(id_) is None]
+    shown = [id_text(id_) for id_ in found] if is_quiet else _shown(stream, found)
     reply = [id_text(onward), shown, gone]
     return Batch(reply, _given(view, args[1], group, args[2:4], steps, is_any=bool(found)))
 

@@ -170,14 +170,14 @@ def _set_with_options(view: View, args: Args) -> Reply:
     at_ms = 0
     if unit is not None:
         at_ms = deadline(options.time, unit, view, "set")
-    held = None
+    entry = None
     if options.get or options.condition in _COMPARING:
-        held = string_entry(view, key)
+        entry = string_entry(view, key)
     elif options.condition or options.expiry == b"KEEPTTL":
-        held = view.entry(key)
-    previous = None if held is None else held.value
-    if options.expiry == b"KEEPTTL" and held is not None:
-        at_ms = held.deadline_ms
+        entry = view.entry(key)
+    previous = None if entry is None else entry.value
+    if options.expiry == b"KEEPTTL" and entry is not None:
+        at_ms = entry.deadline_ms
     if not _allows(options, previous):
         return previous if options.get else None
     reply = previous if options.get else OK
@@ -265,28 +265,28 @@ def getex(view: View, args: Args) -> Reply:
         expiry = option
         time = following(words) if option in UNITS else b""
     key = args[1]
-    held = string_entry(view, key)
-    if held is None:
+    entry = string_entry(view, key)
+    if entry is None:
         return None  # before the time is validated, as in Redis
-    if expiry == b"PERSIST" and held.deadline_ms:
-        return Batch(held.value, [expire(view.keyspace, key, 0)])
+    if expiry == b"PERSIST" and entry.deadline_ms:
+        return Batch(entry.value, [expire(view.keyspace, key, 0)])
     if expiry in UNITS:
         at_ms = deadline(time, UNITS[expiry], view, "getex")
         if at_ms <= view.now_ms:
-            return delete_of(held.value, view.keyspace, key)
-        return Batch(held.value, [expire(view.keyspace, key, at_ms)])
-    return held.value
+            return delete_of(entry.value, view.keyspace, key)
+        return Batch(entry.value, [expire(view.keyspace, key, at_ms)])
+    return entry.value
 
 
 def append(view: View, args: Args) -> Reply:
     """APPEND key value."""
     key, data = args[1], args[2]
-    held = string_entry(view, key)
-    size = 0 if held is None else len(held.value)
+    entry = string_entry(view, key)
+    size = 0 if entry is None else len(entry.value)
     check_size(size + len(data))
-    if held is not None and not data:
+    if entry is not None and not data:
         return size
-    return Batch(size + len(data), overwrite(view, key, held, size, data))
+    return Batch(size + len(data), overwrite(view, key, entry, size, data))
 
 
 def setrange(view: View, args: Args) -> Reply:
@@ -295,12 +295,12 @@ def setrange(view: View, args: Args) -> Reply:
     if offset < 0:
         raise CommandError("ERR offset is out of range")
     key, data = args[1], args[3]
-    held = string_entry(view, key)
-    size = 0 if held is None else len(held.value)
+    entry = string_entry(view, key)
+    size = 0 if entry is None else len(entry.value)
     if not data:
         return size
     check_size(offset + len(data))
-    return Batch(max(size, offset + len(data)), overwrite(view, key, held, offset, data))
+    return Batch(max(size, offset + len(data)), overwrite(view, key, entry, offset, data))
 
 
 def delex(view: View, args: Args) -> Reply:

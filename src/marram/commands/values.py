@@ -44,14 +44,16 @@ def write(view: View, key: bytes, value: bytes, deadline_ms: int) -> list[Change
     return [put(view.keyspace, key, value, deadline_ms)]
 
 
-def overwrite(view: View, key: bytes, held: Entry | None, offset: int, data: bytes) -> list[Change]:
+def overwrite(
+    view: View, key: bytes, entry: Entry | None, offset: int, data: bytes
+) -> list[Change]:
     """Return the changes that write `data` into a string at `offset`; a gap is filled with zeros.
 
     entry: the key's current entry. Empty data still grows the string to `offset`. Only the data is
     logged, however long the string is.
     """
     keyspace = view.keyspace
-    if held is None:
+    if entry is None:
         # PUT first: a PATCH alone would apply to the old value of a key that has expired.
         if offset == 0:
             return [put(keyspace, key, data)]
