@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from marram.commands.geohash import (
     LATITUDE_MAX,
-    Place,
+    Point,
     Shape,
     distance_m,
     number_of,
-    place_of,
+    point_of,
     ranges,
     text_of,
 )
@@ -23,26 +23,26 @@ from marram.foundation.protocol.resp import encode
 from tests.depth import SEED
 from tests.server.node.harness import World
 
-PLACES = st.builds(Place, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
+PLACES = st.builds(Point, st.floats(-180, 180), st.floats(-LATITUDE_MAX, LATITUDE_MAX))
 
-PALERMO, CATANIA = Place(13.361389, 38.115556), Place(15.087269, 37.502669)
+PALERMO, CATANIA = Point(13.361389, 38.115556), Point(15.087269, 37.502669)
 
 
 def test_known_places() -> None:
     assert number_of(PALERMO) == 3479099956230698
-    assert text_of(place_of(number_of(PALERMO))) == b"sqc8b49rny0"
-    found = [place_of(number_of(place)) for place in (PALERMO, CATANIA)]
+    assert text_of(point_of(number_of(PALERMO))) == b"sqc8b49rny0"
+    found = [point_of(number_of(point)) for point in (PALERMO, CATANIA)]
     assert f"{distance_m(*found):.4f}" == "166274.1516"
 
 
 @given(PLACES)
-def test_a_number_tells_the_place_to_a_metre(place: Place) -> None:
-    assert distance_m(place, place_of(number_of(place))) < 1
+def test_a_number_tells_the_place_to_a_metre(point: Point) -> None:
+    assert distance_m(point, point_of(number_of(point))) < 1
 
 
 @given(st.floats(allow_nan=False))
 def test_any_score_is_a_place(score: float) -> None:
-    longitude, latitude = place_of(score)
+    longitude, latitude = point_of(score)
     assert abs(longitude) <= 180
     assert abs(latitude) <= LATITUDE_MAX
 
@@ -52,16 +52,16 @@ def test_ranges_have_all_that_is_within_a_shape(is_circle: bool) -> None:
     rng = random.Random(SEED)
     seen = 0
     for _ in range(300):
-        center = Place(rng.uniform(-150, 150), rng.uniform(-60, 60))
+        center = Point(rng.uniform(-150, 150), rng.uniform(-60, 60))
         size = 10 ** rng.uniform(0, 6)
         shape = Shape(center, 1.0, size, size if is_circle else size / 2, is_circle)
         covered = list(ranges(shape))
         for _ in range(20):
             reach = size / 200_000
-            place = Place(*(degrees + rng.uniform(-reach, reach) for degrees in center))
-            if shape.distance_to(place) is not None:
+            point = Point(*(degrees + rng.uniform(-reach, reach) for degrees in center))
+            if shape.distance_to(point) is not None:
                 seen += 1
-                assert any(start <= number_of(place) < stop for start, stop in covered)
+                assert any(start <= number_of(point) < stop for start, stop in covered)
     assert seen > 1000
 
 

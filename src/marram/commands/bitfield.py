@@ -55,7 +55,7 @@ class _Operation(NamedTuple):
     overflow: bytes
 
 
-class _Canvas:
+class _Overlay:
     """A string together with the bytes that this command has written so far."""
 
     def __init__(self, value: bytes) -> None:
@@ -81,7 +81,7 @@ def bitfield(view: View, args: Args) -> Reply:
     key = args[1]
     entry = string_entry(view, key)
     value = b"" if entry is None else entry.value
-    canvas = _Canvas(value)
+    overlay = _Overlay(value)
     keyspace = view.keyspace
     changes: list[Change] = []
     writes = [operation.field for operation in operations if operation.name != b"GET"]
@@ -94,7 +94,7 @@ def bitfield(view: View, args: Args) -> Reply:
             changes.append(patch(keyspace, key, size, b""))  # grow first, even if no write follows
     replies: list[Reply] = []
     for operation in operations:
-        reply, change = _run(canvas, operation, keyspace, key)
+        reply, change = _run(overlay, operation, keyspace, key)
         replies.append(reply)
         if change is not None:
             changes.append(change)
@@ -104,8 +104,8 @@ def bitfield(view: View, args: Args) -> Reply:
 def bitfield_ro(view: View, args: Args) -> Reply:
     """BITFIELD_RO key [GET type offset] ..."""
     operations = _parse(args, read_only=True)
-    canvas = _Canvas(view.string(args[1]) or b"")
-    return [_get(canvas, operation.field)[0] for operation in operations]
+    overlay = _Overlay(view.string(args[1]) or b"")
+    return [_get(overlay, operation.field)[0] for operation in operations]
 
 
 # -- the grammar -----------------------------------------------------------------------------------
@@ -158,11 +158,11 @@ def _offset(text: bytes, width: int) -> int:
 
 
 def _run(
-    canvas: _Canvas, operation: _Operation, keyspace: int, key: bytes
+    overlay: _Overlay, operation: _Operation, keyspace: int, key: bytes
 ) -> tuple[Reply, Change | None]:
     """Run one operation; return its reply, and its change if it writes."""
     field = operation.field
-    before, covering = _get(canvas, field)
+    before, covering = _get(overlay, field)
     if operation.name == b"GET":
         return before, None
     adds = operation.name == b"INCRBY"
@@ -177,14 +177,14 @@ def _run(
     shift = (field.last_byte + 1) * 8 - field.offset - field.width
     mask = (1 << field.width) - 1
     data = (covering & ~(mask << shift) | (after & mask) << shift).to_bytes(size, "big")
-    canvas.write(start, data)
+    overlay.write(start, data)
     return after if adds else before, patch(keyspace, key, start, data)
 
 
-def _get(canvas: _Canvas, field: _Field) -> tuple[int, int]:
+def _get(overlay: _Overlay, field: _Field) -> tuple[int, int]:
     """Return a field's value, and all bytes that it overlaps as one integer."""
     stop = field.last_byte + 1
-    covering = int.from_bytes(canvas.read(field.offset >> 3, stop), "big")
+    covering = int.from_bytes(overlay.read(field.offset >> 3, stop), "big")
     number = covering >> (stop * 8 - field.offset - field.width) & ((1 << field.width) - 1)
     if field.signed and number >> (field.width - 1):
         number -= 1 << field.width

@@ -9,4 +9,4 @@ cpdef Batch adding(
 )
 cpdef Batch taking(object reply, View view, bytes key, int type_, int kind, items, Py_ssize_t left)
 cpdef tuple span(long long start, long long stop, Py_ssize_t count)
-cpdef list known(Table collection, list args, bint is_there)
+cpdef list by_presence(Table collection, list args, bint is_there)

@@ -90,7 +90,7 @@ def span(start: int, stop: int, count: int) -> tuple[int, int]:
     return start, stop
 
 
-def known(collection: Table, args: Args, is_there: bool) -> Args:
+def by_presence(collection: Table, args: Args, is_there: bool) -> Args:
     """The distinct names in args[2:] that are in the collection (`is_there`), or are not."""
     if len(args) == 3:  # HOT
         return args[2:] if collection.has(args[2]) == is_there else []
@@ -109,7 +109,7 @@ def counted_keys(args: Args, at: int = 1) -> list[int]:
 # -- random elements -------------------------------------------------------------------------------
 
 
-def drawn(view: View, count: int, total: int) -> list[int]:
+def distinct_indexes(view: View, count: int, total: int) -> list[int]:
     """Pick `count` distinct numbers below `total`, uniformly. Requires count <= total."""
     if count == total:
         return list(range(total))
@@ -137,7 +137,7 @@ def sample(view: View, total: int, members: Slice, count: int) -> list[Any]:
     if count < 0:
         places = [view.random_below(total) for _ in range(-count)]
     else:
-        places = drawn(view, min(count, total), total)
+        places = distinct_indexes(view, min(count, total), total)
     if len(places) > total // 16:
         found = members(0, total)
         return [found[place] for place in places]

@@ -17,11 +17,11 @@ from marram.commands.elements import row, store
 from marram.commands.geohash import (
     LATITUDE_MAX,
     LONGITUDE_MAX,
-    Place,
+    Point,
     Shape,
     distance_m,
     number_of,
-    place_of,
+    point_of,
     ranges,
     text_of,
 )
@@ -47,8 +47,8 @@ def geoadd(view: View, args: Args) -> Reply:
     if (len(args) - at) % 3 or {b"NX", b"XX"} <= options:
         raise CommandError(SYNTAX)
     scored: list[bytes] = []
-    for place in range(at, len(args), 3):
-        scored += (b"%d" % number_of(_place(args[place : place + 2])), args[place + 2])
+    for index in range(at, len(args), 3):
+        scored += (b"%d" % number_of(_point(args[index : index + 2])), args[index + 2])
     return zadd(view, [b"ZADD", args[1], *options, *scored])
 
 
@@ -57,36 +57,36 @@ def geodist(view: View, args: Args) -> Reply:
     unit_m = _unit_m(args[4]) if len(args) == 5 else 1.0
     if len(args) > 5:
         raise CommandError(SYNTAX)
-    one, other = _places(view, args[:4])
+    one, other = _points(view, args[:4])
     return None if one is None or other is None else _distance(distance_m(one, other) / unit_m)
 
 
 def geohash(view: View, args: Args) -> Reply:
     """GEOHASH key [member [member ...]]."""
-    return [None if place is None else text_of(place) for place in _places(view, args)]
+    return [None if point is None else text_of(point) for point in _points(view, args)]
 
 
 def geopos(view: View, args: Args) -> Reply:
     """GEOPOS key [member [member ...]]."""
-    return [NULL_ARRAY if place is None else _degrees(place) for place in _places(view, args)]
+    return [NULL_ARRAY if point is None else _degrees(point) for point in _points(view, args)]
 
 
-def _places(view: View, args: Args) -> list[Place | None]:
+def _points(view: View, args: Args) -> list[Point | None]:
     """The positions of the members in args[2:]; None for a missing one."""
     zset: SortedSet | None = view.collection(args[1], SORTED_SET)
     scores = [None if zset is None else zset.score(member) for member in args[2:]]
-    return [None if score is None else place_of(score) for score in scores]
+    return [None if score is None else point_of(score) for score in scores]
 
 
 # -- arguments and replies -------------------------------------------------------------------------
 
 
-def _place(words: Args) -> Place:
+def _point(words: Args) -> Point:
     """Parse a longitude and a latitude. Raises CommandError."""
-    place = Place(score_of(words[0]), score_of(words[1]))
-    if abs(place.longitude) > LONGITUDE_MAX or abs(place.latitude) > LATITUDE_MAX:
-        raise CommandError(f"ERR invalid longitude,latitude pair {place[0]:f},{place[1]:f}")
-    return place
+    point = Point(score_of(words[0]), score_of(words[1]))
+    if abs(point.longitude) > LONGITUDE_MAX or abs(point.latitude) > LATITUDE_MAX:
+        raise CommandError(f"ERR invalid longitude,latitude pair {point[0]:f},{point[1]:f}")
+    return point
 
 
 def _unit_m(word: bytes) -> float:
@@ -101,8 +101,8 @@ def _distance(distance: float) -> bytes:
     return b"%.4f" % distance
 
 
-def _degrees(place: Place) -> list[DoubleText]:
-    return [DoubleText(to_text(of_float(degrees))) for degrees in place]
+def _degrees(point: Point) -> list[DoubleText]:
+    return [DoubleText(to_text(of_float(degrees))) for degrees in point]
 
 
 # -- searching -------------------------------------------------------------------------------------
@@ -113,7 +113,7 @@ class _Found(NamedTuple):
 
     member: bytes
     score: float
-    place: Place
+    point: Point
     distance: float
 
 
@@ -131,7 +131,7 @@ class _Search:
     """
 
     zset: SortedSet | None
-    center: Place | None = None
+    center: Point | None = None
     size: tuple[float, float, float, bool] | None = None
     center_by: bytes = b""
     size_by: bytes = b""
@@ -153,12 +153,12 @@ class _Search:
             raise CommandError(SYNTAX)
         self.center_by = option
         if option == b"FROMLONLAT":
-            self.center = _place(words)
+            self.center = _point(words)
         elif self.zset is not None:
             score = self.zset.score(words[0])
             if score is None:
                 raise CommandError("ERR could not decode requested zset member")
-            self.center = place_of(score)
+            self.center = point_of(score)
 
     def set_size(self, option: bytes, words: Args) -> None:
         """BYRADIUS radius unit, BYBOX width height unit. Raises CommandError."""
@@ -199,10 +199,10 @@ class _Search:
         shape = Shape(self.center, *self.size)
         found: list[_Found] = []
         for member, score in _near(self.zset, shape):
-            place = place_of(score)
-            distance = shape.distance_to(place)
+            point = point_of(score)
+            distance = shape.distance_to(point)
             if distance is not None:
-                found.append(_Found(member, score, place, distance))
+                found.append(_Found(member, score, point, distance))
                 if self.any and len(found) == self.count:
                     break
         if self.order or (self.count and not self.any):
@@ -214,7 +214,7 @@ class _Search:
         show: dict[bytes, Callable[[_Found], Any]] = {
             b"WITHDIST": lambda each: _distance(each.distance / self.unit_m),
             b"WITHHASH": lambda each: whole(each.score),
-            b"WITHCOORD": lambda each: _degrees(each.place),
+            b"WITHCOORD": lambda each: _degrees(each.point),
         }
         if not self.shows:
             return [each.member for each in found]

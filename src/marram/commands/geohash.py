@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
 
-_CUTS: Final = 26
+_STEPS: Final = 26
 _DEGREE: Final = pi / 180.0
 _EARTH_RADIUS_M: Final = 6372797.560856
 _HALF_MAP_M: Final = 20037726.37
@@ -29,7 +29,7 @@ _DIGITS: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _WORD: Final = 1 << 32
 
 
-class Place(NamedTuple):
+class Point(NamedTuple):
     """A position on the earth, in degrees."""
 
     longitude: float
@@ -42,26 +42,26 @@ class Shape(NamedTuple):
     width, height: the sides of a box; for a circle, both are the radius.
     """
 
-    center: Place
+    center: Point
     unit_m: float
     width: float
     height: float
     is_circle: bool
 
-    def distance_to(self, place: Place) -> float | None:
+    def distance_to(self, point: Point) -> float | None:
         """The distance from the center in metres, or None if the point is outside the shape."""
         longitude, latitude = self.center
         if self.is_circle:
-            found = distance_m(self.center, place)
+            found = distance_m(self.center, point)
             return None if found > self.width * self.unit_m else found
-        across = distance_m(place, Place(longitude, place.latitude))
-        along = distance_m(place, Place(place.longitude, latitude))
+        across = distance_m(point, Point(longitude, point.latitude))
+        along = distance_m(point, Point(point.longitude, latitude))
         if across > self.width * self.unit_m / 2 or along > self.height * self.unit_m / 2:
             return None
-        return distance_m(self.center, place)
+        return distance_m(self.center, point)
 
 
-def distance_m(one: Place, other: Place) -> float:
+def distance_m(one: Point, other: Point) -> float:
     """The great-circle distance between two points, by the haversine formula."""
     longitude, latitude = radians(one.longitude), radians(one.latitude)
     to_longitude, to_latitude = radians(other.longitude), radians(other.latitude)
@@ -81,7 +81,7 @@ class _Cell(NamedTuple):
 
     column: int
     row: int
-    cuts: int
+    steps: int
 
     @property
     def number(self) -> int:
@@ -91,13 +91,13 @@ class _Cell(NamedTuple):
 
     def moved(self, columns: int, rows: int) -> _Cell:
         """A neighbouring cell; the map wraps around at its edges."""
-        count = 1 << self.cuts
+        count = 1 << self.steps
         column = (self.column + columns) % count if columns else self.column
-        return _Cell(column, (self.row + rows) % count if rows else self.row, self.cuts)
+        return _Cell(column, (self.row + rows) % count if rows else self.row, self.steps)
 
-    def corners(self) -> tuple[Place, Place]:
+    def corners(self) -> tuple[Point, Point]:
         """The south-west corner and the north-east corner."""
-        size = 1 << self.cuts
+        size = 1 << self.steps
         west, east = (
             (column / size) * (2 * LONGITUDE_MAX) - LONGITUDE_MAX
             for column in (self.column, (self.column + 1) % _WORD)
@@ -106,27 +106,27 @@ class _Cell(NamedTuple):
             (row / size) * (2 * LATITUDE_MAX) - LATITUDE_MAX
             for row in (self.row, (self.row + 1) % _WORD)
         )
-        return Place(west, south), Place(east, north)
+        return Point(west, south), Point(east, north)
 
 
-def _cell_at(place: Place, cuts: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
+def _cell_at(point: Point, steps: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
     """The cell that contains a point. One exactly on the east or north edge is in an extra cell."""
-    column = (place.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
-    row = (place.latitude + latitude_max) / (2 * latitude_max)
-    return _Cell(int(column * (1 << cuts)), int(row * (1 << cuts)), cuts)
+    column = (point.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
+    row = (point.latitude + latitude_max) / (2 * latitude_max)
+    return _Cell(int(column * (1 << steps)), int(row * (1 << steps)), steps)
 
 
-def number_of(place: Place) -> int:
+def number_of(point: Point) -> int:
     """Encode a point as a number in [0, 2**54); only the extra cells need more than 52 bits."""
-    return _cell_at(place, _CUTS).number
+    return _cell_at(point, _STEPS).number
 
 
-def place_of(score: float) -> Place:
+def point_of(score: float) -> Point:
     """Decode a score to the center of its cell. Any score can be decoded."""
     bits = f"{_whole(score):064b}"
-    corners = _Cell(int(bits[::2], 2), int(bits[1::2], 2), _CUTS).corners()
+    corners = _Cell(int(bits[::2], 2), int(bits[1::2], 2), _STEPS).corners()
     longitude, latitude = ((low + high) / 2 for low, high in zip(*corners, strict=True))
-    return Place(
+    return Point(
         max(-LONGITUDE_MAX, min(longitude, LONGITUDE_MAX)),
         max(-LATITUDE_MAX, min(latitude, LATITUDE_MAX)),
     )
@@ -139,9 +139,9 @@ def _whole(score: float) -> int:
     return 0 if score > 0 else 1 << 63
 
 
-def text_of(place: Place) -> bytes:
+def text_of(point: Point) -> bytes:
     """The standard geohash text of a point, to 50 bits. Its map reaches the poles."""
-    bits = _cell_at(place, _CUTS, 90.0).number
+    bits = _cell_at(point, _STEPS, 90.0).number
     return bytes(_DIGITS[bits >> shift & 31] for shift in range(47, 0, -5)) + b"0"
 
 
@@ -155,20 +155,20 @@ def ranges(shape: Shape) -> Iterator[tuple[int, int]]:
 
     They come in Redis's order, because an unsorted reply shows it.
     """
-    cuts = _cuts_for(shape)
-    cell = _cell_at(shape.center, cuts)
+    steps = _steps_for(shape)
+    cell = _cell_at(shape.center, steps)
     south_west, north_east = cell.corners()
     low = high = shape.center
-    if cuts > 1:
+    if steps > 1:
         low, high = _bounds(shape)
         if not _surrounds(cell, low, high):
-            cuts -= 1
-            cell = _cell_at(shape.center, cuts)
+            steps -= 1
+            cell = _cell_at(shape.center, steps)
             south_west, north_east = cell.corners()
     yield _range(cell)
     before = None
     for columns, rows in _AROUND:
-        if cuts > 1 and (
+        if steps > 1 and (
             (rows < 0 and south_west.latitude < low.latitude)
             or (rows > 0 and north_east.latitude > high.latitude)
             or (columns < 0 and south_west.longitude < low.longitude)
@@ -182,11 +182,11 @@ def ranges(shape: Shape) -> Iterator[tuple[int, int]]:
 
 
 def _range(cell: _Cell) -> tuple[int, int]:
-    shift = 2 * (_CUTS - cell.cuts)
+    shift = 2 * (_STEPS - cell.steps)
     return cell.number << shift, cell.number + 1 << shift
 
 
-def _cuts_for(shape: Shape) -> int:
+def _steps_for(shape: Shape) -> int:
     """Estimate the number of steps at which a cell and its neighbours still cover the shape."""
     reach_m = shape.width
     if not shape.is_circle:
@@ -195,17 +195,17 @@ def _cuts_for(shape: Shape) -> int:
         )
     reach_m *= shape.unit_m
     if reach_m == 0:
-        return _CUTS
-    cuts = -1
+        return _STEPS
+    steps = -1
     while reach_m < _HALF_MAP_M:
         reach_m *= 2
-        cuts += 1
+        steps += 1
     latitude = abs(shape.center.latitude)
-    cuts -= (latitude > 66) + (latitude > 80)  # cells are narrow there
-    return max(1, min(cuts, _CUTS))
+    steps -= (latitude > 66) + (latitude > 80)  # cells are narrow there
+    return max(1, min(steps, _STEPS))
 
 
-def _bounds(shape: Shape) -> tuple[Place, Place]:
+def _bounds(shape: Shape) -> tuple[Point, Point]:
     """The south-west and north-east corners of the shape's bounding box."""
     (longitude, latitude), share = shape.center, 1 if shape.is_circle else 2
     height_m = shape.unit_m * (shape.height / share)
@@ -213,10 +213,10 @@ def _bounds(shape: Shape) -> tuple[Place, Place]:
     up = height_m / _EARTH_RADIUS_M / _DEGREE
     nearest = latitude - up if latitude < 0 else latitude + up  # to a pole: it is widest there
     aside = width_m / _EARTH_RADIUS_M / cos(radians(nearest)) / _DEGREE
-    return Place(longitude - aside, latitude - up), Place(longitude + aside, latitude + up)
+    return Point(longitude - aside, latitude - up), Point(longitude + aside, latitude + up)
 
 
-def _surrounds(cell: _Cell, low: Place, high: Place) -> bool:
+def _surrounds(cell: _Cell, low: Point, high: Point) -> bool:
     """Whether the cell and its neighbours cover the box from `low` to `high`."""
     return (
         cell.moved(0, 1).corners()[1].latitude >= high.latitude

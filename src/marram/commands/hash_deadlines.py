@@ -72,7 +72,7 @@ def _time(view: View, text: bytes, unit: Unit, command: str) -> int:
     return at_ms if unit.relative else max(1, store_time(at_ms, view.ahead_ms))
 
 
-def _limits(
+def _deadline_changes(
     view: View, key: bytes, hash_: Hash, fields: Sequence[bytes], at_ms: int
 ) -> list[Change]:
     """The changes that set the fields' deadline, or clear it (0). They exist and are distinct."""
@@ -102,15 +102,15 @@ def _expire(view: View, args: Args, unit: Unit) -> Reply:
         before_ms = at_ms if field in changed else hash_.deadline(field)  # it may be named twice
         if not hash_.has(field) or (field in changed and at_ms <= view.now_ms):
             replies.append(_NO_FIELD)
-        elif condition and not _may_limit(condition, before_ms, at_ms):
+        elif condition and not _may_expire(condition, before_ms, at_ms):
             replies.append(_REFUSED)
         else:
             changed[field] = None
             replies.append(_REMOVED if at_ms <= view.now_ms else _DONE)
-    return Batch(replies, _limits(view, args[1], hash_, list(changed), at_ms))
+    return Batch(replies, _deadline_changes(view, args[1], hash_, list(changed), at_ms))
 
 
-def _may_limit(condition: bytes, before_ms: int, at_ms: int) -> bool:
+def _may_expire(condition: bytes, before_ms: int, at_ms: int) -> bool:
     """Whether the condition allows replacing a deadline. 0 is none, which counts as infinite."""
     if condition == b"NX":
         return not before_ms
@@ -132,13 +132,13 @@ def hpersist(view: View, args: Args) -> Reply:
         else:
             changed[field] = None
             replies.append(_DONE)
-    return Batch(replies, _limits(view, args[1], hash_, list(changed), 0))
+    return Batch(replies, _deadline_changes(view, args[1], hash_, list(changed), 0))
 
 
 # -- reading ---------------------------------------------------------------------------------------
 
 
-def _ask(view: View, args: Args, unit: Unit) -> Reply:
+def _ttls(view: View, args: Args, unit: Unit) -> Reply:
     """HTTL and its variants: key FIELDS numfields field [field ...]. Seconds are rounded up."""
     hash_ = _hash_at(view, args[1])
     replies = []
@@ -160,11 +160,13 @@ def hgetdel(view: View, args: Args) -> Reply:
     hash_ = _hash_at(view, args[1])
     fields = _fields(args, 2)
     found = {field: hash_.get(field) for field in fields if hash_.has(field)}
-    gone = list(found)
+    deleted = list(found)
     replies = [found.pop(field, None) for field in fields]  # null for a field's second mention
-    if not gone:
+    if not deleted:
         return replies
-    return Batch(replies, [take(view, args[1], HASH, REMOVE, gone, hash_.count() - len(gone))])
+    return Batch(
+        replies, [take(view, args[1], HASH, REMOVE, deleted, hash_.count() - len(deleted))]
+    )
 
 
 def hgetex(view: View, args: Args) -> Reply:
@@ -185,32 +187,32 @@ def hgetex(view: View, args: Args) -> Reply:
     elif at_ms <= view.now_ms:
         replies = [None if field in fields[:place] else replies[place]
                    for place, field in enumerate(fields)]  # fmt: skip
-    return Batch(replies, _limits(view, args[1], hash_, changed, at_ms))
+    return Batch(replies, _deadline_changes(view, args[1], hash_, changed, at_ms))
 
 
 def hsetex(view: View, args: Args) -> Reply:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
     FIELDS numfields field value [field value ...]: 1, or 0 if the condition does not hold.
     """
-    condition, keeps, at_ms, pairs = _setting(view, args)
+    condition, keeps, at_ms, pairs = _hsetex_options(view, args)
     hash_ = _hash_at(view, args[1])
     fields = list(dict.fromkeys(pairs[::2]))
     if condition and any(hash_.has(field) != (condition == b"FXX") for field in fields):
         return 0
     if 0 < at_ms <= view.now_ms:  # the fields would expire at once: only delete existing ones
         there = [field for field in fields if hash_.has(field)]
-        return Batch(1, _limits(view, args[1], hash_, there, at_ms))
+        return Batch(1, _deadline_changes(view, args[1], hash_, there, at_ms))
     changes = [add(view, args[1], HASH, ADD, pairs)]
     if at_ms:
-        changes += _limits(view, args[1], hash_, fields, at_ms)
+        changes += _deadline_changes(view, args[1], hash_, fields, at_ms)
     elif keeps:
         for field in fields:
             if hash_.deadline(field):
-                changes += _limits(view, args[1], hash_, [field], hash_.deadline(field))
+                changes += _deadline_changes(view, args[1], hash_, [field], hash_.deadline(field))
     return Batch(1, changes)
 
 
-def _setting(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
+def _hsetex_options(view: View, args: Args) -> tuple[bytes, bool, int, Args]:
     """Parse HSETEX into (condition, KEEPTTL, the deadline or 0, fields and values in turn)."""
     condition, expiry, at_ms, at = b"", b"", 0, 2
     while at < len(args):
@@ -269,13 +271,13 @@ ROWS: Final[tuple[Command, ...]] = (
          access="RW access update"),
     _row("hpersist", hpersist, -5, "fast write", f"key {_FIELDS}", "Drops fields' deadlines.",
          access="RW access update"),
-    _row("httl", partial(_ask, unit=_IN_S), -5, "fast readonly", f"key {_FIELDS}",
+    _row("httl", partial(_ttls, unit=_IN_S), -5, "fast readonly", f"key {_FIELDS}",
          "Gives how long fields still live, seconds."),
-    _row("hpttl", partial(_ask, unit=_IN_MS), -5, "fast readonly", f"key {_FIELDS}",
+    _row("hpttl", partial(_ttls, unit=_IN_MS), -5, "fast readonly", f"key {_FIELDS}",
          "Gives how long fields still live, milliseconds."),
-    _row("hexpiretime", partial(_ask, unit=_AT_S), -5, "fast readonly", f"key {_FIELDS}",
+    _row("hexpiretime", partial(_ttls, unit=_AT_S), -5, "fast readonly", f"key {_FIELDS}",
          "Gives the time fields live until, seconds."),
-    _row("hpexpiretime", partial(_ask, unit=_AT_MS), -5, "fast readonly", f"key {_FIELDS}",
+    _row("hpexpiretime", partial(_ttls, unit=_AT_MS), -5, "fast readonly", f"key {_FIELDS}",
          "Gives the time fields live until, milliseconds."),
     _row("hgetdel", hgetdel, -5, "fast write", f"key {_FIELDS}",
          "Gives the values of some fields, and removes these.", since="8.0.0",

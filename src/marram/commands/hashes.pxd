@@ -2,7 +2,7 @@ cimport cython
 
 from marram.foundation.coding.batch cimport edit_of
 from marram.foundation.coding.collections cimport Hash
-from marram.commands.elements cimport adding, known, taking
+from marram.commands.elements cimport adding, by_presence, taking
 from marram.commands.spec cimport integer
 from marram.foundation.native.digits cimport decimal
 from marram.foundation.native.elements cimport step

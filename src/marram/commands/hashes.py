@@ -10,7 +10,16 @@ from functools import partial
 from typing import Final
 
 from marram.commands import numbers
-from marram.commands.elements import adding, flat, known, random_count, row, sample, scanned, taking
+from marram.commands.elements import (
+    adding,
+    by_presence,
+    flat,
+    random_count,
+    row,
+    sample,
+    scanned,
+    taking,
+)
 from marram.commands.spec import (
     NOT_A_FLOAT,
     SYNTAX,
@@ -115,7 +124,7 @@ def hstrlen(view: View, args: Args) -> Reply:
 def hdel(view: View, args: Args) -> Reply:
     """HDEL key field [field ...]: how many fields were deleted."""
     hash_ = _hash_at(view, args[1])
-    found = known(hash_, args, True)
+    found = by_presence(hash_, args, True)
     if not found:
         return 0
     left = hash_.count() - len(found)
@@ -173,13 +182,13 @@ def hrandfield(view: View, args: Args) -> Reply:
     hash_ = _hash_at(view, args[1])
     if not hash_.count():
         return None if len(args) == 2 else []
-    found = _drawn(view, hash_, count)
+    found = _sample_fields(view, hash_, count)
     if len(args) == 2:
         return found[0]
     return found if len(args) == 3 else Pairs([(field, hash_.get(field)) for field in found])
 
 
-def _drawn(view: View, hash_: Hash, count: int) -> list[bytes]:
+def _sample_fields(view: View, hash_: Hash, count: int) -> list[bytes]:
     """sample() for the fields of a hash.
 
     Expired fields may still be stored, and leaving them out means listing all the others. So if

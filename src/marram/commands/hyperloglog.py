@@ -21,7 +21,7 @@ from marram.commands.registers import (
     highest,
     is_dense,
     is_sketch,
-    place_of,
+    register_of,
     registers_of,
 )
 from marram.commands.spec import Args, Command, CommandError, Events, Reply
@@ -43,7 +43,7 @@ def pfadd(view: View, args: Args) -> Reply:
     was_dense, has_changed = is_dense(sketch.data), entry is None
     try:
         for element in args[2:]:
-            has_changed |= sketch.raise_to(*place_of(element))
+            has_changed |= sketch.raise_to(*register_of(element))
     except Damaged:
         raise CommandError(_DAMAGED) from None
     if not has_changed:

@@ -112,7 +112,7 @@ def common_length(first: bytes, second: bytes) -> int:
     short, long = sorted((first, second), key=len)
     full = (1 << len(long)) - 1
     row = full
-    places = _Places(long)
+    places = _ByteMasks(long)
     for byte in short:
         row = _next_row(row, places.of(byte), full)
     return (row ^ full).bit_count()
@@ -126,7 +126,7 @@ def common_runs(first: bytes, second: bytes) -> list[Match]:
     return _runs(_walk(second, first, rows_are_first=False))
 
 
-class _Places:
+class _ByteMasks:
     """The positions of each byte in a string as a bit mask, computed on first use."""
 
     def __init__(self, string: bytes) -> None:
@@ -153,7 +153,7 @@ def _next_row(row: int, places: int, full: int) -> int:
 def _walk(short: bytes, long: bytes, *, rows_are_first: bool) -> list[tuple[int, int]]:
     """Build the table and walk back: the matches as (offset in first, offset in second)."""
     full = (1 << len(long)) - 1
-    places = _Places(long)
+    places = _ByteMasks(long)
     rows = [full]
     for byte in short:
         rows.append(_next_row(rows[-1], places.of(byte), full))

@@ -55,7 +55,7 @@ _NO_RANK: Final = (
     "negative to start from the end of the list"
 )
 _FAR: Final = 2**62
-_SOME: Final = 128  # elements fetched at a time while searching
+_SLICE: Final = 128  # elements fetched at a time while searching
 _FIRST, _LAST = (step(kind, []) for kind in (POP_HEAD, POP_TAIL))  # the steps that pop one element
 
 
@@ -99,8 +99,8 @@ def _end(list_: List, at_head: bool) -> bytes:
 def _each(list_: List, *, backwards: bool = False) -> Iterator[bytes]:
     """All elements, from the tail if backwards."""
     total = list_.count()
-    for at in range(0, total, _SOME):
-        end = min(total, at + _SOME)
+    for at in range(0, total, _SLICE):
+        end = min(total, at + _SLICE)
         yield from list_.slice(total - end, total - at)[::-1] if backwards else list_.slice(at, end)
 
 
@@ -111,7 +111,7 @@ def _outermost(list_: List, count: int, at_head: bool) -> list[bytes]:
     return list_.slice(0, count) if at_head else list_.slice(total - count, total)[::-1]
 
 
-def _without(reply: Any, view: View, key: bytes, list_: List, count: int, at_head: bool) -> Batch:
+def _popping(reply: Any, view: View, key: bytes, list_: List, count: int, at_head: bool) -> Batch:
     """The batch that pops `count` elements from one end, and replies with `reply`."""
     if count == 1 < list_.count():  # HOT
         return edit_of(reply, view.keyspace, key, LIST, _FIRST if at_head else _LAST, True)
@@ -142,9 +142,9 @@ def _pop(view: View, args: Args, at_head: bool) -> Reply:
     if not count:
         return []
     if len(args) == 2:  # HOT
-        return _without(_end(list_, at_head), view, args[1], list_, 1, at_head)
+        return _popping(_end(list_, at_head), view, args[1], list_, 1, at_head)
     found = _outermost(list_, count, at_head)
-    return _without(found, view, args[1], list_, len(found), at_head)
+    return _popping(found, view, args[1], list_, len(found), at_head)
 
 
 def llen(view: View, args: Args) -> Reply:
@@ -306,7 +306,7 @@ def rpoplpush(view: View, args: Args) -> Reply:
     return _move(view, args[1], args[2], False, True)
 
 
-def popped_from(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, int]:
+def mpop_options(args: Args, sides: tuple[bytes, bytes]) -> tuple[Args, bytes, int]:
     """Parse "numkeys key ... side [COUNT count]" into (keys, side, count). Raises CommandError."""
     keys_count = integer(args[0], "ERR numkeys should be greater than 0")
     if keys_count < 1:
@@ -330,13 +330,13 @@ def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
         if list_ is not None:
             at_head = side == b"LEFT"
             found = _outermost(list_, count, at_head)
-            return _without([key, found], view, key, list_, len(found), at_head)
+            return _popping([key, found], view, key, list_, len(found), at_head)
     return NULL_ARRAY
 
 
 def lmpop(view: View, args: Args) -> Reply:
     """LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
-    return _pop_any(view, *popped_from(args[1:], _SIDES))
+    return _pop_any(view, *mpop_options(args[1:], _SIDES))
 
 
 # -- blocking --------------------------------------------------------------------------------------
@@ -357,16 +357,16 @@ def _blpop(context: Context, args: Args, *, side: bytes) -> Reply:
 
 def _blmpop(context: Context, args: Args) -> Reply:
     """BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
-    keys, side, count = popped_from(args[2:], _SIDES)
-    wish = Awaited(keys, LIST, lambda view, keys: _pop_any(view, keys, side, count))
-    return context.wait_for(wish, args[1])
+    keys, side, count = mpop_options(args[2:], _SIDES)
+    awaited = Awaited(keys, LIST, lambda view, keys: _pop_any(view, keys, side, count))
+    return context.wait_for(awaited, args[1])
 
 
 def _blmove(context: Context, args: Args) -> Reply:
     """BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout."""
     target, sides = args[2], (_side(args[3]), _side(args[4]))
-    wish = Awaited(args[1:2], LIST, lambda view, keys: _move(view, keys[0], target, *sides))
-    return context.wait_for(wish, args[5])
+    awaited = Awaited(args[1:2], LIST, lambda view, keys: _move(view, keys[0], target, *sides))
+    return context.wait_for(awaited, args[5])
 
 
 def _brpoplpush(context: Context, args: Args) -> Reply:

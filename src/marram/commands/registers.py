@@ -74,7 +74,7 @@ def is_dense(value: bytes | bytearray) -> bool:
     return value[4] == _DENSE
 
 
-def place_of(element: bytes) -> tuple[int, int]:
+def register_of(element: bytes) -> tuple[int, int]:
     """Hash an element; return its register, and the value that the register must at least have."""
     hashed = _hash(element)
     rest = hashed >> 14 | 1 << _HASH_BITS

@@ -40,7 +40,7 @@ _MAX_COUNT: Final = 10_000
 """The most keys that one call examines, whatever COUNT says; other clients wait meanwhile."""
 
 
-class _Place(NamedTuple):
+class _Position(NamedTuple):
     keyspace: int
     key: bytes  # the last key examined
 
@@ -57,7 +57,7 @@ class ScanCursors:
     b'user:17'
     """
 
-    __slots__ = ("_max_bytes", "_max_cursors", "_places", "_seed", "size_bytes")
+    __slots__ = ("_max_bytes", "_max_cursors", "_positions", "_seed", "size_bytes")
 
     def __init__(
         self, max_cursors: int = 16_384, max_bytes: int = 8 << 20, seed: bytes = b""
@@ -65,36 +65,36 @@ class ScanCursors:
         self._max_cursors = max_cursors
         self._max_bytes = max_bytes
         self._seed = seed
-        self._places: dict[int, _Place] = {}  # the most recently used last
+        self._positions: dict[int, _Position] = {}  # the most recently used last
         self.size_bytes: int = 0
 
     def __len__(self) -> int:
-        return len(self._places)
+        return len(self._positions)
 
     def key(self, keyspace: int, cursor: int) -> bytes | None:
         """Return the key after which the cursor continues, or None to start from the beginning."""
-        place = self._places.pop(cursor, None)
-        if place is None:
+        position = self._positions.pop(cursor, None)
+        if position is None:
             return None
-        self._places[cursor] = place
-        return place.key if place.keyspace == keyspace else None
+        self._positions[cursor] = position
+        return position.key if position.keyspace == keyspace else None
 
     def cursor(self, keyspace: int, key: bytes) -> int:
         """Return the cursor that continues after `key`."""
-        place = _Place(keyspace, key)
+        position = _Position(keyspace, key)
         digest = blake2b(b"%d " % keyspace + key, digest_size=8, key=self._seed).digest()
         cursor = int.from_bytes(digest, "big") & _CURSOR_MAX or 1
-        while self._places.get(cursor, place) != place:
+        while self._positions.get(cursor, position) != position:
             # A collision. The other position keeps its number, or its client would skip keys.
             cursor = cursor % _CURSOR_MAX + 1
-        if self._places.pop(cursor, None) is None:
+        if self._positions.pop(cursor, None) is None:
             self.size_bytes += len(key)
-        self._places[cursor] = place
-        while len(self._places) > 1 and (
-            len(self._places) > self._max_cursors or self.size_bytes > self._max_bytes
+        self._positions[cursor] = position
+        while len(self._positions) > 1 and (
+            len(self._positions) > self._max_cursors or self.size_bytes > self._max_bytes
         ):
-            oldest = next(iter(self._places))
-            self.size_bytes -= len(self._places.pop(oldest).key)
+            oldest = next(iter(self._positions))
+            self.size_bytes -= len(self._positions.pop(oldest).key)
         return cursor
 
 

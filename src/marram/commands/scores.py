@@ -78,7 +78,7 @@ def _end(text: bytes) -> End:
     return score_of(text[1:] if is_open else text, _NO_RANGE), is_open
 
 
-def by_name(zset: SortedSet | None, least: bytes, most: bytes) -> Range:
+def by_lex(zset: SortedSet | None, least: bytes, most: bytes) -> Range:
     """The ranks of the members between two lexicographic bounds: "[a", "(a", "-" or "+".
 
     The result is meaningful if all scores are equal. Without a sorted set, this only validates the

@@ -1,7 +1,7 @@
 cimport cython
 
 from marram.foundation.coding.collections cimport Set
-from marram.commands.elements cimport add, adding, known, take, taking
+from marram.commands.elements cimport add, adding, by_presence, take, taking
 from marram.commands.spec cimport integer
 from marram.storage.store.view cimport View
 

@@ -14,8 +14,8 @@ from marram.commands.elements import (
     add,
     adding,
     are_few_integers,
+    by_presence,
     counted_keys,
-    known,
     may_be_integer,
     random_count,
     row,
@@ -48,14 +48,14 @@ def _set_at(view: View, key: bytes) -> Set:
 def sadd(view: View, args: Args) -> Reply:
     """SADD key member [member ...]: how many are new."""
     set_ = _set_at(view, args[1])
-    new = known(set_, args, False)
+    new = by_presence(set_, args, False)
     return adding(len(new), view, args[1], SET, ADD, new) if new else 0
 
 
 def srem(view: View, args: Args) -> Reply:
     """SREM key member [member ...]: how many were removed."""
     set_ = _set_at(view, args[1])
-    found = known(set_, args, True)
+    found = by_presence(set_, args, True)
     if not found:
         return 0
     left = set_.count() - len(found)

@@ -2,7 +2,7 @@ cimport cython
 
 from marram.foundation.coding.batch cimport Batch
 from marram.foundation.coding.collections cimport SortedSet
-from marram.commands.elements cimport adding, known, span, taking
+from marram.commands.elements cimport adding, by_presence, span, taking
 from marram.commands.scores cimport Range, by_score, ends_of, limited, pairs_in, score_of
 from marram.commands.spec cimport integer
 from marram.storage.store.view cimport View
@@ -12,7 +12,7 @@ cdef SortedSet _EMPTY
 cdef SortedSet _zset_at(View view, bytes key)
 
 
-cdef class _Wanted:
+cdef class _RangeOptions:
     cdef bytes by
     cdef bint reverse
     cdef object offset
@@ -20,15 +20,15 @@ cdef class _Wanted:
     cdef bint with_scores
 
 
-cdef _Wanted _wanted(args, _Wanted found, tuple allowed)
+cdef _RangeOptions _range_options(args, _RangeOptions found, tuple allowed)
 @cython.locals(zset=SortedSet, total=Py_ssize_t, found=Range, reverse=bint)
-cdef list _selected(View view, bytes key, bytes first, bytes last, _Wanted wanted)
+cdef list _selected(View view, bytes key, bytes first, bytes last, _RangeOptions options)
 cpdef zcard(View view, args)
 cpdef zscore(View view, args)
 cpdef zrank(View view, args)
 @cython.locals(zset=SortedSet)
 cpdef zrange(View view, args)
-cdef Batch _without(object reply, View view, bytes key, list members, Py_ssize_t total)
+cdef Batch _removing(object reply, View view, bytes key, list members, Py_ssize_t total)
 cpdef zpopmin(View view, list args)
 cpdef zpopmax(View view, list args)
 @cython.locals(zset=SortedSet, place=Py_ssize_t)

@@ -16,9 +16,9 @@ from marram.commands.context import Awaited, Context
 from marram.commands.elements import (
     NOT_POSITIVE,
     adding,
+    by_presence,
     counted_keys,
     flat,
-    known,
     random_count,
     row,
     sample,
@@ -27,10 +27,10 @@ from marram.commands.elements import (
     store,
     taking,
 )
-from marram.commands.lists import popped_from
+from marram.commands.lists import mpop_options
 from marram.commands.scores import (
     Range,
-    by_name,
+    by_lex,
     by_score,
     ends_of,
     limited,
@@ -188,14 +188,14 @@ def zcount(view: View, args: Args) -> Reply:
 
 def zlexcount(view: View, args: Args) -> Reply:
     """ZLEXCOUNT key min max."""
-    by_name(None, args[2], args[3])  # report a bad bound before a wrong type
-    return by_name(_zset_at(view, args[1]), args[2], args[3]).size
+    by_lex(None, args[2], args[3])  # report a bad bound before a wrong type
+    return by_lex(_zset_at(view, args[1]), args[2], args[3]).size
 
 
 # -- ranges ----------------------------------------------------------------------------------------
 
 
-class _Wanted:
+class _RangeOptions:
     """The options of ZRANGE or a variant. by: BYSCORE, BYLEX, or b"" for ranks."""
 
     __slots__ = ("by", "limit", "offset", "reverse", "with_scores")
@@ -208,7 +208,7 @@ class _Wanted:
         self.with_scores: bool = False
 
 
-def _wanted(args: Args, found: _Wanted, allowed: tuple[bytes, ...]) -> _Wanted:
+def _range_options(args: Args, found: _RangeOptions, allowed: tuple[bytes, ...]) -> _RangeOptions:
     """Parse the options after the range into `found`, and return it. Raises CommandError."""
     is_limited = False
     words = iter(args)
@@ -236,13 +236,15 @@ def _wanted(args: Args, found: _Wanted, allowed: tuple[bytes, ...]) -> _Wanted:
     return found
 
 
-def _selected(view: View, key: bytes, first: bytes, last: bytes, wanted: _Wanted) -> list[Pair]:
+def _selected(
+    view: View, key: bytes, first: bytes, last: bytes, options: _RangeOptions
+) -> list[Pair]:
     """Return the members of a range with their scores, in order.
 
     Raises CommandError for a bad bound, before the key's type is checked.
     """
-    reverse = wanted.reverse
-    if not wanted.by:
+    reverse = options.reverse
+    if not options.by:
         start, stop = integer(first), integer(last)
         zset = _zset_at(view, key)
         total = zset.count()
@@ -251,18 +253,18 @@ def _selected(view: View, key: bytes, first: bytes, last: bytes, wanted: _Wanted
         return pairs_in(zset, found, reverse)
     if reverse:
         first, last = last, first
-    if wanted.by == b"BYSCORE":
+    if options.by == b"BYSCORE":
         ends = ends_of(first, last)
         zset = _zset_at(view, key)
         found = by_score(zset, ends)
     else:
-        by_name(None, first, last)
+        by_lex(None, first, last)
         zset = _zset_at(view, key)
-        found = by_name(zset, first, last)
-    return pairs_in(zset, limited(found, wanted.offset, wanted.limit, reverse), reverse)
+        found = by_lex(zset, first, last)
+    return pairs_in(zset, limited(found, options.offset, options.limit, reverse), reverse)
 
 
-def _shown(pairs: list[Pair], with_scores: bool) -> Reply:
+def _pairs_reply(pairs: list[Pair], with_scores: bool) -> Reply:
     if with_scores:
         return Pairs([(member, score) for score, member in pairs])
     return [member for _, member in pairs]
@@ -270,8 +272,8 @@ def _shown(pairs: list[Pair], with_scores: bool) -> Reply:
 
 def _range(by: bytes, reverse: bool, allowed: tuple[bytes, ...], view: View, args: Args) -> Reply:
     """ZRANGE and its older variants: key start stop [options]."""
-    wanted = _wanted(args[4:], _Wanted(by, reverse), allowed)
-    return _shown(_selected(view, args[1], args[2], args[3], wanted), wanted.with_scores)
+    options = _range_options(args[4:], _RangeOptions(by, reverse), allowed)
+    return _pairs_reply(_selected(view, args[1], args[2], args[3], options), options.with_scores)
 
 
 def zrange(view: View, args: Args) -> Reply:
@@ -286,15 +288,15 @@ def zrange(view: View, args: Args) -> Reply:
 
 def zrangestore(view: View, args: Args) -> Reply:
     """ZRANGESTORE dst src min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]."""
-    wanted = _wanted(args[5:], _Wanted(), (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT"))
-    pairs = _selected(view, args[2], args[3], args[4], wanted)
+    options = _range_options(args[5:], _RangeOptions(), (b"BYSCORE", b"BYLEX", b"REV", b"LIMIT"))
+    pairs = _selected(view, args[2], args[3], args[4], options)
     return Batch(len(pairs), store(view, args[1], SORTED_SET, ADD, items_of(pairs)))
 
 
 # -- removing --------------------------------------------------------------------------------------
 
 
-def _without(reply: Any, view: View, key: bytes, members: Args, total: int) -> Batch:
+def _removing(reply: Any, view: View, key: bytes, members: Args, total: int) -> Batch:
     """The batch that removes members, and replies with `reply`. total: the size before."""
     return taking(reply, view, key, SORTED_SET, REMOVE, members, total - len(members))
 
@@ -302,16 +304,16 @@ def _without(reply: Any, view: View, key: bytes, members: Args, total: int) -> B
 def zrem(view: View, args: Args) -> Reply:
     """ZREM key member [member ...]."""
     zset = _zset_at(view, args[1])
-    found = known(zset, args, True)
-    return _without(len(found), view, args[1], found, zset.count()) if found else 0
+    found = by_presence(zset, args, True)
+    return _removing(len(found), view, args[1], found, zset.count()) if found else 0
 
 
 def _remove_range(view: View, args: Args, *, by: bytes) -> Reply:
     """ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX key first last."""
-    found = [m for _, m in _selected(view, args[1], args[2], args[3], _Wanted(by))]
+    found = [m for _, m in _selected(view, args[1], args[2], args[3], _RangeOptions(by))]
     if not found:
         return 0
-    return _without(len(found), view, args[1], found, _zset_at(view, args[1]).count())
+    return _removing(len(found), view, args[1], found, _zset_at(view, args[1]).count())
 
 
 def _outermost(zset: SortedSet, count: int, *, most: bool) -> list[Pair]:
@@ -345,14 +347,14 @@ def _pop(view: View, args: Args, most: bool) -> Reply:
     if len(args) == 2:  # HOT
         place = zset.count() - 1 if most else 0
         ((score, member),) = zset.pairs(place, place + 1)
-        return _without([member, score], view, args[1], [member], zset.count())
+        return _removing([member, score], view, args[1], [member], zset.count())
     pairs = _outermost(zset, count, most=most)
     reply: Reply = [half for score, member in pairs for half in (member, score)]
     if len(args) == 3:
-        reply = _shown(pairs, True)
+        reply = _pairs_reply(pairs, True)
     if not pairs:
         return reply
-    return _without(reply, view, args[1], [member for _, member in pairs], zset.count())
+    return _removing(reply, view, args[1], [member for _, member in pairs], zset.count())
 
 
 def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
@@ -361,13 +363,13 @@ def _pop_any(view: View, keys: Args, side: bytes, count: int) -> Reply:
         pairs = _outermost(zset, count, most=side == b"MAX")
         if pairs:
             reply = [key, [[member, score] for score, member in pairs]]
-            return _without(reply, view, key, [member for _, member in pairs], zset.count())
+            return _removing(reply, view, key, [member for _, member in pairs], zset.count())
     return NULL_ARRAY
 
 
 def zmpop(view: View, args: Args) -> Reply:
     """ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]."""
-    return _pop_any(view, *popped_from(args[1:], _SIDES))
+    return _pop_any(view, *mpop_options(args[1:], _SIDES))
 
 
 def _bzpop(context: Context, args: Args, *, side: bytes) -> Reply:
@@ -385,15 +387,15 @@ def _bzpop(context: Context, args: Args, *, side: bytes) -> Reply:
 
 def _bzmpop(context: Context, args: Args) -> Reply:
     """BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]."""
-    keys, side, count = popped_from(args[2:], _SIDES)
-    wish = Awaited(keys, SORTED_SET, lambda view, keys: _pop_any(view, keys, side, count))
-    return context.wait_for(wish, args[1])
+    keys, side, count = mpop_options(args[2:], _SIDES)
+    awaited = Awaited(keys, SORTED_SET, lambda view, keys: _pop_any(view, keys, side, count))
+    return context.wait_for(awaited, args[1])
 
 
 # -- union, intersection, difference ---------------------------------------------------------------
 
 
-def _any_scores(view: View, key: bytes) -> dict[bytes, float]:
+def _scores_at(view: View, key: bytes) -> dict[bytes, float]:
     """The scores of a sorted set by member; a plain set's are all 1. Raises WrongType."""
     try:
         zset = _zset_at(view, key)
@@ -409,7 +411,7 @@ def _combined(view: View, args: Args, name: str, *, can_show: bool) -> tuple[lis
     Return the sorted pairs, and whether WITHSCORES was given. Raises CommandError.
     """
     keys, rest = _input_keys(args, name)
-    sets, count = [_any_scores(view, key) for key in keys], len(keys)
+    sets, count = [_scores_at(view, key) for key in keys], len(keys)
     kind = name.removesuffix("store")
     weights, aggregate, with_scores = [1.0] * count, b"SUM", False
     words = iter(rest)
@@ -446,8 +448,8 @@ def _join(
     kind: str, sets: list[dict[bytes, float]], weights: list[float], aggregate: bytes
 ) -> dict[bytes, float]:
     if kind == "zdiff":
-        gone = set[bytes]().union(*sets[1:])
-        return {member: score for member, score in sets[0].items() if member not in gone}
+        excluded = set[bytes]().union(*sets[1:])
+        return {member: score for member, score in sets[0].items() if member not in excluded}
     found: dict[bytes, float] = {}
     common = set(sets[0]).intersection(*sets[1:]) if kind == "zinter" else None
     for weight, scores in sorted(zip(weights, sets, strict=True), key=lambda part: len(part[1])):
@@ -471,7 +473,7 @@ def _number(score: float) -> float:
 
 def _join_shown(view: View, args: Args) -> Reply:
     """ZUNION, ZINTER, ZDIFF numkeys key [key ...] [options]."""
-    return _shown(*_combined(view, args[1:], args[0].decode().lower(), can_show=True))
+    return _pairs_reply(*_combined(view, args[1:], args[0].decode().lower(), can_show=True))
 
 
 def _join_stored(view: View, args: Args) -> Reply:
@@ -483,7 +485,7 @@ def _join_stored(view: View, args: Args) -> Reply:
 def zintercard(view: View, args: Args) -> Reply:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]."""
     keys, rest = _input_keys(args[1:], "zintercard")
-    sets = [set(_any_scores(view, key)) for key in keys]
+    sets = [set(_scores_at(view, key)) for key in keys]
     limit = limit_of(rest)
     count = len(set.intersection(*sets))
     return min(count, limit) if limit else count
@@ -501,7 +503,7 @@ def zrandmember(view: View, args: Args) -> Reply:
     if not zset.count():
         return None if len(args) == 2 else []
     pairs = sample(view, zset.count(), zset.pairs, count)
-    return pairs[0][1] if len(args) == 2 else _shown(pairs, len(args) == 4)
+    return pairs[0][1] if len(args) == 2 else _pairs_reply(pairs, len(args) == 4)
 
 
 def zscan(view: View, args: Args) -> Reply:

@@ -146,11 +146,11 @@ def _xinfo_stream(view: View, args: Args) -> Reply:
     """XINFO STREAM key [FULL [COUNT count]]."""
     stream = _known(view, args[2])
     if len(args) == 3:
-        return stream_info.in_short(stream)
+        return stream_info.summary(stream)
     if args[3].upper() != b"FULL" or len(args) not in (4, 6):
         raise CommandError(SYNTAX)
     count = integer(args[5]) if len(args) == 6 else -1
-    return stream_info.in_full(stream, 10 if count < 0 else count)
+    return stream_info.details(stream, 10 if count < 0 else count)
 
 
 def _xinfo_groups(view: View, args: Args) -> Reply:

@@ -98,20 +98,20 @@ class Trim(NamedTuple):
     def count(self, stream: Stream | None, made: bytes | None = None) -> int:
         """How many of the oldest entries to remove. made: the id of an entry added just before."""
         if self.least is not None:
-            gone = 0 if stream is None else stream.below(self.least)
-            gone += made is not None and made < self.least
+            trimmed = 0 if stream is None else stream.below(self.least)
+            trimmed += made is not None and made < self.least
         else:
             there = 0 if stream is None else stream.count()
-            gone = max(0, there + (made is not None) - self.length)
+            trimmed = max(0, there + (made is not None) - self.length)
         if self.limit:
-            gone = min(gone, self.limit)
-        if self.is_rough and stream is not None and gone < stream.count() + (made is not None):
+            trimmed = min(trimmed, self.limit)
+        if self.is_rough and stream is not None and trimmed < stream.count() + (made is not None):
             size_bytes = (
                 stream.weight() - len(NO_ID) * stream.count()
             )  # Redis's ids take little room
             together = _NODE_BYTES * stream.count() // max(1, size_bytes)
-            gone -= gone % max(1, min(together, _NODE_ENTRIES))
-        return gone
+            trimmed -= trimmed % max(1, min(together, _NODE_ENTRIES))
+        return trimmed
 
 
 def trim_options(args: Args, at: int) -> tuple[Trim, int]:
@@ -152,7 +152,7 @@ def _has_gaps_after(stream: Stream, id_: bytes) -> bool:
     return first is not None and first <= stream.most_deleted and id_ <= stream.most_deleted
 
 
-def _place(stream: Stream, id_: bytes) -> int:
+def _added_up_to(stream: Stream, id_: bytes) -> int:
     """How many entries were ever added up to and including an id; -1 if that is unknown."""
     if not stream.added:
         return 0
@@ -168,7 +168,7 @@ def _place(stream: Stream, id_: bytes) -> int:
 
 def read_after(stream: Stream, read: int, id_: bytes) -> int:
     """A group's entries-read after it gets entry `id_`. read: the count before. -1: unknown."""
-    return read + 1 if read >= 0 and not _has_gaps_after(stream, id_) else _place(stream, id_)
+    return read + 1 if read >= 0 and not _has_gaps_after(stream, id_) else _added_up_to(stream, id_)
 
 
 def lag_of(stream: Stream, group: Group) -> int | None:
@@ -177,5 +177,5 @@ def lag_of(stream: Stream, group: Group) -> int | None:
         return 0
     read = group.read
     if read < 0 or _has_gaps_after(stream, group.last):
-        read = _place(stream, group.last)
+        read = _added_up_to(stream, group.last)
     return None if read < 0 else stream.added - read

@@ -13,10 +13,10 @@ from marram.commands.stream_ids import lag_of
 from marram.foundation.coding.streams import LAST_ID, NO_ID, Delivery, Group, Ids, Stream
 from marram.foundation.native.digits import id_text
 
-Told = dict[bytes, Any]
+Fields = dict[bytes, Any]
 
 
-def in_short(stream: Stream) -> Told:
+def summary(stream: Stream) -> Fields:
     """XINFO STREAM: a summary, with the first and the last entry."""
     first, last = stream.end(), stream.end(reverse=True)
     return _common(stream) | {
@@ -26,7 +26,7 @@ def in_short(stream: Stream) -> Told:
     }
 
 
-def in_full(stream: Stream, count: int) -> Told:
+def details(stream: Stream, count: int) -> Fields:
     """XINFO STREAM FULL: with all groups, and up to `count` entries in each list; 0 for all."""
     groups = sorted(stream.groups.items())
     return _common(stream) | {
@@ -35,7 +35,7 @@ def in_full(stream: Stream, count: int) -> Told:
     }
 
 
-def of_groups(stream: Stream) -> list[Told]:
+def of_groups(stream: Stream) -> list[Fields]:
     """XINFO GROUPS: the groups, sorted by name."""
     return [
         {
@@ -50,7 +50,7 @@ def of_groups(stream: Stream) -> list[Told]:
     ]
 
 
-def of_consumers(group: Group, now_ms: int) -> list[Told]:
+def of_consumers(group: Group, now_ms: int) -> list[Fields]:
     """XINFO CONSUMERS: a group's consumers, sorted by name."""
     return [
         {
@@ -62,7 +62,7 @@ def of_consumers(group: Group, now_ms: int) -> list[Told]:
     ]
 
 
-def _common(stream: Stream) -> Told:
+def _common(stream: Stream) -> Fields:
     nodes = -(-stream.count() // 100)  # Redis keeps about 100 entries in a node
     return {
         b"length": stream.count(),
@@ -75,7 +75,7 @@ def _common(stream: Stream) -> Told:
     }
 
 
-def _group(stream: Stream, name: bytes, group: Group, count: int | None) -> Told:
+def _group(stream: Stream, name: bytes, group: Group, count: int | None) -> Fields:
     def pending(ids: Ids) -> Iterator[tuple[bytes, Delivery]]:
         return ((id_text(id_), group.pending[id_]) for id_ in islice(ids.after(NO_ID), count))
 

@@ -17,13 +17,13 @@ cdef class _Read:
     cdef public long long block_ms
     cdef public bytes group
     cdef public bytes consumer
-    cdef public bint acknowledges
+    cdef public bint no_ack
 
     @cython.locals(stream=Stream, entries=Bulks, key=bytes, at=Py_ssize_t)
     cpdef read(self, View view, keys)
 
 cpdef Stream stream_at(View view, bytes key)
-cdef _read_or_wait(View view, _Read wanted, attempt, str gone=*)
+cdef _read_or_wait(View view, _Read wanted, attempt, str if_deleted=*)
 cpdef long long wall_ms(View view) except? -1
 
 @cython.locals(at=Py_ssize_t, stream=Stream, wanted=bytes, last=bytes, made=bytes)

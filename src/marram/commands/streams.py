@@ -71,8 +71,8 @@ _NOT_IN_XREADGROUP: Final = (
     "this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would "
     "just return an empty result set."
 )
-_STREAM_GONE: Final = "UNBLOCKED the stream key no longer exists"
-_GROUP_GONE: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
+_STREAM_DELETED: Final = "UNBLOCKED the stream key no longer exists"
+_GROUP_DELETED: Final = "NOGROUP the consumer group this client was blocked on no longer exists"
 
 
 def stream_at(view: View, key: bytes) -> Stream | None:
@@ -122,14 +122,14 @@ def xadd(view: View, args: Args) -> Reply:
     last = NO_ID if stream is None else stream.last
     made = new_id(wanted, last, wall_ms(view))
     entry = [made, *fields]
-    gone = 0
+    trimmed = 0
     if trim is not None:
-        gone = trim.count(stream, made)
-    if not gone:
+        trimmed = trim.count(stream, made)
+    if not trimmed:
         return adding(id_text(made), view, args[1], STREAM, ADD, entry)
     changes = [
         stream_edit(view, args[1], [step(ADD, entry)]),
-        stream_edit(view, args[1], [step(TRIM, [number(gone)])], takes_away=True),
+        stream_edit(view, args[1], [step(TRIM, [number(trimmed)])], takes_away=True),
     ]
     return Batch(id_text(made), changes)
 
@@ -140,7 +140,7 @@ def xlen(view: View, args: Args) -> Reply:
     return 0 if stream is None else stream.count()
 
 
-def _shown(stream: Stream, ids: Sequence[bytes]) -> list[Any]:
+def _entries_reply(stream: Stream, ids: Sequence[bytes]) -> list[Any]:
     """Entries as replies, [id, fields]; the fields of a deleted entry are None."""
     return [[id_text(id_), stream.get(id_)] for id_ in ids]
 
@@ -181,10 +181,12 @@ def xtrim(view: View, args: Args) -> Reply:
     if at != len(args):
         raise CommandError(TWO_TRIMS if args[at].upper() in (b"MAXLEN", b"MINID") else SYNTAX)
     stream = stream_at(view, args[1])
-    gone = trim.count(stream)
-    if not gone:
+    trimmed = trim.count(stream)
+    if not trimmed:
         return 0
-    return Batch(gone, [stream_edit(view, args[1], [step(TRIM, [number(gone)])], takes_away=True)])
+    return Batch(
+        trimmed, [stream_edit(view, args[1], [step(TRIM, [number(trimmed)])], takes_away=True)]
+    )
 
 
 def xsetid(view: View, args: Args) -> Reply:
@@ -235,7 +237,7 @@ class _Read:  # HOT: a named tuple would be slower to build
     limit: COUNT, or -1 for none.
     """
 
-    __slots__ = ("acknowledges", "block_ms", "consumer", "group", "ids", "keys", "limit")
+    __slots__ = ("block_ms", "consumer", "group", "ids", "keys", "limit", "no_ack")
 
     def __init__(self) -> None:
         self.keys: list[bytes] = []
@@ -244,7 +246,7 @@ class _Read:  # HOT: a named tuple would be slower to build
         self.block_ms: int = -1  # -1: don't block
         self.group: bytes = b""
         self.consumer: bytes = b""
-        self.acknowledges: bool = False
+        self.no_ack: bool = False
 
     def read(self, view: View, keys: Args) -> Reply:
         """XREAD's reply for those of its streams that are in `keys`."""
@@ -291,7 +293,7 @@ def _read_options(args: Args, of_group: bool) -> _Read:
                     "You called XREAD instead."
                 )
             if option == b"NOACK":
-                wanted.acknowledges, at = True, at + 1
+                wanted.no_ack, at = True, at + 1
             else:
                 wanted.group, wanted.consumer, at = args[at + 1], args[at + 2], at + 3
         else:
@@ -307,7 +309,7 @@ def _streams_keys(args: Args) -> list[int]:
     return list(range(at + 1, at + 1 + (len(args) - at - 1) // 2))
 
 
-def _read_or_wait(view: View, wanted: _Read, attempt: Any, gone: str = "") -> Reply:
+def _read_or_wait(view: View, wanted: _Read, attempt: Any, if_deleted: str = "") -> Reply:
     reply = attempt(view, wanted.keys)
     if reply is NULL_ARRAY and wanted.block_ms >= 0:
         firsts: dict[bytes, bytes] = {}  # a stream given twice is waited for once
@@ -315,7 +317,7 @@ def _read_or_wait(view: View, wanted: _Read, attempt: Any, gone: str = "") -> Re
             firsts.setdefault(key, id_)
         wanted.keys, wanted.ids = list(firsts), list(firsts.values())
         timeout = b"%.3f" % (wanted.block_ms / 1000)
-        raise MustWait(Awaited(wanted.keys, STREAM, attempt, gone), timeout)
+        raise MustWait(Awaited(wanted.keys, STREAM, attempt, if_deleted), timeout)
     return reply
 
 
@@ -360,11 +362,11 @@ def xreadgroup(view: View, args: Args) -> Reply:
             stream = stream_at(view, key)
             group = None if stream is None else stream.groups.get(wanted.group)
             if stream is None or group is None:  # it was deleted while the client was blocked
-                raise CommandError(_GROUP_GONE)
+                raise CommandError(_GROUP_DELETED)
             steps: list[bytes] = []
             if text != b">":
-                ids = _own(group, wanted.consumer, id_of(text), wanted.limit)
-                shown = _shown(stream, ids)
+                ids = _pending_after(group, wanted.consumer, id_of(text), wanted.limit)
+                shown = _entries_reply(stream, ids)
                 there = [id_ for id_, (_, entry) in zip(ids, shown, strict=True) if entry]
                 again = _Claim(wall_ms(view))
                 steps = _claimed(stream, group, wanted.group, wanted.consumer, there, again)[1]
@@ -373,20 +375,20 @@ def xreadgroup(view: View, args: Args) -> Reply:
                 ids = [] if last == LAST_ID else stream.ids(next_id(last), LAST_ID, wanted.limit)
                 if not ids:
                     continue
-                shown = _shown(stream, ids)
+                shown = _entries_reply(stream, ids)
                 for id_ in ids:
                     read = read_after(stream, read, id_)
                 reached[key] = ids[-1], read
-                steps = _delivered(wanted, ids, read, wall_ms(view))
+                steps = _delivery_steps(wanted, ids, read, wall_ms(view))
             found.append((key, shown))
             names = [wanted.group, wanted.consumer]
-            changes += _given(view, key, group, names, steps, is_any=True)
+            changes += _delivery_changes(view, key, group, names, steps, is_any=True)
         return Batch(ByKey(found), changes) if found else NULL_ARRAY
 
-    return _read_or_wait(view, wanted, attempt, _STREAM_GONE)
+    return _read_or_wait(view, wanted, attempt, _STREAM_DELETED)
 
 
-def _own(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
+def _pending_after(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
     """Up to `count` ids that are pending for a consumer, after the id `last`."""
     if last == LAST_ID:
         return []
@@ -394,7 +396,7 @@ def _own(group: Group, consumer: bytes, last: bytes, count: int) -> list[bytes]:
     return list(islice(own.after(next_id(last)), None if count < 0 else count))
 
 
-def _given(
+def _delivery_changes(
     view: View, key: bytes, group: Group, names: Args, steps: list[bytes], *, is_any: bool
 ) -> list[Change]:
     """The changes of a delivery to a consumer: `steps`, and the consumer's own update.
@@ -414,10 +416,10 @@ def _given(
     return changes
 
 
-def _delivered(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[bytes]:
+def _delivery_steps(wanted: _Read, ids: list[bytes], read: int, now_ms: int) -> list[bytes]:
     """The steps that deliver new entries to a consumer. read: the group's new entries-read."""
     steps = [step(GROUP, [wanted.group, ids[-1], number(read + 1)])]
-    if not wanted.acknowledges:
+    if not wanted.no_ack:
         now, one = number(now_ms), number(1)
         steps += [step(PENDING, [wanted.group, wanted.consumer, id_, now, one]) for id_ in ids]
     return steps
@@ -497,7 +499,7 @@ class _Claim(NamedTuple):
     time_ms: int
     deliveries: int | None = None
     forces: bool = False
-    is_quiet: bool = False
+    just_id: bool = False
 
 
 def _claimed(
@@ -517,7 +519,7 @@ def _claimed(
         it = group.pending.get(id_) or Delivery(consumer, 0, 1)
         count = how.deliveries
         if count is None:
-            count = min(it.count + (not how.is_quiet), _COUNT_MAX)
+            count = min(it.count + (not how.just_id), _COUNT_MAX)
         items = [name, consumer, id_, number(how.time_ms), number(count)]
         steps.append(step(PENDING, items))
         given.append(id_)
@@ -544,7 +546,7 @@ def xclaim(view: View, args: Args) -> Reply:
         option = given.upper()
         if option in (b"FORCE", b"JUSTID"):
             how = how._replace(forces=how.forces or option == b"FORCE",
-                               is_quiet=how.is_quiet or option == b"JUSTID")  # fmt: skip
+                               just_id=how.just_id or option == b"JUSTID")  # fmt: skip
             continue
         operand = next(words, None)
         if operand is None or option not in (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID"):
@@ -567,18 +569,20 @@ def xclaim(view: View, args: Args) -> Reply:
     found, steps = _claimed(stream, group, args[2], args[3], wanted, how)
     if last is not None and last > group.last:
         steps.append(step(GROUP, [args[2], last, number(group.read + 1)]))
-    reply = [id_text(id_) for id_ in found] if how.is_quiet else _shown(stream, found)
-    return Batch(reply, _given(view, args[1], group, args[2:4], steps, is_any=bool(found)))
+    reply = [id_text(id_) for id_ in found] if how.just_id else _entries_reply(stream, found)
+    return Batch(
+        reply, _delivery_changes(view, args[1], group, args[2:4], steps, is_any=bool(found))
+    )
 
 
 def xautoclaim(view: View, args: Args) -> Reply:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]."""
     least_ms = max(0, integer(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM"))
-    start, count, is_quiet = bound(args[5], is_end=False), 100, False
+    start, count, just_id = bound(args[5], is_end=False), 100, False
     words = iter(args[6:])
     for given in words:
         if given.upper() == b"JUSTID":
-            is_quiet = True
+            just_id = True
         elif given.upper() == b"COUNT" and (operand := next(words, None)) is not None:
             count = integer(operand, "ERR COUNT must be > 0")
             if count < 1:
@@ -596,12 +600,14 @@ def xautoclaim(view: View, args: Args) -> Reply:
         if _is_due(stream, group, id_, now_ms - least_ms):
             wanted.append(id_)
     found, steps = _claimed(
-        stream, group, args[2], args[3], wanted, _Claim(now_ms, is_quiet=is_quiet)
+        stream, group, args[2], args[3], wanted, _Claim(now_ms, just_id=just_id)
     )
-    gone = [id_text(id_) for id_ in wanted if stream.get(id_) is None]
-    shown = [id_text(id_) for id_ in found] if is_quiet else _shown(stream, found)
-    reply = [id_text(onward), shown, gone]
-    return Batch(reply, _given(view, args[1], group, args[2:4], steps, is_any=bool(found)))
+    deleted = [id_text(id_) for id_ in wanted if stream.get(id_) is None]
+    shown = [id_text(id_) for id_ in found] if just_id else _entries_reply(stream, found)
+    reply = [id_text(onward), shown, deleted]
+    return Batch(
+        reply, _delivery_changes(view, args[1], group, args[2:4], steps, is_any=bool(found))
+    )
 
 
 # -- rows ------------------------------------------------------------------------------------------

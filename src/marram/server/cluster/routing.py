@@ -29,7 +29,7 @@ REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
-ON_ITS_WAY: Final = "TRYAGAIN the slot is on its way to another group"
+SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is on its way to another group"
 
 
 def refusal(membership: Membership, session: Session, row: Row, args: list[bytes]) -> str:
@@ -37,7 +37,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     channels = row.command.channels
     if channels is not None and channels.is_sharded and channels.is_checked:
         return _refused_channel(membership, channels.named_in(args))
-    slots, writes = _asked(session, row, args)
+    slots, writes = _slots_of(session, row, args)
     if slots is None:
         return ""
     if len(slots) > 1 and session.lib_name != OWN_CLIENT:
@@ -47,7 +47,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
         elsewhere = [slot for slot in sorted(slots) if not served[slot]]
         if elsewhere:
             return CROSSSLOT if len(elsewhere) < len(slots) else _moved(membership, elsewhere[0])
-        option = _option_of_others(row, args)
+        option = _cross_slot_option(row, args)
         if option:
             return f"ERR {option} option of SORT denied in Cluster mode."
     if membership.leads or membership.is_seeking or (session.is_readonly and not writes):
@@ -66,7 +66,7 @@ def is_elsewhere(membership: Membership, row: Row, args: list[bytes]) -> bool:
     if served is None:
         return False
     return not all(served[slot_of(key)] for key in _keys(row, args)) or bool(
-        _option_of_others(row, args)
+        _cross_slot_option(row, args)
     )
 
 
@@ -74,14 +74,14 @@ def is_moving(membership: Membership, session: Session, row: Row, args: list[byt
     """Whether a command has to wait, because one of its slots is being handed to another shard."""
     if not membership.leads:
         return False
-    slots, _ = _asked(session, row, args)
+    slots, _ = _slots_of(session, row, args)
     return any(membership.shard.is_leaving(slot) for slot in slots or ())
 
 
 def _moved(membership: Membership, slot: int) -> str:
     shard = membership.shard
     if slot in shard.moves.unsettled and membership.leads:
-        return "" if shard.is_leaving(slot) else ON_ITS_WAY
+        return "" if shard.is_leaving(slot) else SLOT_IN_TRANSIT
     address = shard.address_of(slot, "resp")
     return redirect(slot, address) if address else NOT_SERVED
 
@@ -96,7 +96,7 @@ def redirect(slot: int, address: str) -> str:
     return f"MOVED {slot} {host.strip('[]')}:{port}"
 
 
-def _asked(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | None, bool]:
+def _slots_of(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | None, bool]:
     """The slots of a command's keys (None if any node may run it), and whether it writes."""
     if row.name == "exec" and session.queue is not None:
         keys = [key for queued, words in session.queue for key in _keys(queued, words)]
@@ -109,7 +109,7 @@ def _asked(session: Session, row: Row, args: list[bytes]) -> tuple[set[int] | No
     return None, False
 
 
-def _option_of_others(row: Row, args: list[bytes]) -> str:
+def _cross_slot_option(row: Row, args: list[bytes]) -> str:
     """SORT's option BY or GET, if its pattern may name keys in another slot; "" if neither does."""
     find_patterns = row.command.find_patterns
     if find_patterns is None:

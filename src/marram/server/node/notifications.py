@@ -94,8 +94,8 @@ class Notices:
         chosen = set(letters)
         if "A" in chosen:
             chosen |= set(_ALL)
-        is_told = chosen & {_BY_KEY, _BY_EVENT} and chosen & {*CLASSES, _MISSES}
-        self.classes = frozenset(chosen if is_told else ())
+        is_enabled = chosen & {_BY_KEY, _BY_EVENT} and chosen & {*CLASSES, _MISSES}
+        self.classes = frozenset(chosen if is_enabled else ())
         self._node.removals.listen()
 
     def of(self, batch: Batch) -> list[Notice]:
@@ -112,7 +112,7 @@ class Notices:
                 continue
             place = change[1], change[2]
             if change[0] != PATCH or place not in seen:  # else it continues an earlier change
-                found = self._told(events, change, is_first=place not in seen)
+                found = self._events_of(events, change, is_first=place not in seen)
                 notices += [
                     (event, *place) for letter, event in found if event and letter in self.classes
                 ]
@@ -141,7 +141,7 @@ class Notices:
         """Report keys that the store is about to delete by itself: by expiry or by eviction."""
         notices = [(event, keyspace, key) for keyspace, key in keys]
         if notices:
-            self._node.loop.call_soon_threadsafe(partial(self._tell_newest, notices))
+            self._node.loop.call_soon_threadsafe(partial(self._publish_at_newest, notices))
 
     def begin(self, row: Row, args: list[bytes]) -> None:
         """Note the command that is about to run, and publish "keymiss" for its missing keys."""
@@ -153,13 +153,15 @@ class Notices:
         missing = [("keymiss", view.keyspace, key) for key in keys if not view.exists(key)]
         self.tell(missing, view.reads_at)
 
-    def _told(self, events: Events, change: Change, *, is_first: bool) -> list[tuple[str, str]]:
+    def _events_of(
+        self, events: Events, change: Change, *, is_first: bool
+    ) -> list[tuple[str, str]]:
         """The events of one change, as (class, event). is_first: for its key in this batch."""
         kind, keyspace, key, value, number, type_ = change
-        held = self._node.store.engine.spaces[keyspace].get(key)
+        entry = self._node.store.engine.spaces[keyspace].get(key)
         if kind == DELETE:
-            if held and events.removed:  # the collection loses its last elements
-                return [(_LETTERS[entry_of(held).type], events.removed), ("g", events.key_removed)]
+            if entry and events.removed:  # the collection loses its last elements
+                return [(_LETTERS[entry_of(entry).type], events.removed), ("g", events.key_removed)]
             return [("g", events.key_removed)]
         if kind == EXPIRE:
             return [("g", "expire" if number else "persist")]
@@ -168,11 +170,11 @@ class Notices:
             return [(_LETTERS[type_], event)] if event else []
         if kind not in (PUT, PATCH, EDIT):
             return []
-        found = [("n", "new")] if is_first and (held is None or events.key_added) else []
+        found = [("n", "new")] if is_first and (entry is None or events.key_added) else []
         found += [("g", events.key_added) if events.key_added else (_LETTERS[type_], events.added)]
         if kind == PUT and number and events.expire:
             found.append(("g", "expire"))
         return found
 
-    def _tell_newest(self, notices: list[Notice]) -> None:
+    def _publish_at_newest(self, notices: list[Notice]) -> None:
         self.tell(notices, self._node.store.last)
