@@ -212,14 +212,6 @@ def _copy_within(view: View, args: Args) -> Reply:
     return reply
 
 
-GROUP_HANDLERS: Final[dict[bytes, Callable[[View, Args], Reply]]] = {
-    b"copy": _copy_within,
-    b"move": _one_keyspace,
-    b"swapdb": _one_keyspace,
-}
-"""What takes the place of these commands' handlers on a member of an elected group."""
-
-
 def _check_flush(args: Args) -> None:
     if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
@@ -484,6 +476,7 @@ ROWS: Final = (
         ),
         access="RO access, OW update",
         events=Events(key_added="copy_to"),
+        run_in_cluster=_copy_within,
     ),
     Command(
         "move",
@@ -496,6 +489,7 @@ ROWS: Final = (
         args=(KEY, _DB),
         access="RW access update",
         events=Events(key_added="move_to", key_removed="move_from"),
+        run_in_cluster=_one_keyspace,
     ),
     container(
         "object",
@@ -545,6 +539,12 @@ ROWS: Final = (
         "Exchanges the contents of two keyspaces.",
         since="4.0.0",
         args=(Arg("index1", "integer"), Arg("index2", "integer")),
+        run_in_cluster=_one_keyspace,
         categories="keyspace dangerous",
     ),
 )
+
+GROUP_HANDLERS: Final = {
+    row.name.encode(): row.run_in_cluster for row in ROWS if row.run_in_cluster
+}
+"""The handlers that replace those of these commands on the nodes of a cluster."""

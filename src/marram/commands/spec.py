@@ -192,6 +192,8 @@ class Command:
 
     # How the node runs it.
     control: bool = False  # the handler takes a Context, not a View
+    # The handler that replaces `run` on the nodes of a cluster.
+    run_in_cluster: Callable[..., Reply] | None = field(default=None)
     subcommands: tuple[Command, ...] = ()
     may_replicate: bool = False  # CLIENT PAUSE WRITE holds it, although it lacks the flag write
     runs_script: bool = False  # as EVAL and FCALL do

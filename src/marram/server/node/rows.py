@@ -200,6 +200,11 @@ class Rows:
                 self.spellings[name] = row
         return row
 
+    def use_cluster_handlers(self) -> None:
+        """Switch to the handlers for a node of a cluster, where a command has one."""
+        for row in self._all:
+            row.run = row.command.run_in_cluster or row.run
+
     def guard_writes(self, guarded: bool) -> None:
         """Send all commands that write down the slow path, or stop doing so."""
         for row in self._all:
