@@ -1,4 +1,4 @@
-"""Glob patterns: the language against a recursive model, and the promises on time (G1-G3)."""
+"""Glob patterns: the language against a recursive model, and the promises on time."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ def refused(reply: object) -> str:
     return reply.text
 
 
-# -- K1: the same key twice ------------------------------------------------------------------------
+# -- the same key twice ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("name", [b"DEL", b"UNLINK"])

@@ -1,4 +1,4 @@
-"""Ranges, compare-and-set and conditional batches: R1-R3."""
+"""Ranges, compare-and-set and conditional batches."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SCAN and its cursors: C1-C4, whatever is written meanwhile."""
+"""SCAN and its cursors, whatever is written meanwhile."""
 
 from __future__ import annotations
 
@@ -183,7 +183,7 @@ def test_a_seed_changes_the_numbers() -> None:
     assert ScanCursors(seed=b"x").cursor(0, b"k") != ScanCursors().cursor(0, b"k")
 
 
-# -- C1 under concurrent writes --------------------------------------------------------------------
+# -- no key is missed under concurrent writes ------------------------------------------------------
 
 # Some keys are others and a few zero bytes: nothing lies between them.
 KEYS = st.builds(
@@ -262,7 +262,7 @@ class Scans(RuleBasedStateMachine):
         iteration.seen |= set(keys)
         iteration.cursor = cursor
         if cursor == b"0":
-            assert iteration.required <= iteration.seen, "C1"
+            assert iteration.required <= iteration.seen, "a key was missed"
             self.iterations.remove(iteration)
 
     @invariant()

@@ -1,4 +1,4 @@
-"""SNAPSHOT and COMMITAT: read views that stay put, and optimistic commits (H1-H3)."""
+"""SNAPSHOT and COMMITAT: read views that stay put, and optimistic commits."""
 
 from __future__ import annotations
 

@@ -311,7 +311,7 @@ def test_any_exponent_is_settled_at_once() -> None:
 
 
 def lcs_model(first: bytes, second: bytes) -> tuple[int, list[tuple[int, int]]]:
-    """The table of lengths, and L1's walk back through it."""
+    """The table of lengths, and Redis's walk back through it."""
     table = [[0] * (len(second) + 1) for _ in range(len(first) + 1)]
     for i, a in enumerate(first, 1):
         for j, b in enumerate(second, 1):

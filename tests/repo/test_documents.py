@@ -26,7 +26,7 @@ GROUPS = {
     "list": "Lists",
     "set": "Sets",
     "sorted-set": "Sorted sets",
-    "geo": "Places",
+    "geo": "Geospatial",
     "stream": "Streams",
     "generic": "Keys",
     "transactions": "Transactions",
@@ -134,7 +134,7 @@ def test_generated_messages_are_those_of_their_proto_file(
     found = FileDescriptorProto.FromString(messages.DESCRIPTOR.serialized_pb)
     for field in [field for message in expected.message_type for field in message.field]:
         field.ClearField("json_name")  # generated code leaves it out
-    assert found == expected, "generate it anew: CONTRIBUTING.md"
+    assert found == expected, "regenerate it: CONTRIBUTING.md"
 
 
 def test_a_partial_command_says_what_is_missing() -> None:

@@ -89,6 +89,6 @@ ROWS: Final[tuple[Command, ...]] = (
          tips="nondeterministic_output"),
     _row("restore", restore, -4, "denyoom write",
          "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-         "Stores a value that DUMP gave, also Redis's.", access="OW update",
+         "Stores a value from DUMP, marram's or Redis's.", access="OW update",
          events=Events(key_added="restore"), categories="keyspace dangerous"),
 )  # fmt: skip

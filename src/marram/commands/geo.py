@@ -330,7 +330,7 @@ def _keys_from(start: int, args: Args) -> list[int]:
 
 def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Command, ...]:
     by_member = name.endswith("member")
-    what = "Finds the members within a radius of " + ("another." if by_member else "a place.")
+    what = "Finds the members within a radius of " + ("another." if by_member else "a point.")
     return (
         _row(name, partial(_georadius, options=_STORES, by_member=by_member), arity,
              "denyoom movablekeys write", f"key {where} {_RADIUS} {_STORED}", what,
@@ -344,14 +344,14 @@ def _georadius_rows(name: str, where: str, arity: int, since: str) -> tuple[Comm
 ROWS: Final[tuple[Command, ...]] = (
     _row("geoadd", geoadd, -5, "denyoom write",
          "key [NX|XX] [CH] (longitude latitude member)...",
-         "Adds members with their places, as scores of a sorted set.", access="RW update",
+         "Adds members with their positions to a sorted set.", access="RW update",
          events="zadd"),
     _row("geodist", geodist, -4, "readonly", f"key member1 member2 [{_UNIT[1:-1]}]",
          "Gives the distance of two members."),
     _row("geohash", geohash, -2, "readonly", "key [member...]",
-         "Gives the places of members as geohashes of 11 letters."),
+         "Gives the positions of members as geohashes of 11 letters."),
     _row("geopos", geopos, -2, "readonly", "key [member...]",
-         "Gives the places of members, in degrees."),
+         "Gives the positions of members, in degrees."),
     _row("geosearch", partial(_geosearch, stores=False), -7, "readonly",
          f"key {_SHAPE} {_SHOWN}", "Finds the members within a circle or a box.", since="6.2.0"),
     _row("geosearchstore", partial(_geosearch, stores=True), -8, "denyoom write",

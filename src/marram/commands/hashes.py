@@ -221,7 +221,7 @@ _row: Final = partial(row, "hash", since="2.0.0")
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("hset", hset, -4, "denyoom fast write", "key (field value)...",
-         "Sets fields of a hash; tells how many are new.", access="RW update"),
+         "Sets fields of a hash; gives how many are new.", access="RW update"),
     _row("hmset", hmset, -4, "denyoom fast write", "key (field value)...",
          "Sets fields of a hash.", access="RW update", events="hset"),
     _row("hsetnx", hsetnx, 4, "denyoom fast write", "key field value",

@@ -337,7 +337,7 @@ _OBJECT: Final = (
     _of_object(
         "encoding",
         object_encoding,
-        "Names the way Redis would hold a value.",
+        "Gives the encoding that Redis would use for a value.",
         "Computed from the value alone: a number made by APPEND is int here, raw in Redis.",
         Support.PARTIAL,
     ),
@@ -354,7 +354,7 @@ _OBJECT: Final = (
         "since then counts as used at that time. Not kept over restarts.",
         Support.PARTIAL,
     ),
-    _of_object("refcount", object_refcount, "Gives how often a value is shared: once."),
+    _of_object("refcount", object_refcount, "Gives a value's reference count, which is always 1."),
 )
 
 ROWS: Final = (
@@ -404,7 +404,7 @@ ROWS: Final = (
         -2,
         _READ,
         "generic",
-        "Counts how many of the keys exist, as used now.",
+        "Marks keys as used; gives how many exist.",
         keys=_ALL,
         since="3.2.1",
         complexity=_PER_KEY,
@@ -441,7 +441,7 @@ ROWS: Final = (
         3,
         flags("write"),
         "generic",
-        "Gives a key another name, replacing what had it.",
+        "Renames a key, overwriting the destination.",
         keys=_TWO,
         args=(KEY, _NEW_KEY),
         access="RW access delete, OW update",
@@ -453,7 +453,7 @@ ROWS: Final = (
         3,
         _WRITE,
         "generic",
-        "Gives a key another name, if nothing has it.",
+        "Renames a key, if the destination does not exist.",
         keys=_TWO,
         args=(KEY, _NEW_KEY),
         access="RW access delete, OW insert",
@@ -494,7 +494,7 @@ ROWS: Final = (
     container(
         "object",
         "generic",
-        "Groups the commands that ask how a value is held.",
+        "Inspects how a value is stored.",
         _OBJECT,
         since="2.2.3",
     ),

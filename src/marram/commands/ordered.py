@@ -270,7 +270,7 @@ ROWS: Final = (
         "marram",
         "Gives keys and values of a range, in key order.",
         since=_SINCE,
-        complexity="O(log(N)+M) for N keys held and M given",
+        complexity="O(log(N)+M) for N keys stored and M returned",
         args=(
             Arg("start"),
             Arg("stop"),

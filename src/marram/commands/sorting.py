@@ -199,11 +199,11 @@ _READ_SPECS: Final = (KeySpec("RO access", 1), KeySpec("RO access"))  # the key;
 
 ROWS: Final[tuple[Command, ...]] = (
     _row("sort", sort, -2, "denyoom movablekeys write", f"{_USAGE} [STORE destination]",
-         "Gives or stores elements in another order.", complexity=_TIME, find_keys=_keys,
+         "Sorts elements; may store the result.", complexity=_TIME, find_keys=_keys,
          find_ranges=_ranges, access="RO access, OW update", events=Events(added="sortstore"),
          key_specs=(*_READ_SPECS, KeySpec("OW update")), find_patterns=_patterns,
          categories="set sortedset list dangerous"),
-    _row("sort_ro", sort, -2, "movablekeys readonly", _USAGE, "Gives elements in another order.",
+    _row("sort_ro", sort, -2, "movablekeys readonly", _USAGE, "Sorts elements; stores nothing.",
          since="7.0.0", complexity=_TIME, find_ranges=_ranges, key_specs=_READ_SPECS,
          find_patterns=_patterns, categories="set sortedset list dangerous"),
 )  # fmt: skip

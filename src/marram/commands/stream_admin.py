@@ -191,25 +191,25 @@ def _on_view(run: Any) -> Any:
 
 ROWS: Final[tuple[Command, ...]] = (
     container(
-        "xgroup", "stream", "Groups of consumers.",
+        "xgroup", "stream", "Manages consumer groups.",
         (
             _sub("xgroup|create", _xgroup_create, -5, "denyoom write",
-                 "key group id [MKSTREAM] [ENTRIESREAD entries-read]", "Makes a group.",
+                 "key group id [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a group.",
                  access="RW insert"),
             _sub("xgroup|setid", _xgroup_setid, -5, "write",
-                 "key group id [ENTRIESREAD entries-read]", "Sets what a group read last.",
+                 "key group id [ENTRIESREAD entries-read]", "Sets a group's last id.",
                  access="RW update"),
             _sub("xgroup|destroy", _xgroup_destroy, 4, "write", "key group", "Removes a group.",
                  access="RW delete"),
             _sub("xgroup|createconsumer", _xgroup_createconsumer, 5, "denyoom write",
                  "key group consumer", "Adds a consumer.", access="RW insert"),
             _sub("xgroup|delconsumer", _xgroup_delconsumer, 5, "write", "key group consumer",
-                 "Removes a consumer, and what it has.", access="RW delete"),
+                 "Removes a consumer and its pending entries.", access="RW delete"),
         ),
         since="5.0.0",
     ),
     container(
-        "xinfo", "stream", "What streams and groups are like.",
+        "xinfo", "stream", "Describes streams, groups and consumers.",
         (
             _sub("xinfo|stream", _xinfo_stream, -3, "readonly", "key [FULL [COUNT count]]",
                  "Describes a stream."),

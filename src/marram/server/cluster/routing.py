@@ -29,7 +29,7 @@ REDIRECTS: Final = ("MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "TRYAGAIN ")
 READ_ONLY: Final = "READONLY You can't write against a read only replica."
 NOT_SERVED: Final = "CLUSTERDOWN Hash slot not served"
 _TAGGED: Final = re.compile(rb"[^{]*\{[^}]+\}")
-SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is on its way to another group"
+SLOT_IN_TRANSIT: Final = "TRYAGAIN the slot is being moved to another shard"
 
 
 def refusal(membership: Membership, session: Session, row: Row, args: list[bytes]) -> str:
