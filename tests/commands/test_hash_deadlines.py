@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from marram.commands.hashes import _drawn
+from marram.commands.hashes import _sample_fields
 from marram.foundation.coding.batch import delete, edit
 from marram.foundation.coding.collections import ADD, HASH, REMOVE, UNTIL, number
 from marram.foundation.native.elements import step
@@ -227,7 +227,7 @@ def test_while_few_fields_are_due_drawing_some_takes_no_list_of_the_others(
             asked.append(start)
             return [name for name in names if Left.has(name)][start:stop]
 
-    found = _drawn(server.view, Left(), count)  # type: ignore[arg-type]
+    found = _sample_fields(server.view, Left(), count)  # type: ignore[arg-type]
     assert len(found) == (min(count, 900) if count > 0 else -count)
     assert count < 0 or len(set(found)) == len(found)
     assert all(map(Left.has, found))
