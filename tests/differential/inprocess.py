@@ -30,9 +30,9 @@ from tests.simulated.disk import MemoryEnv
 from tests.storage.store.parts import make_writer
 
 
-def _idle_writer() -> Writer:
+def _idle_writer(start_ms: int) -> Writer:
     """Nothing is written through it, so everything is committed."""
-    return make_writer(now_ms=lambda: 1_700_000_000_000)
+    return make_writer(now_ms=lambda: start_ms)
 
 
 class InProcess:
@@ -46,7 +46,7 @@ class InProcess:
         self.changes: list[Change] = []  # of the last command
         self._sequence = 0
         self._expiry = Expiry(lambda: self.now_ms)
-        self._views = [View(self.engine, _idle_writer(), number, Random(0)) for number in range(16)]
+        self._views = [View(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)]
         self._parser = ReplyParser()
 
     @property
@@ -111,7 +111,7 @@ class InProcessOnLsm(InProcess):
         options = Options(engine="lsm", durability="none", memtable_bytes=4096)
         self._store = Store.open("/data", self._machine, options)
         self.engine = self._store.engine
-        self._views = [View(self.engine, _idle_writer(), number, Random(0)) for number in range(16)]
+        self._views = [View(self.engine, _idle_writer(now_ms), n, Random(0)) for n in range(16)]
         self._batches = batches
 
     def _apply(self, changes: list[Change]) -> None:
