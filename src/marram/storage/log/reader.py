@@ -59,7 +59,7 @@ if not cython.compiled:  # else they are inlined
 
 _READ_SIZE = 1024 * 1024
 
-# What _next() needs of the format, in names whose types are known to C (reader.pxd).
+# Constants of the format again, under names that have C types (reader.pxd).
 _HEADER_SIZE = FRAME_HEADER_SIZE
 _CHECKED = FRAME_CHECKED
 _MAGIC = int.from_bytes(FRAME_MAGIC, "little")
@@ -109,20 +109,20 @@ class FrameReader:
         promised: int = 0,
         limit: int | None = None,
     ) -> None:
-        self._file = file
+        self.file = file
         self._kind = kind
         self._kinds = sum(1 << number for number in kind.frames)  # a bit for each
-        self._size = file.size() if limit is None else limit
+        self._limit = file.size() if limit is None else limit
         self._number, self._owner = place_of(header, kind)
-        self._place = place_start(self._number, self._owner)
+        self._file_seed = place_start(self._number, self._owner)
         self._promised = promised
         self._window = b""
         self._window_at = 0
         self.end: int = FILE_HEADER_SIZE  # the end of the last whole frame
         self.tail: int = 0  # bytes that are not zero after it: what a cut takes away
         self.chain: int = header.chain  # the checksum of the payload before `end`
-        # The frame at `end`, once _next() has found one: its fields, and where its payload is in
-        # the window.
+        # The current frame, which starts at `end`. _read_header() sets these:
+        self._payload_size = 0
         self._frame_kind = 0
         self._count = 0
         self._first = 0
@@ -130,46 +130,46 @@ class FrameReader:
         self._frame_ms = 0
         self._synced = 0
         self._checksum = 0
-        self._start = 0
-        self._stop = 0
+        # _read_payload() sets these, which are indexes into the window:
+        self._payload_start = 0
+        self._payload_stop = 0
 
     def frames(self) -> Iterator[tuple[FrameHeader, bytes]]:
         """Whole frames in order, each with its payload, then the verdict. Raises Corruption.
 
         While a frame is out, `end` is where it starts.
         """
-        while self._next():
-            size = self._stop - self._start
+        while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
             header = FrameHeader(
-                size, self._frame_kind, self._count, self._first, self._frame_epoch,
+                self._payload_size, self._frame_kind, self._count, self._first, self._frame_epoch,
                 self._frame_ms, self._synced, self._checksum,
             )  # fmt: skip
-            yield header, self._window[self._start : self._stop]
-            self._pass()
-        self._judge_tail()
+            yield header, self._window[self._payload_start : self._payload_stop]
+            self._advance()
+        self._check_tail()
 
     # -- how it ends -----------------------------------------------------------------------------
 
-    def _judge_tail(self) -> None:
+    def _check_tail(self) -> None:
         """Decide what the first bad frame is (R2). Raises Corruption."""
         if self._promised > self.end:
             raise Corruption(
                 f"a frame is damaged or missing; the {self._kind.name} was synced "
                 f"up to {self._promised}",
-                self._file.path,
+                self.file.path,
                 self.end,
             )
         at = self.end
         last_nonzero = at
-        while at < self._size:
+        while at < self._limit:
             # Overlap the reads by a header, so that none is missed at a seam.
-            data = self._file.read(min(_READ_SIZE, self._size - at) + FRAME_HEADER_SIZE, at)
+            data = self.file.read(min(_READ_SIZE, self._limit - at) + FRAME_HEADER_SIZE, at)
             stripped = data.rstrip(b"\0")
             if stripped:
                 last_nonzero = at + len(stripped)
                 self._search_promise(stripped + b"\0" * FRAME_HEADER_SIZE, at)
             at += _READ_SIZE
-        self.tail = max(0, min(last_nonzero, self._size) - self.end)
+        self.tail = max(0, min(last_nonzero, self._limit) - self.end)
 
     def _search_promise(self, data: bytes, base: int) -> None:
         found = data.find(FRAME_MAGIC)
@@ -181,62 +181,79 @@ class FrameReader:
                 raise Corruption(
                     f"a frame is damaged; the frame at {offset} says the {self._kind.name} was "
                     f"synced up to {header.synced}",
-                    self._file.path,
+                    self.file.path,
                     self.end,
                 )
             found = data.find(FRAME_MAGIC, found + 1)
 
-    # -- bytes -----------------------------------------------------------------------------------
+    # -- one frame: _read_header(), _read_payload(), _advance() ----------------------------------
 
-    def _next(self) -> bool:
-        """Take the frame at `end` into the fields; False where none is whole.
+    def _read_header(self, ahead: int) -> bool:
+        """Make the frame at `end` the current one, without reading its payload.
 
-        Hot: 0.1 us a frame, where an object for each of its parts took 2.5.
+        Returns False if no intact header is there, or if the frame goes beyond the limit.
+        ahead: see _load().
+        Hot: with _read_payload() 0.1 us a frame; creating an object for each part took 2.5.
         """
         start = self.end
-        left = self._size - start - _HEADER_SIZE
+        left = self._limit - start - _HEADER_SIZE
         if left < 0:
             return False
-        at = self._reach(start, _HEADER_SIZE)
-        seed = number_seed(start, self._place)
-        if not self._take_header(at, start, seed):
+        at = self._load(start, _HEADER_SIZE, ahead)
+        seed = number_seed(start, self._file_seed)
+        if cython.compiled:
+            return self._parse_header(at, start, seed) and self._payload_size <= left
+        header = unpack_frame_header(self._window, at, start, seed, self._kind.frames)
+        if header is None:
             return False
-        size = self._stop  # of the payload, so far
-        if size > left:
-            return False
-        self._start = self._reach(start + _HEADER_SIZE, size)
-        self._stop = self._start + size
-        if self._stop > len(self._window):
-            return False  # the file ended sooner than it said
-        if crc32_short(self._window, self._start, self._stop, self.chain) == self._checksum:
+        (
+            self._payload_size, self._frame_kind, self._count, self._first, self._frame_epoch,
+            self._frame_ms, self._synced, self._checksum,
+        ) = header  # fmt: skip
+        return self._payload_size <= left
+
+    def _read_payload(self, ahead: int) -> bool:
+        """Load the current frame's payload into the window; return whether it is intact.
+
+        ahead: see _load(). Raises Corruption if the payload is empty and its checksum differs: an
+        empty payload cannot be torn, so the earlier ones are not those that were written.
+        """
+        size, window = self._payload_size, self._window
+        start = self.end + _HEADER_SIZE - self._window_at
+        if start + size > len(window):  # rare: most payloads were read with their header
+            start = self._load(self.end + _HEADER_SIZE, size, ahead)
+            window = self._window
+            if start + size > len(window):
+                return False  # the file is shorter than the limit
+        stop = start + size
+        self._payload_start, self._payload_stop = start, stop
+        if cython.compiled:
+            checksum = crc32_short(window, start, stop, self.chain)
+        else:
+            checksum = crc32(memoryview(window)[start:stop], self.chain)
+        if checksum == self._checksum:
             return True
         if size:
             return False
         raise Corruption(
-            "what came before this frame is not what was written", self._file.path, start
+            f"the {self._kind.name} is damaged: what came before this frame is not what was "
+            "written",
+            self.file.path,
+            self.end,
         )
 
-    def _pass(self) -> None:
-        """Go on behind the present frame."""
-        self.end += _HEADER_SIZE + self._stop - self._start
+    def _advance(self) -> None:
+        """Move past the current frame."""
+        self.end += _HEADER_SIZE + self._payload_size
         self.chain = self._checksum
 
-    def _take_header(self, at: int, start: int, seed: int) -> bool:
-        """Take the fields of the frame header at window[at:]; False where none is intact.
+    def _parse_header(self, at: int, start: int, seed: int) -> bool:
+        """Set the current frame's fields from window[at:]; return whether the header is intact.
 
-        `_stop` is the payload's size then. seed: of its place. What an intact one is says
-        format.unpack_frame_header(); compiled, the same is read in place.
+        This is format.unpack_frame_header() for compiled code: it creates no objects.
+        start: the header's offset in the file; seed: place_seed() of that offset.
         """
         window = self._window
-        if not cython.compiled:
-            header = unpack_frame_header(window, at, start, seed, self._kind.frames)
-            if header is None:
-                return False
-            (
-                self._stop, self._frame_kind, self._count, self._first, self._frame_epoch,
-                self._frame_ms, self._synced, self._checksum,
-            ) = header  # fmt: skip
-            return True
         if at < 0 or len(window) - at < _HEADER_SIZE:
             return False
         where = first_of(window)
@@ -247,7 +264,7 @@ class FrameReader:
         numbers = u32s(where, at + 8, 1)[0]  # kind, checksum kind, and 16 bits of zeros
         kind = numbers & 0xFF
         self._frame_kind = kind
-        self._stop = u32s(where, at + 4, 1)[0]
+        self._payload_size = u32s(where, at + 4, 1)[0]
         self._count = u32s(where, at + 12, 1)[0]
         self._first = u64s(where, at + 16, 1)[0]
         self._frame_epoch = u64s(where, at + 24, 1)[0]
@@ -258,13 +275,18 @@ class FrameReader:
             return False
         if self._synced > start:
             return False
-        return kind != _MARK or (self._stop == 0 and self._count == 0)
+        return kind != _MARK or (self._payload_size == 0 and self._count == 0)
 
-    def _reach(self, offset: int, size: int) -> int:
-        """Have [offset, offset + size) in the window, where the file does; where it is there."""
+    def _load(self, offset: int, size: int, ahead: int) -> int:
+        """Get the file's bytes [offset, offset + size) into the window; return their index in it.
+
+        If they have to be read, up to `ahead` bytes are read in one go, but none beyond the limit.
+        The window never becomes stale, because bytes below the limit do not change.
+        """
         at = offset - self._window_at
         if at < 0 or at + size > len(self._window):
-            self._window = self._file.read(max(size, _READ_SIZE), offset)
+            ahead = min(ahead, self._limit - offset, _READ_SIZE)
+            self._window = self.file.read(max(size, ahead), offset)
             self._window_at = offset
             at = 0
         return at
@@ -298,13 +320,13 @@ class LogReader(FrameReader):
 
     def __iter__(self) -> Iterator[Logged]:
         """The batches in order. Raises Corruption."""
-        while self._next():
-            if self._enter():
+        while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
+            if self._note_frame():
                 found: list[Logged] = []
-                self._take_apart(None, 0, found)
+                self._read_batches(None, 0, found)
                 yield from found
-            self._pass()
-        self._judge_tail()
+            self._advance()
+        self._check_tail()
 
     def replay(
         self, apply: Callable[[list[Batch], int], object], after: int, step_bytes: int
@@ -317,53 +339,55 @@ class LogReader(FrameReader):
         """
         count = 0
         gatherer, window = Gatherer(), self._window
-        while self._next():
+        while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
             if window is not self._window and step_bytes > _READ_SIZE:
                 gatherer.batches = by_column(gatherer.batches)  # which keep no window
             window = self._window
-            if self._enter():
-                count += self._take_apart(gatherer, after, None)
-            self._pass()
+            if self._note_frame():
+                count += self._read_batches(gatherer, after, None)
+            self._advance()
             if gatherer.size_bytes > step_bytes:
                 apply(gatherer.batches, self.last_sequence)
                 gatherer = Gatherer()
-        self._judge_tail()
+        self._check_tail()
         apply(gatherer.batches, self.last_sequence)
         return count
 
-    def _enter(self) -> bool:
+    def _note_frame(self) -> bool:
         """Note what the present frame says; whether there are batches in it."""
         self.time_ms = max(self.time_ms, self._frame_ms)
         # A replica's frames have their own epoch, and may follow a mark of a higher one.
         self.epoch = max(self.epoch, self._frame_epoch)
         if self._first != self.last_sequence + 1:
             raise Corruption(
-                f"batch {self._first} follows {self.last_sequence}", self._file.path, self.end
+                f"batch {self._first} follows {self.last_sequence}", self.file.path, self.end
             )
         if not self._count:
             return False
         self.batch_epoch = self._frame_epoch
         wanted = self._chain_at - self._first + 1
         if 0 < wanted <= self._count:
-            payload = self._window[self._start : self._stop]
+            payload = self._window[self._payload_start : self._payload_stop]
             with suppress(ValueError):  # what is wrong is told where the frame is taken apart
                 self.noted_chain = crc32(payload[: end_of(payload, wanted)], self.chain)
         return True
 
-    def _take_apart(self, gatherer: Gatherer | None, after: int, found: list[Logged] | None) -> int:
+    def _read_batches(
+        self, gatherer: Gatherer | None, after: int, found: list[Logged] | None
+    ) -> int:
         """Add a frame's batches to one of the two; returns how many came after `after`.
 
         Its checksums match, so anything odd in it is Corruption.
         """
         sequence = self.last_sequence
-        window, at, stop = self._window, self._start, self._stop
-        handed = 0
+        window, at, stop = self._window, self._payload_start, self._payload_stop
+        gathered = 0
         for _ in range(self._count):
             try:
                 end = batch_end(window, at, stop)
                 if gatherer is not None and sequence >= after:
                     gatherer.take(window, at, end)
-                    handed += 1
+                    gathered += 1
                 else:
                     changes = decode(window, at, end)
                     if found is not None:
@@ -371,16 +395,16 @@ class LogReader(FrameReader):
                             Logged(sequence + 1, self._frame_epoch, self._frame_ms, changes)
                         )
             except ValueError as error:
-                where = self.end + _HEADER_SIZE + at - self._start
+                where = self.end + _HEADER_SIZE + at - self._payload_start
                 if isinstance(error, UnsupportedFormat):
-                    raise UnsupportedFormat(f"{self._file.path} @ {where}: {error}") from None
-                raise Corruption(str(error), self._file.path, where) from None
+                    raise UnsupportedFormat(f"{self.file.path} @ {where}: {error}") from None
+                raise Corruption(str(error), self.file.path, where) from None
             at = end
             sequence += 1
             self.last_sequence = sequence
         if at != stop:
-            raise Corruption("bytes after the last batch", self._file.path, self.end)
-        return handed
+            raise Corruption("bytes after the last batch", self.file.path, self.end)
+        return gathered
 
 
 def ends_before(file: File, header: LogHeader, following: LogHeader) -> bool:

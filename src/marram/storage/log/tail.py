@@ -14,21 +14,15 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from marram.errors import Corruption
-from marram.foundation.coding.checksum import crc32, number_seed, place_start
+from marram.foundation.coding.checksum import crc32
 from marram.foundation.env.api import File
-from marram.storage.log.format import (
-    FILE_HEADER_SIZE,
-    FRAME_HEADER_SIZE,
-    LOG,
-    FrameHeader,
-    LogHeader,
-    place_of,
-    unpack_frame_header,
-)
-from marram.storage.log.reader import end_of
+from marram.storage.log.format import FRAME_HEADER_SIZE, LOG, LogHeader
+from marram.storage.log.reader import FrameReader, end_of
 
 _READ_MAX = 1024 * 1024
 _NO_END = 2**62
+_FRAME_SIZE = FRAME_HEADER_SIZE  # again, under a name that has a C type (tail.pxd)
+_DAMAGED = "a frame is damaged, in a part of the log that was synced"
 
 
 class Frame(NamedTuple):
@@ -60,93 +54,63 @@ class LogOffset(NamedTuple):
     chain: int
 
 
-class LogScan:
-    """The frames of one log, from a place on."""
+class LogScan(FrameReader):
+    """Reads the frames of one log on demand, starting between any two of them.
 
-    offset: int
-    sequence: int
-    epoch: int
-    chain: int
+    offset: where the next frame starts; always equal to `end`. sequence, epoch, chain: the number
+    and epoch of the last batch before it, and the history checksum after that batch.
+    file: the caller may replace it by the same file, opened again.
+    """
 
     def __init__(self, file: File, header: LogHeader, place: LogOffset | None = None) -> None:
-        """place: where to begin; None for the log's beginning."""
-        self.file = file
-        if place is None:
-            place = LogOffset(
-                FILE_HEADER_SIZE, header.base_sequence, header.batch_epoch, header.chain
-            )
-        self.offset, self.sequence, self.epoch, self.chain = place
-        self._place = place_start(*place_of(header, LOG))  # of the file
-        self._window = b""
-        self._window_at = 0
+        """place: where to start; None for the log's first frame."""
+        super().__init__(file, LOG, header, limit=0)  # each next() brings its own limit
+        self.sequence: int = header.base_sequence
+        self.epoch: int = header.batch_epoch
+        if place is not None:
+            self.end, self.sequence, self.epoch, self.chain = place
+        self.offset: int = self.end
 
     @property
     def place(self) -> LogOffset:
-        """Where it is."""
+        """Where the scan is; a new scan can start there."""
         return LogOffset(self.offset, self.sequence, self.epoch, self.chain)
 
     def next(
         self, limit: int, room: int | None = None, ahead: int = _READ_MAX, last: int = _NO_END
     ) -> Frame | None:
-        """The next frame of batches; None at the limit, or where it has more than `room` bytes.
+        """Return the next frame of batches, skipping marks.
 
-        limit: up to where the log is known to be whole; ahead: how much will be wanted, bytes;
-        last: the last batch to be given; a frame that goes beyond it is not.
-        Raises Corruption, OSError.
+        Returns None at the offset `limit`, up to which the log is known to be complete. Also
+        returns None, and stays before the frame, if its payload has more than `room` bytes or it
+        has a batch after sequence number `last`.
+
+        ahead: how many bytes the caller expects to read. Raises Corruption, OSError.
         """
-        while self.offset < limit:
-            seed = number_seed(self.offset, self._place)
-            header = self._header(limit, ahead, seed)
-            size, _, count, first, epoch, time_ms, _, checksum = header
-            if count and ((room is not None and size > room) or first + count - 1 > last):
+        self._limit = limit
+        while self.end < limit:
+            if not self._read_header(ahead + _FRAME_SIZE):
+                is_short = limit - self.end < _FRAME_SIZE
+                raise self._damaged("a frame is cut short" if is_short else _DAMAGED)
+            first, count = self._first, self._count
+            is_too_large = room is not None and self._payload_size > room
+            if count and (is_too_large or first + count - 1 > last):
                 return None
-            payload = self._payload(size, checksum)
+            if not self._read_payload(0):
+                raise self._damaged(_DAMAGED)
             if first != self.sequence + 1:
                 raise self._damaged(f"batch {first} follows {self.sequence}")
-            self.offset += FRAME_HEADER_SIZE + size
+            self._advance()
+            self.offset = self.end
             if count:
-                self.chain = checksum
-                self.epoch = epoch
+                self.epoch = self._frame_epoch
                 self.sequence += count
-                return Frame(first, count, epoch, time_ms, payload, self.chain)
+                payload = self._window[self._payload_start : self._payload_stop]
+                return Frame(first, count, self.epoch, self._frame_ms, payload, self.chain)
         return None
 
-    # -- private -----------------------------------------------------------------------------------
-
-    def _header(self, limit: int, ahead: int, seed: int) -> FrameHeader:
-        """The header of the frame at `offset`."""
-        left = limit - self.offset
-        if left < FRAME_HEADER_SIZE:
-            raise self._damaged("a frame is cut short")
-        ahead = min(left, max(ahead, 0) + FRAME_HEADER_SIZE, _READ_MAX)
-        data, at = self._bytes(self.offset, FRAME_HEADER_SIZE, ahead)
-        header = unpack_frame_header(data, at, self.offset, seed, LOG.frames)
-        if header is None or header.payload_size > left - FRAME_HEADER_SIZE:
-            raise self._damaged("a frame is damaged, in a part of the log that was synced")
-        return header
-
-    def _payload(self, size: int, checksum: int) -> bytes:
-        """The payload of the frame at `offset`."""
-        data, at = self._bytes(self.offset + FRAME_HEADER_SIZE, size, size)
-        payload = data[at : at + size]
-        if crc32(payload, self.chain) != checksum:
-            raise self._damaged("a frame is damaged, in a part of the log that was synced")
-        return payload
-
-    def _bytes(self, offset: int, size: int, ahead: int) -> tuple[bytes, int]:
-        """A buffer that holds [offset, offset + size), and where in it; reads `ahead` if it has to.
-
-        What was read stays as it is: nothing below the limit changes any more.
-        """
-        at = offset - self._window_at
-        if at < 0 or at + size > len(self._window):
-            self._window = self.file.read(max(size, ahead), offset)
-            self._window_at = offset
-            at = 0
-        return self._window, at
-
     def _damaged(self, message: str) -> Corruption:
-        return Corruption(message, self.file.path, self.offset)
+        return Corruption(message, self.file.path, self.end)
 
 
 def rest_of(frame: Frame, sequence: int) -> Frame:
