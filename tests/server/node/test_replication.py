@@ -321,7 +321,7 @@ def test_the_role_survives_a_restart_and_says_so(
     net.settle()
     with caplog.at_level(logging.WARNING):
         replica = net.restart("b")
-    assert "this store followed a:1000, and goes on so" in caplog.text
+    assert "this store followed a:1000, and keeps that role" in caplog.text
     assert replica.client().error("SET", "k", "w").startswith("READONLY")
     net.settle()
     assert state(replica) == "STREAMING"
@@ -724,7 +724,7 @@ def test_a_position_that_was_lost_with_a_primary_is_refused_by_name(net: Net) ->
     client("WAITPOS", "1-1", "100")
     assert client.result() == 1, "what both have"
     client("WAITPOS", "1-2", "100")
-    assert client.result().text.startswith("NOPOSITION 1-2 is of a history")
+    assert client.result().text.startswith("NOPOSITION 1-2 was discarded")
     assert client("WAITPOS", "2-2", "100") == 1
 
 
@@ -861,7 +861,7 @@ def test_more_replicas_than_are_taken_are_refused(net: Net) -> None:
     net.settle()
     late = net.world("c", "a")
     net.settle()
-    assert state(late).startswith("BUSY: 1 replicas are connected, as many as are taken")
+    assert state(late).startswith("BUSY: 1 replicas are connected, which is the limit")
 
 
 def test_strangers_keep_no_replica_out(net: Net) -> None:

@@ -18,7 +18,7 @@ Rule pre-vote: after a timeout, a member raises its epoch only if a majority say
 Asking changes no epoch and no vote, so a member that returns from a partition disturbs nothing.
 
 Rule leader-stickiness: a member that has had a heartbeat within the election timeout neither votes
-nor campaigns, unless the leader itself asks for the election (TimeoutNow).
+nor campaigns, unless the leader asks for the election (TimeoutNow) or its connection has broken.
 
 Rule check-quorum: a leader steps down if no majority has answered it for an election timeout.
 
@@ -326,6 +326,7 @@ class Election:
         if isinstance(message, TimeoutNow):
             is_valid = message.epoch == self.epoch and sender == self.leader and self._is_voter
             return self._become_candidate(tip, now_ns, is_transfer=True) if is_valid else []
+        # A granted pre-vote carries the epoch that we asked for, which no member is in yet.
         if message.epoch > self.epoch and not (
             isinstance(message, VoteReply) and message.is_granted
         ):
@@ -447,6 +448,7 @@ class Election:
     def _become_candidate(
         self, tip: Tip, now_ns: int, *, is_transfer: bool = False
     ) -> list[Effect]:
+        """Campaign in the next epoch. The requests are sent once our own vote is durable."""
         effects = self._advance_epoch(self.epoch + 1, now_ns)
         self.role = Role.CANDIDATE
         self._shorten_election_timer(now_ns)
@@ -474,6 +476,7 @@ class Election:
         return self._become_follower(now_ns)
 
     def _become_follower(self, now_ns: int) -> list[Effect]:
+        """Be a follower without a leader, in the same epoch."""
         previous, self.leader = self.leader, NO_NODE
         self.role = Role.FOLLOWER
         self._reset_election_timer(now_ns)

@@ -11,7 +11,7 @@ batch is rolled back, or replaced by a full sync, the row before it counts again
 a function of the log. A pending removal is in the row too, so a later leader finishes it.
 
 Rule recovery-changes-id: a shard keeps its id for as long as its majority decides. A shard that is
-recovered without its majority gets a new id, by which the lost members can tell.
+recovered without its majority gets a new id, so that lost members that return notice it.
 
 Rule removed-for-good: a node id that was removed is never a member again. The row that leaves the
 node out is written only after the row that marks it as leaving is committed, so no later leader can

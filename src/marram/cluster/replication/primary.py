@@ -2,7 +2,7 @@
 
 A ReplicaFeed lives as long as one connection. It checks the replica's password and compares the two
 histories. If the replica's is a prefix of ours, it streams the log from there: the *tail*. If the
-replica has diverged, it tells it which batches to save and roll back. If the log cannot bring the
+replica has diverged, Welcome says which batches to save and roll back. If the log cannot bring the
 replica up to date, it first sends a snapshot: a *full sync*. A replica that feeds other replicas
 uses the same class. Phase lists the steps.
 
@@ -403,7 +403,7 @@ class ReplicaFeed:
             text = f"the replica knows of epoch {login.epoch}, this is {host.epoch}"
             return [HigherEpoch(login.epoch), *self._refuse(Code.LOWER_EPOCH, text)]
         if not host.is_verified:
-            return self._refuse(Code.BEHIND, "this replica has not heard of its own upstream yet")
+            return self._refuse(Code.BEHIND, "this replica has not reached its own upstream yet")
         self._login = login
         self.node_id, self.address = login.node_id, login.address
         self.window.size_bytes = max(1, min(login.window_bytes, self._options.window_bytes))

@@ -337,7 +337,7 @@ class Waits:
             if isinstance(mark, Exception):
                 reply_with(ErrorReply(node.refusal(mark)))
             elif mark is not None and mark.epoch > epoch:
-                text = f"NOPOSITION {epoch}-{sequence} is of a history that was not gone on with"
+                text = f"NOPOSITION {epoch}-{sequence} was discarded by a failover"
                 reply_with(ErrorReply(text))
             elif epoch < store.epoch or (mark is not None and mark.epoch == epoch):
                 reply_with(answer(True))

@@ -103,7 +103,7 @@ class Peer:
         self._parser = FrameReplyParser(GREETING_FRAME_BYTES) if address else None
         self._decoder = Decoder(GREETING_FRAME_BYTES, DECODERS, LARGE)
         self._greeting = Greeting(b"", b"", b"", b"")
-        self._digest = b""  # of the password, as the other end keeps it
+        self._digest = b""  # the secret of the proofs: the accepting node's password digest
         replication = membership.replication
         replication.node.loop.call_later(MEET_S, self._give_up)
 

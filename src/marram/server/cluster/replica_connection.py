@@ -110,7 +110,7 @@ class ReplicaConnection:
         self.do(self.feed.advanced(self._replication.upstream_status(), self._now()))
 
     def tick(self, now_ns: int) -> None:
-        """Time passed."""
+        """Tick the machine if its deadline has come."""
         if self.feed.deadline_ns <= now_ns:
             self.do(self.feed.tick(self._replication.upstream_status(), now_ns))
 

@@ -68,7 +68,7 @@ _PUSH_PAUSE_MAX_NS: Final = 50_000_000
 STRANGERS_MAX: Final = 128
 """The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
-"""As an upstream: be the primary, whatever the record says."""
+"""In place of an upstream's address: be the primary, whatever the file `role` says."""
 
 _CHANGING: Final = "READONLY the role of this server is being changed"
 
@@ -97,7 +97,7 @@ class Replication:
         """Why reads are refused; "" if they are not."""
         self.write_refusal: str = ""
         """Why writes are refused; "" if they are not."""
-        self.full_syncs = 0  # as upstream
+        self.full_syncs = 0  # sent to replicas
         self.received_bytes = 0
         self.received_batches = 0
         self.diverged_files: list[str] = []
@@ -159,7 +159,7 @@ class Replication:
                 write_record(env, store.directory, wanted)
             record = wanted
         elif record != Record():
-            _logger.warning("%s, and goes on so; --replica-of none makes it a primary",
+            _logger.warning("%s, and keeps that role; --replica-of none makes it a primary",
                             _describe(record))  # fmt: skip
         self.deposed_by = record.deposed_by
         if record.upstream:
@@ -468,12 +468,14 @@ class Replication:
         elif self.is_replica and not self._store.last:
             refusal = Refusal(Code.BEHIND, self._store.epoch, "this replica holds nothing yet")
         elif known >= settings.max_replicas:
-            text = f"{known} replicas are connected, as many as are taken (--max-replicas)"
+            text = f"{known} replicas are connected, which is the limit (--max-replicas)"
             refusal = Refusal(Code.BUSY, self._store.epoch, text)
         if refusal is not None:
             raise CommandError(refusal_line(refusal))
         if len(unauthenticated) >= STRANGERS_MAX:
-            unauthenticated[0].stop(Code.BUSY, "others came before this link had logged in")
+            unauthenticated[0].stop(
+                Code.BUSY, "too many links have not logged in, and this is the oldest"
+            )
         password = self.node.settings.password
         secret = None if password is None else password.secret
         options = replace(FeedOptions(), sync_rate=settings.sync_rate)
@@ -669,7 +671,10 @@ class Replication:
             if self._is_changing:
                 writes = _CHANGING
             if self._awaits_commit:
-                return "MASTERDOWN this replica waits to hear what of it is committed", writes
+                return (
+                    "MASTERDOWN this replica does not know yet how much of its data is committed",
+                    writes,
+                )
             return "", writes
         if self._is_changing:
             return "", _CHANGING

@@ -258,8 +258,8 @@ class Shard:
                 except (Error, ValueError) as error:  # such as a full disk; gossip repeats
                     self.trouble = str(error)
 
-        words = [b"CLUSTER", b"HEAR", self.shard_id.hex().encode(), self._gossip_text()]
-        self.connections.ask(shard_id, words, on_reply)
+        args = [b"CLUSTER", b"HEAR", self.shard_id.hex().encode(), self._gossip_text()]
+        self.connections.ask(shard_id, args, on_reply)
 
     def _gossip_text(self) -> bytes:
         """The encoded slot map, with an up-to-date entry for this shard."""
@@ -327,8 +327,8 @@ class Shard:
         """
         self._check_member()
         self.check_leads()
-        gone = self.slot_map.slots_of(shard_id)
-        if not slots <= self.own | gone:
+        given = self.slot_map.slots_of(shard_id)
+        if not slots <= self.own | given:
             raise CommandError("ERR this shard does not have all of these slots")
         if shard_id not in self.slot_map.present:
             raise CommandError("ERR that shard is not known here yet, or was removed")

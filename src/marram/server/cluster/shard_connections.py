@@ -54,7 +54,7 @@ class ShardConnections:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    def ask(self, shard_id: bytes, words: Sequence[bytes], then: Answered) -> None:
+    def ask(self, shard_id: bytes, args: Sequence[bytes], then: Answered) -> None:
         """Have a shard's leader run a command; call then() with the reply, or with None."""
         peer = self._peer_of(shard_id)
         if peer is None:
@@ -62,7 +62,7 @@ class ShardConnections:
             return
         number = next(self._numbers)
         self._waiting[number] = (self._now() + _TIMEOUT_NS, shard_id, then)
-        peer.send(Request(number, encode_command(words)))
+        peer.send(Request(number, encode_command(args)))
 
     def answered(self, response: Response) -> None:
         """Handle a reply. Its request may have timed out already."""

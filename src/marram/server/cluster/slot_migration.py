@@ -158,13 +158,13 @@ class SlotImporter:
         if wait_s > 0:
             self._shard.later(wait_s, lambda: self._fetch(arrival))
             return
-        words = [
+        args = [
             b"CHANGES", self._after, b"SLOTS", str(arrival.slots).encode(), b"SNAPSHOT",
             b"COUNT", b"%d" % _COUNT, b"BLOCK", b"%d" % (1 if self._given else _WAIT_MS),
         ]  # fmt: skip
         ask = self._shard.connections.ask
         ask(arrival.source, [b"TIME"], self._time_fetched)
-        ask(arrival.source, words, lambda reply: self._fetched(arrival, reply))
+        ask(arrival.source, args, lambda reply: self._fetched(arrival, reply))
 
     def _time_fetched(self, reply: Any) -> None:
         """Note the offset of the source's wall clock. If TIME failed, so will CHANGES."""
@@ -234,8 +234,8 @@ class SlotImporter:
             return
         shard, self._unasked = self._shard, 0
         slots = str(arrival.slots).encode()
-        words = [b"CLUSTER", b"GIVE", slots, shard.shard_id.hex().encode()]
-        shard.connections.ask(arrival.source, words, lambda reply: self._was_given(arrival, reply))
+        args = [b"CLUSTER", b"GIVE", slots, shard.shard_id.hex().encode()]
+        shard.connections.ask(arrival.source, args, lambda reply: self._was_given(arrival, reply))
 
     def _was_given(self, arrival: Arrival, reply: Any) -> None:
         if arrival is not self._arrival:

@@ -127,7 +127,7 @@ class UpstreamConnection:
         self._work.do(lambda: None, lambda _: then())
 
     def tick(self, now_ns: int) -> None:
-        """Time passed."""
+        """Tick the machine if its deadline has come."""
         if self._waiting:
             self.follower.heard_ns = now_ns  # the upstream is not silent: we are not reading
         due_ns = self.follower.deadline_ns
@@ -417,7 +417,7 @@ class UpstreamConnection:
         self._replication.received_batches += batches.count
         if self._logged_trouble:
             self._logged_trouble = ""
-            _logger.info("replication from %s goes on", self.upstream)
+            _logger.info("replication from %s has resumed", self.upstream)
 
     def _notify_clients(self, frame: Frame) -> None:
         """Notify the clients that watch, wait for or cache the keys which the frame changes."""
