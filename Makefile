@@ -100,8 +100,8 @@ test-interpreted: $(VENV)/.has-test
 	    $(BIN)/python -m pytest $(SPREAD) $(or $(ARGS),$(PLAIN:%=tests/%))
 
 lint: $(VENV)/.has-dev
-	$(BIN)/ruff check src tests examples benchmarks docs/site
-	$(BIN)/ruff format --check src tests examples benchmarks docs/site
+	$(BIN)/ruff check src tests examples benchmarks tools docs/site
+	$(BIN)/ruff format --check src tests examples benchmarks tools docs/site
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 

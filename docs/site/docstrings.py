@@ -7,10 +7,13 @@ Threading: mkdocs's own.
 
 from __future__ import annotations
 
+import inspect
 import re
 from typing import Any
 
 import griffe
+
+import marram
 
 URL = re.compile(r"(?<![`\"\w])\w+://[^\s,;]*[^\s,;.]")
 
@@ -29,6 +32,8 @@ class Prose(griffe.Extension):
     def on_class(self, *, cls: griffe.Class, **_: Any) -> None:
         """As of functions, by the names of the attributes."""
         if cls.docstring is not None:
+            if cls.name == "Options":  # its list of options is added when it is imported
+                cls.docstring.value = inspect.getdoc(marram.Options) or ""
             cls.docstring.value = shaped(cls.docstring.value, list(cls.attributes))
 
 

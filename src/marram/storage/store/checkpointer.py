@@ -3,9 +3,9 @@
 The engine says when a checkpoint is due, from the size of the log. It then runs in a background
 thread. If the engine cannot keep up with the writes, writers are slowed down, and finally blocked.
 
-A checkpoint that finds no room (contract.SPACE_ERRORS), or that an interrupt or a bug ends, leaves
-the old generation in use, and is tried again after a pause that doubles each time. Any other error
-of the operating system stops the store (P4).
+A checkpoint that finds no room (contract.SPACE_ERRORS), or that a bug ends, leaves the old
+generation in use, and is tried again after a pause that doubles each time. An interrupt leaves the
+old generation too, without a pause. Any other error of the operating system stops the store (P4).
 
 Not here: the steps of a checkpoint (generations.py).
 Threading: any thread. One checkpoint runs at a time, with Generations.held().
@@ -38,7 +38,7 @@ _LONGEST_PAUSE_S = 64
 
 
 class Checkpointer:
-    """Starts and runs the checkpoints of one open store. It is the Writer's writer.Checkpoints.
+    """Starts and runs the checkpoints of one open store. It implements writer.Checkpoints.
 
     context: what the engine gets of the store.
     is_far_behind: this is a replica with much to catch up with. It lets its log grow longer between
@@ -85,7 +85,7 @@ class Checkpointer:
     def open(self, delete_expired: Callable[[], None]) -> None:
         """Allow checkpoints. Each first calls `delete_expired`.
 
-        That is a write, and a write may need a checkpoint; so the constructor cannot be given it.
+        It is passed here because the Writer, which has it, is built after the Checkpointer.
         """
         self._delete_expired = delete_expired
 
@@ -267,9 +267,8 @@ class Checkpointer:
 
     # -- closing, and figures --------------------------------------------------------------------
 
-    def close(self) -> None:
-        """Make running checkpoints give up, and wait for the one in the background."""
-        self._generations.closing.set()
+    def join(self) -> None:
+        """Wait for the background checkpoint. Once Generations.closing is set, it gives up."""
         for task in self._tasks:
             task.join()
 

@@ -7,12 +7,13 @@ brings expired ones back.
 
 Clients give and get times by the wall clock. `ahead_ms` is how far the store's clock is ahead of
 that, and store_time() and wall_time() convert between the two. The offset is saved in the file
-`clock`, or keys would expire early or late after a restart. One exception: if at an opening the
-wall clock is past the end of the log, it was the wall clock that was behind, and it no longer is.
+`clock`, or keys would expire early or late after a restart. A positive offset is dropped at an
+opening if the wall clock has passed the log's last time: the wall clock was behind, and is no more.
 
-A replica's clock only advances when its primary sends the time. So a key expires there when it does
-on the primary, however the machines' clocks differ. A replica that is promoted continues from that
-time, and if its own wall clock disagrees, the wall clock counts as wrong.
+A replica's clock is set to its primary's (follow(), the one step that may go back), and advances
+only when the primary sends the time. So a key expires there when it does on the primary, however
+the machines' clocks differ. A replica that is promoted continues from that time, and if its own
+wall clock disagrees, the wall clock counts as wrong.
 
 Threading: now_ms() from any thread; everything else by one thread at a time.
 """

@@ -2,7 +2,7 @@
 
 An expired key is removed by a deletion in the log, so recovery and replicas see that too. No thread
 searches for expired keys, yet they don't pile up: each deadline that a batch sets pays for deleting
-two, and each checkpoint first deletes all.
+two, and each checkpoint first deletes all. (An event loop deletes them between its turns instead.)
 
 A server's commands read without the lock, at the time at which their turn or script began. A key
 that such a command can still see is not deleted.

@@ -9,7 +9,7 @@ changes continue from that snapshot's position. The first snapshot is taken when
 
 Between two calls a feed holds at most one piece of the log, and during a copy the snapshot.
 
-Not here: the events of a batch (coding/event.py), and waiting for more (api/handles/watch.py,
+Not here: the events of a batch (coding/event.py), and waiting for more (api/embedded/watch.py,
 server/node/feeds.py).
 Threading: a feed belongs to one reader.
 """

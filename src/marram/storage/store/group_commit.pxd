@@ -29,6 +29,7 @@ cdef class GroupCommit:
 
     cpdef check_not_failed(self)
 
+    @cython.locals(holder=Waiter)
     cpdef check_outermost(self)
 
     cpdef fail(self, object error)

@@ -10,8 +10,8 @@ holder writes the rest.
 A checkpoint holds the log, too, while it switches to a new file: take_log() and give_log().
 
 Rule no-ack-before-sync: a group counts as durable only after it was written and, if the store's
-durability asks for it, synced. If syncs come only now and then, the oldest and the newest write
-that are acknowledged but not synced lie at most `sync_within_ns` apart: a later one is synced.
+durability asks for it, synced. With periodic syncs, a write is synced before it is acknowledged if
+the last sync began more than `sync_within_ns` ago.
 
 After a failed write or sync it is unknown what the disk has, so nothing becomes durable again (P4).
 
@@ -42,7 +42,7 @@ class GroupCommit:
     closed: the error that every use raises; None while the store is open.
     failure: the error that stopped the log; None while it works.
     sync_each: every group is synced.
-    sync_within_ns: otherwise, the longest time from one sync to the next; 0 for no limit.
+    sync_within_ns: otherwise a group is synced if the last sync is older than this; 0: never.
     synced_ns: when the last successful sync began.
     """
 
@@ -96,10 +96,9 @@ class GroupCommit:
 
         A user's call checks this first, because a finalizer or a signal handler may run anywhere.
         """
+        holder = self._holder  # read once: the caller may not have the lock
         if self.lock.is_mine() or (
-            self._holder is not None
-            and self._holder.thread == get_ident()
-            and self._is_log_in_use()
+            holder is not None and holder.thread == get_ident() and self._is_log_in_use()
         ):
             raise Reentered("the store cannot be called within one of its own calls")
 
@@ -149,9 +148,10 @@ class GroupCommit:
     def flush(self, waiter: Waiter | None = None, may_sync: bool = True) -> bool:
         """Make the open group durable if that needs no wait for another thread. For event loops.
 
-        Returns False if the caller has to wait() instead: another thread holds the log, this one is
-        in the middle of a write, or a sync is needed and `may_sync` forbids it. An error is not
-        raised; it stops the log. waiter: an idle Waiter(0, True) of this thread, to be reused.
+        Returns False if the caller has to wait() instead: another thread holds the log, this one
+        has the store's lock, or a sync is needed and `may_sync` forbids it. An OSError stops the
+        log, and another Exception reopens the group; only interrupts are raised.
+        waiter: an idle Waiter(0, True) of this thread, to be reused.
         """
         if self.lock.is_mine() or (not may_sync and self.must_sync()):
             return False
@@ -172,7 +172,7 @@ class GroupCommit:
         return True
 
     def write_through(self, data: bytes) -> bool:
-        """Store the next batch in the log's mapped memory, if nothing has to wait for it.
+        """Store the next batch in the log's mapped memory, if it can be committed at once.
 
         That is so if no batch is ahead of it, and no sync, replica or listener is involved. Returns
         False if it has to join the open group instead. The caller has the lock.

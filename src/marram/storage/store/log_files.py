@@ -8,7 +8,8 @@ for durability is longer. The steps:
     3. create the new log, whose header names the old one's end
     4. give the new log to the writers
 
-If a step fails for lack of space, the old log goes on. Any other error stops the store (P4).
+If there is no room for the mark or for the new log, the old log goes on. Any other error, and any
+failed write or sync of the old log, stops the store (P4).
 
 Not here: writing batches (group_commit.py), and logs that have ended (retention.py).
 Threading: any thread. Switches are serialized by the caller, with Generations.held().
@@ -88,7 +89,7 @@ class LogFiles:
         return self.earlier_bytes + self._group_commit.log.end
 
     def written_bytes(self) -> int:
-        """Return how many bytes of log were written since the store was opened."""
+        """Return a running count of the log's bytes. Only its differences have a meaning."""
         return self._ended_bytes + self._group_commit.log.end
 
     # -- syncing ---------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ cdef int64_t _OWN_TIME
 
 @cython.final
 cdef class LogPositions:
-    cdef readonly int64_t last
+    cdef public int64_t last
     cdef readonly int64_t durable
     cdef readonly int64_t committed
     cdef readonly int64_t stepwise

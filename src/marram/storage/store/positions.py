@@ -5,7 +5,7 @@ A batch passes through up to four stages, together with the other batches of its
     open         numbered and applied to the map, but only in memory; the group still grows
     in flight    one thread is writing the group to the log, and syncing it
     replicating  durable here, but not yet on as many replicas as were asked for
-    committed    no crash and no failover within the ack level can undo it
+    committed    as safe as the store's durability and the ack level promise
 
 Three sequence numbers mark the borders: committed <= durable <= last. They only grow, until the
 store takes over another server's history (restart()).
@@ -14,8 +14,8 @@ Rule read-committed: a value is shown to a client only once it is committed. So 
 wait for unrelated writes, each stage knows the keys that it changes, and committed_at() returns the
 position that a reader of one key must wait for. Readers have no lock. That is safe because a writer
 marks a key before it changes the map, and a reader asks after it read the map; and because a group
-is added to its next stage before it is removed from the last one. A reader may wait once too often,
-but never once too little.
+is added to its next stage before it is removed from the previous one. A reader may wait once too
+often, but never once too little.
 
 Lock-free readers can also see a half-applied batch, if that changes a key more than once.
 `stepwise` is the newest such batch, and is set before the map changes; a reader that overlapped it
@@ -72,13 +72,13 @@ class LogPositions:
         self.former_committed: int = self.committed
         self.epoch: int = epoch
         self.last: int = last
+        self._set_durable(log, last)
         self.committed = last
         self.stepwise: int = 0
         self.open: Group = new_group(last)
         self.in_flight: Group | None = None
         self.bound: int | None = None
         self._replicating: ReplicatingKeys | None = None
-        self._set_durable(log, last)
         if not is_committed and last:
             self.committed = self.bound = last - 1
             self._replicating = ReplicatingKeys()

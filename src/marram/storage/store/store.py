@@ -3,7 +3,7 @@
 Store opens a directory, puts the parts together, takes snapshots, and closes. Everything above it,
 the embedded DB and the server's node, reads and changes data through it alone.
 
-After close(), every use of the store, or of anything that it returned, raises Closed. A store that
+After close(), every read and write raises Closed, also through a view or a snapshot. A store that
 is garbage-collected while open is closed, with a ResourceWarning.
 
 Not here: the write path (writer.py, group_commit.py), and checkpoints (checkpointer.py).
@@ -302,7 +302,7 @@ class Store:
             pin: Pin = self.engine.snapshot(self.positions.last)
             not_durable = self.positions.not_durable()
         try:
-            self.group_commit.wait(pin.position, None, True)
+            self.wait_durable(pin.position)
             return pin, mark_of(not_durable, pin.position)
         except BaseException:
             self.release(pin)
@@ -520,7 +520,7 @@ class Store:
     def sync(self) -> None:
         """Make everything written so far durable, whatever the durability. Raises StoreFailed."""
         self.check_open()
-        self.group_commit.wait(self.positions.last, None, True)
+        self.wait_durable(self.positions.last)
         try:
             self.logs.sync()
         except OSError:
@@ -552,8 +552,9 @@ class Store:
 
         Raises StoreFailed if it could not be made durable.
         """
-        self.checkpointer.close()
+        self.generations.closing.set()  # first, so that an interrupt leaves no thread running
         self.logs.stop_syncing()
+        self.checkpointer.join()
         try:
             with self.generations.held():  # a checkpoint in another thread gives up first
                 if self.failure is not None or self.options.read_only:
