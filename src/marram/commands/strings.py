@@ -336,7 +336,7 @@ def _set_access(args: Args) -> list[str]:
 
 
 def _set_events(args: Args) -> Events:
-    """The events of SET, SETEX and PSETEX. A deadline that is only kept causes none."""
+    """The events of SET. A deadline that is only kept causes none."""
     return Events(added="set", expire=b"KEEPTTL" not in [word.upper() for word in args[3:]])
 
 
@@ -428,7 +428,7 @@ ROWS: Final = (
         since="2.0.0",
         args=(KEY, Arg("seconds", "integer"), VALUE),
         access="OW update",
-        events=_set_events,
+        events=Events(added="set", expire=True),
     ),
     Command(
         "psetex",
@@ -441,7 +441,7 @@ ROWS: Final = (
         since="2.6.0",
         args=(KEY, Arg("milliseconds", "integer"), VALUE),
         access="OW update",
-        events=_set_events,
+        events=Events(added="set", expire=True),
     ),
     Command(
         "mget",
