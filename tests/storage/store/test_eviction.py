@@ -306,6 +306,19 @@ def test_uses_by_time_keep_their_order_while_keys_come() -> None:
     assert (uses.idle_ms(keys[0]), uses.idle_ms(keys[-1]) // 1000) == (0, 59)
 
 
+def test_uses_by_time_keep_their_order_for_years() -> None:
+    day_ms = 86_400_000
+    usage = KeyUsage(0, by_frequency=False)
+    for day in range(1, 3000, 100):
+        usage.set_time(day * day_ms)
+        usage.touch(b"day %d" % day)
+        assert usage.score(b"day %d" % day) > usage.score(b"day %d" % (day - 100))
+        assert day == 1 or usage.idle_ms(b"day %d" % (day - 100)) == 100 * day_ms
+    usage.set_time(1_800_000_000_000)  # as when a new replica first gets its primary's time
+    usage.touch(b"new")
+    assert usage.score(b"new") > usage.score(b"day 2901")
+
+
 def test_uses_by_frequency_grow_slowly_and_decay() -> None:
     def after(count: int, log_factor: int) -> int:
         uses = KeyUsage(0, by_frequency=True, log_factor=log_factor)

@@ -24,6 +24,9 @@ cdef class KeyUsage:
     @cython.locals(passed_ms="long long", now="unsigned long long")
     cpdef set_time(self, long long now_ms)
 
+    @cython.locals(less="unsigned long long", slot="unsigned long long", place=Py_ssize_t)
+    cdef _move_start(self, long long by_ms)
+
     @cython.locals(place=Py_ssize_t, score="unsigned long long")
     cpdef touch(self, bytes key)
 

@@ -36,6 +36,7 @@ _NEW = FREQUENCY_NEW  # a C constant when compiled: no look-up by name
 _SLOTS_MIN: Final = 1 << 16
 _SLOTS_MAX: Final = 1 << 27
 _MINUTE_MS: Final = 60_000
+_SPAN_MS: Final = 1 << 35  # 398 days: half of what a score by time has room for
 
 
 class KeyUsage:
@@ -82,8 +83,20 @@ class KeyUsage:
     def set_time(self, now_ms: int) -> None:
         """Set the time, by the store's clock, that the following uses are recorded with."""
         passed_ms = max(0, now_ms - self._start_ms)
+        if not self.by_frequency and passed_ms >= _SPAN_MS:
+            self._move_start(passed_ms - _SPAN_MS // 2)
+            passed_ms = now_ms - self._start_ms
         now = passed_ms // _MINUTE_MS if self.by_frequency else passed_ms << 12
         self._now = max(self._now, now)
+
+    def _move_start(self, by_ms: int) -> None:
+        """Count from a later start, before the scores overflow. Earlier uses count as made then."""
+        self._start_ms += by_ms
+        less = min(by_ms, _SPAN_MS) << 12
+        self._now = self._now - less if self._now > less else 0
+        for place in range(self._count):
+            slot = self._slots[place]
+            self._slots[place] = slot - (less << 16) if slot >> 16 > less else 0
 
     # -- using -----------------------------------------------------------------------------------
 

@@ -8,8 +8,8 @@ All of a write happens in one step under the store's lock, in this order:
     4. apply    its keys are marked as uncommitted, and the engine changes the map
     5. clean up keys are evicted or expired, by further writes
 
-Rule refuse-before-apply: only steps 1 and 2 may refuse a batch, and then none of it is applied. Half
-a batch cannot be undone, so an error in step 3 or 4 stops the store.
+Rule refuse-before-apply: only steps 1 and 2 may refuse a batch, and then none of it is applied.
+Half a batch cannot be undone, so an error in step 3 or 4 stops the store.
 
 The batch is not durable when write() returns: the caller waits for its sequence number
 (group_commit.py). As a short cut, a batch that needs no sync is stored in the log's mapped memory
