@@ -3,22 +3,39 @@
     import marram
 
     with marram.open("data") as db:
-        db[b"greeting"] = b"hello"      # durable when this line is done
+        db[b"greeting"] = b"hello"      # durable when this line returns
         print(db[b"greeting"])
 
-`open` gives the embedded store, or with shared=True one that many processes have open; `connect`
-the same methods over a server, `open_async` and `connect_async` the same for asyncio. Importing
-this loads no network code and nothing outside the standard library; what needs more is loaded when
-it is first used.
+open() returns an embedded store; with shared=True, many processes can have it open at once.
+connect() returns a handle with the same methods for a server. open_async() and connect_async() are
+the same for asyncio. Importing marram loads no network code and nothing outside the standard
+library; other modules are loaded on first use.
 
-Threading: every handle says for itself; embedded ones may be shared between threads.
+Threading: each handle documents its own rules. Embedded handles may be shared between threads.
+
+The parts of the package, from top to bottom. A part imports only parts below it:
+
+    adapters/     marram behind the interfaces of other libraries; uses only the public API
+    __main__.py   `python -m marram`
+    cli/          the `marram` command
+    shared/       open(), and the background process that owns a shared store
+    api/          the Python handles: embedded, client, and recipes such as locks and queues
+    server/       the server, with its listeners for Redis's protocol, HTTP and gRPC
+    commands/     what Redis's commands do to keys, without I/O
+    cluster/      the state machines of elections, replication and sharding, without I/O
+    storage/      the store: log, engines, commit path, backup and import
+    foundation/   byte formats, access to the operating system, compiled primitives
+    grpc/         the gRPC service definition and the code generated from it
+    errors.py     every error, as one tree
+    compiled.py   which modules Cython compiles, and whether they run compiled
+    version.py    the version number
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from marram import compiled as _compiled  # noqa: F401 - first: it chooses how what follows runs
+from marram import compiled as _compiled  # noqa: F401 - first: it chooses compiled or interpreted
 from marram.errors import (
     Behind,
     Closed,
@@ -175,7 +192,7 @@ __all__ = [
 ]
 
 
-if not TYPE_CHECKING:  # a checker would take every name for one of ours
+if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any name
 
     def __getattr__(name: str) -> Any:
         found = _LAZY.get(name)

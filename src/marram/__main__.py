@@ -1,4 +1,4 @@
-"""`python -m marram`: the command `marram`, where scripts are not on the path."""
+"""`python -m marram`: the `marram` command, for when its script is not on the PATH."""
 
 from marram.cli.main import main
 

@@ -1,20 +1,22 @@
-"""The compiled leaves: which modules they are, and whether they run compiled.
+"""Which modules Cython compiles, and whether they run compiled in this process.
 
-The modules in MODULES are hot. Each is plain Python that Cython also compiles (setup.py), with the
-types of its inner loops in a .pxd file beside it, which the interpreter never sees: one source,
-equal behaviour, tested both ways. They know each other's C types, so all of them run compiled or
-none: where no compiler was at hand, or one could not be built, they run interpreted.
+The modules in MODULES are on hot paths. Each is plain Python that Cython also compiles (setup.py
+reads the list). The C types of its inner loops are in a .pxd file of the same name, which the
+interpreter never sees. So there is one source with one behaviour, and it is tested both ways. The
+exception is foundation/native/, where a .pyx is compiled and the .py is its pure-Python fallback.
 
-Importing this module obeys the environment:
+The modules use each other's C types, so either all of them run compiled or none does. They run
+interpreted if there was no compiler, or if one of them could not be built.
 
-    MARRAM_PURE=1               run them interpreted, also where compiled ones are there
-    MARRAM_REQUIRE_COMPILED=1   ImportError where one of them is not compiled
+Two environment variables are read when this module is imported:
 
-It warns of a Python that runs without its GIL, which marram does not support yet.
+    MARRAM_PURE=1               run interpreted, even if the compiled modules are there
+    MARRAM_REQUIRE_COMPILED=1   raise ImportError unless all of them run compiled
 
-Owns that choice and the list, which setup.py reads; not what any of the modules does.
+The import also warns if Python runs without its GIL, which marram does not support yet.
 
-Threading: constants; the choice is made once, before any of the modules is imported.
+Not here: what any of the modules does.
+Threading: constants. The choice is made once, before any of the modules is imported.
 """
 
 from __future__ import annotations
@@ -129,19 +131,19 @@ MODULES: Final = (
     "marram.storage.store.wait_queue",
     "marram.storage.store.writer",
 )
-"""Every compiled leaf by its name."""
+"""The names of all compiled modules."""
 
 SHARED: Final = "marram._cython"
-"""What all compiled leaves need of Cython itself, compiled once. It has no source here."""
+"""Cython's runtime support, compiled once for all modules. It has no source file here."""
 
 VARIABLES: Final = ("MARRAM_PURE", "MARRAM_REQUIRE_COMPILED")
-"""What this module reads of the environment."""
+"""The environment variables that this module reads."""
 
 _PACKAGE: Final = os.path.dirname(__file__)
 
 
 def _path(module: str) -> str:
-    """Where a module's file is, without its ending."""
+    """The path of a module's file, without its suffix."""
     return os.path.join(_PACKAGE, *module.split(".")[1:])
 
 
@@ -151,19 +153,20 @@ def is_built(module: str) -> bool:
 
 
 def state() -> str:
-    """How the leaves run: "compiled" or "interpreted"."""
+    """How the modules run: "compiled" or "interpreted"."""
     return "compiled" if _runs_compiled else "interpreted"
 
 
 def outdated() -> list[str]:
-    """The leaves that were changed after they were compiled: in a checkout, for an installer gives
-    files any time.
+    """The modules whose source changed after they were compiled.
+
+    Only a checkout is examined, because an installer gives files arbitrary modification times.
     """
     if not os.path.exists(os.path.join(_PACKAGE, "..", "..", "setup.py")):
         return []
     found = []
     for module in MODULES:
-        # Where there is a .pyx, that is compiled, and the .py beside it is its plain twin.
+        # If there is a .pyx, that is the source; the .py is only its pure-Python fallback.
         source = ".pyx" if os.path.exists(f"{_path(module)}.pyx") else ".py"
         sources = [_path(module) + suffix for suffix in (source, ".pxd")]
         built = [_path(module) + suffix for suffix in EXTENSION_SUFFIXES]
@@ -174,13 +177,13 @@ def outdated() -> list[str]:
 
 
 class _SourceFinder:
-    """Finds the .py of a leaf where the import system would prefer the compiled form."""
+    """Makes the import system load a module's .py, although it would prefer the compiled form."""
 
     @staticmethod
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """What sys.meta_path asks for."""
+        """The finder protocol of sys.meta_path."""
         if name not in MODULES:
             return None
         source = _path(name) + ".py"
@@ -194,7 +197,7 @@ def _switch(name: str) -> bool:
 
 
 def _choose() -> bool:
-    """Whether they run compiled; sees to it that none does where not all can."""
+    """Return whether the modules run compiled. If not all of them can, make sure none does."""
     missing = [module for module in (SHARED, *MODULES) if not is_built(module)]
     pure = _switch("MARRAM_PURE")
     if _switch("MARRAM_REQUIRE_COMPILED") and (pure or missing):

@@ -1,45 +1,49 @@
-"""Every error marram raises, one tree.
+"""Every error that marram raises, as one tree.
 
     Error
-    ├── InvalidArgument (ValueError)   the caller's mistake; nothing changed
-    │   └── InvalidType (TypeError)    e.g. str where bytes are wanted
+    ├── InvalidArgument (ValueError)   a mistake in the call; nothing changed
+    │   └── InvalidType (TypeError)    for example str where bytes are expected
     ├── NotFound (KeyError)            db[key] of a missing key
     │   └── NoElement (IndexError)     db.list(key)[index] past the end of the list
     ├── NotAStore                      the directory is not, or not yet, a store
-    ├── UnsupportedFormat              written by a newer marram; nothing was touched
+    ├── UnsupportedFormat              written by a newer marram; nothing changed
+    │   └── LaterFormat (ValueError)   the same, raised by a decoder
     ├── Locked                         another handle owns the directory
     ├── Closed                         the handle was closed
     │   └── Forked                     the handle belongs to the parent process
-    ├── Reentered                      a handler or finalizer came in the middle of a change
-    ├── Conflict                       an optimistic transaction lost its race; retry it
-    ├── CrossSlot                      keys of several groups cannot change, or be read, in one step
-    ├── LockLost                       the lock is not, or not any more, this holder's
-    ├── JobLost                        nor is the job of a queue; its next holder does it
+    ├── Reentered                      called by a signal handler or finalizer during a change
+    ├── Conflict                       an optimistic transaction lost a race; retry it
+    ├── CrossSlot                      one atomic operation names keys of several shards
+    ├── LockLost                       the lock expired or was removed
+    ├── JobLost                        the job's lease expired; another worker may run it
     ├── Unsupported                    the engine behind this handle cannot do it; nothing changed
     │   └── UnsupportedSystem (ImportError)   marram does not run on this operating system
-    ├── ReadOnly                       this handle or node does not take writes
-    │   └── NotLeader                  ... another node does; `address` names it where known
-    ├── NoReplicas                     fewer replicas than the write has to reach; nothing changed
-    ├── Behind                         a replica is not at the position that was asked for
-    ├── StoreFull                      no room could be reserved; nothing was written, retry later
-    │   └── OutOfMemory (MemoryError)  ... in memory
-    ├── StoreFailed                    a durable write failed earlier; only reopening heals it
-    │   └── OutcomeUnknown             ... and it was yours: it may or may not have happened
-    ├── LogGone                        the log does not go on from there: begin with a snapshot
-    ├── Interrupted                    told to stop half-way; what was done stays, nothing is lost
-    ├── Corruption                     bytes on disk are not what was written
-    ├── ProtocolError                  a peer's bytes are not the protocol
-    ├── ServerError                    a server answered with an error of its own
-    └── ConnectionLost                 the connection broke (a write in flight: OutcomeUnknown)
+    ├── ReadOnly                       this handle or node does not accept writes
+    │   └── NotLeader                  another node does; `address` names it, if known
+    ├── NoReplicas                     too few replicas are connected; nothing changed
+    ├── Behind                         a replica has not reached the requested position
+    ├── StoreFull                      no space could be reserved; nothing was written, retry later
+    │   └── OutOfMemory (MemoryError)  the same for memory
+    ├── StoreFailed                    an earlier durable write failed; reopen the store
+    │   └── OutcomeUnknown             this write may or may not have happened
+    ├── LogGone                        the log cannot continue at that position; take a snapshot
+    ├── Interrupted                    a long operation was cancelled; its finished part stays
+    ├── Corruption                     bytes on disk differ from what was written
+    ├── ProtocolError                  a peer violated the protocol
+    ├── ServerError                    a server replied with an error
+    └── ConnectionLost                 the connection broke (during a write: OutcomeUnknown)
 
-Imports nothing, so every layer may raise these. Threading: plain exceptions.
+WrongType, also an Error, is defined with the value types (foundation/coding/entry.py).
+docs/errors.md says what to do about each error.
+
+This module imports nothing, so every layer can raise these errors. Threading: plain exceptions.
 """
 
 from __future__ import annotations
 
 
 class Error(Exception):
-    """Base of all of marram's errors."""
+    """The base class of all errors that marram raises."""
 
 
 class InvalidArgument(Error, ValueError):
@@ -47,7 +51,7 @@ class InvalidArgument(Error, ValueError):
 
 
 class InvalidType(InvalidArgument, TypeError):
-    """An argument has the wrong type, for instance str where bytes are wanted."""
+    """An argument has the wrong type, for example str where bytes are expected."""
 
 
 class NotFound(Error, KeyError):
@@ -63,30 +67,34 @@ class NoElement(NotFound, IndexError):
 
 
 class NotAStore(Error):
-    """The directory holds no store (and creating one was not asked for, or would mix files)."""
+    """The directory contains no store.
+
+    None was created, because the caller did not ask for that or the directory has other files.
+    """
 
 
 class UnsupportedFormat(Error):
-    """A file was written in a format this version does not know; nothing was touched."""
+    """A file has a format that this release cannot read; nothing was changed."""
 
 
 class LaterFormat(UnsupportedFormat, ValueError):
-    """What decoders raise for intact bytes that only a later release knows.
+    """A decoder found intact bytes that only a later release understands.
 
-    A ValueError, too, as for all else that is wrong with bytes; readers of files add where it is.
+    It is also a ValueError, like every other error of a decoder. The code that reads the file
+    catches it and adds the location.
     """
 
     def __init__(self, what: str) -> None:
         super().__init__(
-            f"{what} is of a later release of marram: upgrade this one, or have that release write "
-            "the data down with `marram dump`, and load it here"
+            f"{what} is of a later release of marram: upgrade this one, or export the data with "
+            "that release's `marram dump` and load it here"
         )
 
 
 class Locked(Error):
     """Another handle, in this process or another, owns the directory.
 
-    owner_pid: process id of the owner, or None where the lock file does not tell.
+    owner_pid: the owner's process id, or None if it is not known.
     owner_address: where the owner serves this directory ("resp=127.0.0.1:7379"), or None.
     """
 
@@ -103,49 +111,49 @@ class Closed(Error):
 
 
 class Forked(Closed):
-    """The handle was opened before fork(); it stays the parent's."""
+    """The handle was opened before fork() and belongs to the parent process."""
 
 
 class Reentered(Error):
-    """The store was called from within one of its own calls, by a finalizer for instance.
+    """The store was called from within one of its own calls, for example by a finalizer.
 
-    It is refused at once: waiting would be for ever. Nothing was changed.
+    The inner call fails at once, because waiting would deadlock. Nothing was changed.
     """
 
 
 class Conflict(Error):
-    """Something the transaction read was changed by another writer; run it again."""
+    """Another writer changed something that the transaction had read. Run the transaction again."""
 
 
 class CrossSlot(Error):
-    """What has to happen in one step names keys that several groups have; nothing was changed.
+    """An atomic operation names keys of more than one shard; nothing was changed.
 
-    Keys with the same {tag} in their names are always of one group.
+    Keys with the same {tag} in their names are always in the same shard.
     """
 
 
 class LockLost(Error):
-    """The lock is not this holder's any more: its time ended, or somebody removed it."""
+    """The caller no longer holds the lock: it expired, or another client removed it."""
 
 
 class JobLost(Error):
-    """The job is not this holder's any more: it took too long, and another one may have it."""
+    """The worker no longer holds the job: its lease expired, and another worker may have it."""
 
 
 class Unsupported(Error):
-    """What another engine than marram's own cannot do; it says what does it there, if anything."""
+    """The engine behind this handle cannot do this; the message names the alternative, if any."""
 
 
 class UnsupportedSystem(Unsupported, ImportError):
-    """marram does not run on this operating system; the message names those that it runs on."""
+    """marram does not run on this operating system; the message names the supported ones."""
 
 
 class ReadOnly(Error):
-    """This handle or node does not take writes."""
+    """This handle or node does not accept writes."""
 
 
 class NotLeader(ReadOnly):
-    """Another node takes the writes; `address` names it where it is known."""
+    """This node is not the leader. `address` is the leader's address, or None if it is unknown."""
 
     def __init__(self, message: str, address: str | None = None) -> None:
         super().__init__(message)
@@ -157,37 +165,38 @@ class NoReplicas(Error):
 
 
 class Behind(Error):
-    """The server, a replica maybe, is not at the position that a read asked for."""
+    """The server, usually a replica, has not reached the position that the read asked for."""
 
 
 class StoreFull(Error):
-    """Room for the write could not be reserved; nothing was written, and a retry may succeed."""
+    """No space could be reserved for the write; nothing was written, and a retry may succeed."""
 
 
 class OutOfMemory(StoreFull, MemoryError):
-    """There is not enough memory for the write; nothing was changed, and others go on."""
+    """There is not enough memory for the write; nothing was changed, and the store keeps going."""
 
 
 class StoreFailed(Error):
-    """A durable write, sync, rename or close failed earlier; only reopening the store heals it."""
+    """An earlier write, sync, rename or close failed. Writes fail until the store is reopened."""
 
 
 class OutcomeUnknown(StoreFailed):
-    """The failure hit this very write: it may or may not survive the next recovery."""
+    """The failure hit this write itself, so it may or may not have taken effect."""
 
 
 class LogGone(Error):
-    """The log does not go on from a position, or not any more; only the whole state is there."""
+    """The log cannot be read from that position, or no longer. Start again from a snapshot."""
 
 
 class Interrupted(Error):
-    """Long work was told to stop before its end; what it did so far stays, and nothing is lost."""
+    """A long operation was cancelled. The part that it finished stays, and no data is lost."""
 
 
 class Corruption(Error):
-    """Bytes on disk are not the bytes that were written.
+    """Bytes on disk differ from the bytes that were written.
 
-    path: the file; offset: where in it, bytes, or None where the whole file is meant.
+    path: the damaged file.
+    offset: where the damage is, in bytes; None if it concerns the whole file.
     """
 
     def __init__(self, message: str, path: str | None = None, offset: int | None = None) -> None:
@@ -198,7 +207,7 @@ class Corruption(Error):
 
 
 class ProtocolError(Error):
-    """A peer sent bytes that are not the protocol; the connection cannot go on."""
+    """A peer sent bytes that violate the protocol; the connection cannot be used any more."""
 
 
 class ServerError(Error):

@@ -1,4 +1,4 @@
-"""The version of this package, for what cannot import the package itself."""
+"""The version of marram, for code that cannot import the package itself."""
 
 from __future__ import annotations
 

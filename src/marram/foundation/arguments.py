@@ -1,6 +1,6 @@
-"""Keys and values as callers hand them in: bytes, within the store's limits, or a clear refusal.
+"""Checks of the keys, values and numbers that callers pass, with the error messages for them.
 
-Owns the messages. Threading: pure functions.
+Threading: pure functions.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from marram.foundation.coding.prefix import prefix_range
 
 
 def check_key(key: object, max_bytes: int) -> bytes:
-    """A usable key: bytes, not empty, not too long. Raises InvalidType, InvalidArgument."""
+    """Return the key as bytes. Raises InvalidType, or InvalidArgument if empty or too long."""
     usable: bytes = key if type(key) is bytes else to_bytes(key, "key")
     if 0 < len(usable) <= max_bytes:
         return usable
@@ -21,7 +21,7 @@ def check_key(key: object, max_bytes: int) -> bytes:
 
 
 def check_value(value: object, max_bytes: int) -> bytes:
-    """A usable value: bytes, not too long. Raises InvalidType, InvalidArgument."""
+    """Return the value as bytes. Raises InvalidType, or InvalidArgument if it is too long."""
     usable: bytes = value if type(value) is bytes else to_bytes(value, "value")
     if len(usable) > max_bytes:
         raise InvalidArgument(f"the value has {len(usable)} bytes; max_value_bytes is {max_bytes}")
@@ -29,7 +29,7 @@ def check_value(value: object, max_bytes: int) -> bytes:
 
 
 def to_bytes(given: object, what: str) -> bytes:
-    """bytes from any bytes-like object. Raises InvalidType with a message that helps."""
+    """Convert a bytes-like object to bytes. Raises InvalidType, naming the argument `what`."""
     if type(given) is bytes:
         return given
     if isinstance(given, str):
@@ -40,7 +40,7 @@ def to_bytes(given: object, what: str) -> bytes:
 
 
 def check_seconds(seconds: float, what: str) -> int:
-    """A positive duration in milliseconds. Raises InvalidArgument."""
+    """Convert a positive number of seconds to milliseconds, at least 1. Raises InvalidArgument."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):
         raise InvalidType(f"{what} is of type {type(seconds).__name__}; give seconds")
     if not 0 < seconds < 10**11:  # also refuses nan
@@ -51,7 +51,7 @@ def check_seconds(seconds: float, what: str) -> int:
 def scan_bounds(
     prefix: bytes, start: bytes | None, stop: bytes | None
 ) -> tuple[bytes, bytes | None]:
-    """prefix_range() of arguments as callers hand them in. Raises InvalidType."""
+    """Check the arguments of a scan, and return their prefix_range(). Raises InvalidType."""
     common = to_bytes(prefix, "prefix")
     low = b"" if start is None else to_bytes(start, "start")
     high = None if stop is None else to_bytes(stop, "stop")
@@ -59,21 +59,21 @@ def scan_bounds(
 
 
 def checked_count(number: int | None, what: str) -> int | None:
-    """A count of 0 or more, or None; 2**62 for all above. Raises InvalidArgument."""
+    """Return a count of 0 or more, capped at 2**62, or None. Raises InvalidArgument."""
     if number is None:
         return None
     if isinstance(number, bool) or not isinstance(number, int) or number < 0:
         raise InvalidArgument(f"{what} must be a whole number, 0 or more, not {number!r}")
-    return min(number, 2**62)  # compiled code has no room for more
+    return min(number, 2**62)  # compiled code keeps counts in 64 bits
 
 
 def ended(what: str) -> InvalidArgument:
-    """The error for a change that comes too late: it would be lost without a word."""
+    """The error for a change after the end of `what`, which would otherwise be silently lost."""
     return InvalidArgument(f"the {what} has ended: begin another one")
 
 
 def check_keyspace(number: int) -> int:
-    """The number of a keyspace, 0 .. 15. Raises InvalidArgument."""
+    """Return the number of a keyspace, if it is in 0 .. 15. Raises InvalidArgument."""
     if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < DATABASES:
         raise InvalidArgument(f"keyspace must be 0 .. {DATABASES - 1}, not {number!r}")
     return number

@@ -1,16 +1,16 @@
-"""What a leaf that runs interpreted sees in place of `cython`, the compiler's own module.
+"""The stand-in for the `cython` module in code that runs interpreted.
 
-A few places cannot be fast both ways in one form: compiled code reads bytes in place, interpreted
-code has them cut and compared by calls that are C already. Such a leaf begins with
+In a few places no single form is fast both ways: compiled code reads bytes in place, while
+interpreted code is faster with built-in calls that slice and compare them. Such a module begins:
 
     if False:  # seen by the compiler only
         import cython
     else:
         from marram.foundation import interpreted as cython
 
-and then asks `cython.compiled`, which the compiler answers while it compiles: of an `if` it keeps
-one branch. Both branches do the same, and the leaf's tests run both ways. Of a class it can be said
-how compiled objects of it are made; the interpreter does not care.
+It can then test `cython.compiled`, which Cython evaluates at compile time, keeping one branch of
+the `if`. Both branches must do the same, and the module's tests run both ways. The decorators
+below control how the objects of a compiled class are laid out; here they do nothing.
 
 Threading: constants, and functions that do nothing.
 """
@@ -24,22 +24,22 @@ from typing import Final, TypeVar
 _Class = TypeVar("_Class", bound=type)
 
 compiled: Final = False
-"""Whether the code that asks was compiled."""
+"""Whether the calling code was compiled."""
 
 nogil: Final = nullcontext()
-"""Compiled, the block under it runs without the interpreter's lock."""
+"""Compiled, the `with` block runs without the GIL."""
 
 
 def cclass(given: _Class) -> _Class:
-    """Compiled, its objects are C structs; what is said of that comes before."""
+    """Compiled, the class's objects are C structs. Other Cython decorators go above this one."""
     return given
 
 
 def no_gc(given: _Class) -> _Class:
-    """Compiled, the collector of garbage never looks at its objects: none leads to itself."""
+    """Compiled, the garbage collector ignores the class's objects. They must not form cycles."""
     return given
 
 
 def freelist(size: int) -> Callable[[_Class], _Class]:
-    """Compiled, so many freed objects are kept, to be the next ones."""
+    """Compiled, up to `size` freed objects are kept for reuse."""
     return lambda given: given

@@ -1,12 +1,12 @@
-"""Frozen values, for modules that have many kinds of them.
+"""Frozen value classes that are quick to define, for modules that have many of them.
 
-`@value` makes of a class what `@dataclass(frozen=True, slots=True)` does. That one writes and
-compiles six functions for each class: a millisecond, and a server starts with a hundred classes.
-Here they share all functions but __init__, which takes a ninth of the time.
+`@value` does what `@dataclass(frozen=True, slots=True)` does. But dataclass() generates and
+compiles six functions per class, which takes a millisecond, and a server defines a hundred classes
+at startup. Here all classes share every function except __init__, which takes a ninth of the time.
 
-Not for a class that needs field(), replace(), __post_init__ or a base: dataclass() has them.
+Use dataclass() for a class that needs field(), replace(), __post_init__ or a base class.
 
-Threading: what it makes is never changed.
+Threading: the instances are immutable.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ _Class = TypeVar("_Class", bound=type)
 
 @dataclass_transform(frozen_default=True)
 def value(cls: _Class) -> _Class:
-    """The class with a slot for each annotated name, in that order its arguments; with ==, hash()
-    and repr() by what is in them.
+    """Rebuild the class with a slot and a constructor argument for each annotated name, in order.
+
+    ==, hash() and repr() are based on the values of these fields.
     """
     names = tuple(cls.__annotations__)
     defaults = {name: cls.__dict__[name] for name in names if name in cls.__dict__}
