@@ -1,21 +1,21 @@
 """MemoryEnv: a simulated disk in memory, deterministic, whose power can fail at any call.
 
-Owns the crash model. What is written, and which names exist, is known twice: as it is now, and as
-it is durable. crash_clone() draws what else a disk might have kept:
+This module defines the crash model. File contents and names are tracked twice: as they are now, and
+as they are durable. crash_clone() picks at random what else a disk might have kept:
 
-M1  What was synced survives: contents and length by sync() or sync_data() of the file, names by
-    sync_dir() of their directory.
-M2  A block changed since the last sync of its file survives whole, with its current content, or
-    has its durable content; each on its own.
-M3  A length changed since then survives or not, on its own. The file then ends at its current
-    length, else at its durable length or the end of the last surviving changed block beyond it.
-    Where that leaves bytes that no surviving write covers, they are zeros.
-M4  A change of names survives whole or not at all (a rename is one change), on its own. Two
-    changes of one name keep their order. Making a change durable makes durable, too, the earlier
-    ones of the same names. A file lives as long as a name, durable or not, leads to it.
-M5  Survival 0 is the durable state, survival 1 the current one.
-M6  A clone shares nothing that can change. It has no locks, tasks, hook or open files; its clock
-    goes on from the same time.
+* What was synced survives: contents and length after sync() or sync_data() of the file, and names
+  after sync_dir() of their directory.
+* A block that changed since its file's last sync has either its current content or its durable
+  content. Each block is decided independently, and as a whole.
+* A length that changed since then survives or not, independently. If it does not, the file ends at
+  its durable length, or at the end of the last surviving changed block beyond that. Bytes that no
+  surviving write covers are zeros.
+* A change of names survives as a whole or not at all, independently; a rename is one change. Two
+  changes of one name keep their order, so making a change durable also makes the earlier changes of
+  the same names durable. A file exists as long as a name, durable or not, refers to it.
+* A survival of 0 gives the durable state, and a survival of 1 the current one.
+* A clone shares nothing mutable. It has no locks, tasks, hook or open files, and its clock
+  continues from the same time.
 
 Harsher than journaling file systems: a lost truncate may meet surviving writes that came after it,
 and a file renamed twice may be found under its first name and its last. Less harsh than some
@@ -63,7 +63,7 @@ class MemoryEnv:
     file as it was opened, for rename and link the source. What it raises stops the call."""
 
     total_calls: int
-    """How many calls on_call was, or would have been, told of."""
+    """How many calls were reported to on_call, or would have been."""
 
     free: int
     """What free_bytes() answers; set it freely. Nothing is refused (FaultyEnv gives ENOSPC)."""
@@ -258,7 +258,7 @@ class MemoryEnv:
     # -- doors for tests -------------------------------------------------------------------------
 
     def crash_clone(self, survival: float, seed: int) -> MemoryEnv:
-        """The disk as it might be found if the power failed now (M1-M6); this env goes on.
+        """The disk as it might be found if the power failed now. This env keeps running.
 
         survival: the probability that an unsynced block, length or change of names is kept.
         seed: of the draws, and of the clone's random_bytes().
@@ -289,7 +289,7 @@ class MemoryEnv:
 
     @property
     def timers(self) -> list[str]:
-        """The names of what later() will start, and nobody cancelled."""
+        """The names of the work that later() will start and that is not cancelled."""
         return [timer.name for timer in self._timers if not timer.is_cancelled]
 
     def advance(self, ms: int) -> None:
@@ -427,7 +427,7 @@ class MemoryEnv:
 
 
 class _HeldEnv(MemoryEnv):
-    """The same machine, but that a held directory, and what is in it, is found without its path."""
+    """The same machine, but a locked directory and its files are found without its path."""
 
     __slots__ = ("_directory", "_outer", "_parts")
 
@@ -464,7 +464,7 @@ class _Inode:
 
     def __init__(self, content: bytes | bytearray, block_size: int, number: int = 0) -> None:
         self.number = number or next(_numbers)
-        self.content = content  # bytes while nobody writes, so that clones can share it
+        self.content = content  # bytes until it is written to, so that clones can share it
         self.block_size = block_size
         self.durable_size = len(content)
         # Block index -> its durable content, up to durable_size; for blocks changed since the sync.
@@ -489,7 +489,7 @@ class _Inode:
         self.undo.clear()
 
     def after_crash(self, survival: float, random: Random) -> _Inode:
-        """A new inode with what a crash leaves of this one (M1, M2, M3)."""
+        """A new inode with what a crash leaves of this one."""
         now, size = len(self.content), self.block_size
         if not self.undo and now == self.durable_size:
             if isinstance(self.content, bytearray):
@@ -627,7 +627,7 @@ class _MemoryFile:
 
 
 class _MemoryWindow:
-    """What is stored in it is unsynced like what is written: each block survives by itself (M2)."""
+    """A write through it is unsynced like any other write: each block survives independently."""
 
     __slots__ = ("_env", "_inode", "_offset", "_path", "_size")
 

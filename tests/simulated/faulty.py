@@ -1,11 +1,11 @@
 """FaultyEnv: any env, with errors on chosen calls.
 
-Owns the rules and their counting; everything else is the inner env's.
+Only the rules and their counters are here; everything else is passed to the inner env.
 
-F1  A rule fails exactly its nth matching call and the times - 1 after it.
-F2  A failed call never reached the inner env, but for the prefix of a short write, and for close,
-    which closes all the same.
-F3  A call is counted by every rule it matches; the first that is due decides the error.
+* A rule fails exactly its nth matching call, and the times - 1 calls after it.
+* A failed call never reaches the inner env. The exceptions are the prefix of a short write, and
+  close, which closes all the same.
+* Every rule that matches a call counts it. The first rule that is due decides the error.
 
 What belongs below a file's interface (short writes continued, EINTR) is posix.py's and tested
 there. Threading: as the inner env; the counters have a lock.

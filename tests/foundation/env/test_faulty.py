@@ -1,4 +1,4 @@
-"""FaultyEnv: rules fail exactly the calls they name (F1-F3)."""
+"""FaultyEnv: rules fail exactly the calls they name."""
 
 from __future__ import annotations
 

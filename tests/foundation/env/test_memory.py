@@ -1,4 +1,4 @@
-"""MemoryEnv: the crash model (M1-M6), its clock, its hook and its doors."""
+"""MemoryEnv: the crash model, its clock, its hook and its interface."""
 
 from __future__ import annotations
 
@@ -416,7 +416,7 @@ def files(env: MemoryEnv) -> dict[str, bytes]:
 
 
 def could_be(found: bytes, current: bytes, durable: bytes) -> bool:
-    """Whether a crash may leave `found` of a file (M2 and M3, said the other way round)."""
+    """Whether a crash may leave `found` of a file, by the model of blocks and lengths."""
     ends = {len(current), len(durable)}
     blocks = range(0, len(current), BLOCK)
     ends |= {min(at + BLOCK, len(current)) for at in blocks if at + BLOCK > len(durable)}

@@ -68,7 +68,7 @@ def say(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline().strip()
 
 
-# -- E3: all of it, or an error ------------------------------------------------------------------
+# -- all of it, or an error ----------------------------------------------------------------------
 
 
 def test_short_writes_and_interrupts_are_continued(

@@ -1,17 +1,21 @@
-"""The operating system behind one door: files, locks, clocks, randomness, background threads.
+"""All access to the operating system: files, locks, clocks, randomness, threads and processes.
 
-    api.py        the protocols, and what every implementation promises (E1-E5)
-    posix.py      the machine
-    ownership.py  to whom new files belong
-    layout.py     the names in a store's directory, and the version switch
-    lock.py       one owner a directory
-    beside.py     what processes that share a directory need of the system
-    touches.py    counters by which they see that a key has changed
-    kernel.py     two services of Linux that those need
+    api.py            the Env interface, and what every implementation promises
+    posix.py          the implementation for Linux
+    file.py           an open file of that implementation
+    ticks.py          its monotonic clock
+    ownership.py      which user new files belong to
+    uninterrupted.py  running a call where signal handlers cannot interrupt it
+    layout.py         the file names in a store's directory, and the switch between generations
+    lock.py           the lock that gives a directory one owner
+    processes.py      lock files, Unix sockets and detached processes, for shared directories
+    key_versions.py   counters in shared memory that show other processes when a key has changed
+    kernel.py         two Linux services for shared directories: robust futexes and inotify
 
-check_system() says where no store can be opened yet. To support another system, change it here.
+check_system() refuses the systems on which no store can be opened yet. A port begins there.
 
-Tests have two more of the same kind: tests/simulated/disk.py, whose power can fail, and faulty.py.
+The tests have two more implementations: tests/simulated/disk.py, a disk that can lose power, and
+tests/simulated/faulty.py, which injects errors.
 """
 
 from __future__ import annotations
@@ -34,7 +38,7 @@ __all__ = ["Env", "File", "HeldDirectory", "PosixEnv", "Task", "check_system", "
 
 
 def check_system() -> None:
-    """Raises UnsupportedSystem: no store can be opened here, though connect() works."""
+    """Raise UnsupportedSystem if no store can be opened on this system. connect() still works."""
     missing = [name for name in _CALLS if not hasattr(os, name)]
     if missing:
         raise UnsupportedSystem(f"{_SYSTEMS} (this system has no {missing[0]})")

@@ -1,16 +1,20 @@
-"""Env: the only door to files, locks, clocks, randomness and background threads.
+"""Env: the interface to files, locks, clocks, randomness and background threads.
 
-Owns the protocols; the implementations are posix.py (the machine), memory.py (a simulated disk
-with crash clones) and faulty.py (errors on the n-th matching call).
+A store reaches the operating system only through an Env, so tests can replace it. posix.py is the
+real one. tests/simulated/disk.py is a disk in memory that can be cloned as a crash would leave it,
+and tests/simulated/faulty.py fails the n-th matching call.
 
-E1  A write is durable only after sync() or sync_data() of its file returned.
-E2  A created, renamed or removed name is durable only after sync_dir() of its directory returned.
-E3  Every call either did what it says or raised OSError; short writes and EINTR are handled here.
-E4  wall_ms() may jump; monotonic_ns() never goes back and counts suspended time.
-E5  A locked directory is reached through its lock's env alone: that env never touches another one
-    which took its place, wherever the locked one was moved.
+Every implementation promises:
 
-Threading: every method may be called from any thread. Paths are str; "/" separates.
+* A write is durable only after sync() or sync_data() of its file has returned.
+* Creating, renaming or removing a file is durable only after sync_dir() of its directory has
+  returned.
+* A call either does all that it says or raises OSError. Callers never see short writes or EINTR.
+* wall_ms() may jump. monotonic_ns() never goes back, and includes time spent suspended.
+* A lock comes with its own env, through which the locked directory must be accessed. That env
+  follows the directory if it is moved, and never touches another directory that took its path.
+
+Threading: every method may be called from any thread. Paths are str, separated by "/".
 """
 
 from __future__ import annotations
@@ -22,17 +26,17 @@ T = TypeVar("T")
 
 
 class Window(Protocol):
-    """A part of a file as memory: window[start:stop] = data writes, as File.write() does.
+    """A memory-mapped part of a file: `window[start:stop] = data` writes like File.write().
 
     Offsets count from the window's start; start <= stop <= its size, and data has stop - start
-    bytes. It stays until release(), also where the file was closed; but the file must not be cut
-    short below its end meanwhile: on a machine that is the process's death, by SIGBUS.
+    bytes. A window is valid until release(), even after the file is closed. Until then the file
+    must not be truncated below the window's end, or a write kills the process with SIGBUS.
     """
 
     def __setitem__(self, where: slice, data: bytes | bytearray) -> None: ...
 
     def release(self) -> None:
-        """Give it up; what was written stays, durable after the next sync of the file."""
+        """Unmap the window. What was written stays, and is durable after the file's next sync."""
         ...
 
 
@@ -45,19 +49,20 @@ class File(Protocol):
         ...
 
     def size(self) -> int:
-        """Its length, bytes."""
+        """The file's length in bytes."""
         ...
 
     def is_in_place(self) -> bool:
-        """Whether its path, as anybody else takes it, leads to this very file.
+        """Whether another process that opens the path would get this same file.
 
-        It does not where somebody removed, moved or replaced the file, or a directory above it.
+        False after the file, or a directory above it, was removed, moved or replaced.
         """
         ...
 
     def identity(self) -> int:
-        """A number that no other file of its file system has while this one is there; a copy of the
-        file has another one.
+        """The inode number: unique in the file system while the file exists.
+
+        A copy of the file has a different one.
         """
         ...
 
@@ -66,7 +71,7 @@ class File(Protocol):
         ...
 
     def expect(self, size: int, offset: int) -> bytes:
-        """read() of all of them, if nobody has to wait; else b"", and they are on their way."""
+        """Like read() if all the bytes are cached. Otherwise start a prefetch and return b""."""
         ...
 
     def write(self, data: bytes | bytearray | memoryview, offset: int) -> None:
@@ -74,10 +79,10 @@ class File(Protocol):
         ...
 
     def write_back(self, size: int, offset: int) -> None:
-        """Have these bytes on their way to the disk, once as many before them are there.
+        """Start writing these bytes to the disk, once the `size` bytes before them are there.
 
-        So those who read or sync meanwhile never wait behind much. It promises nothing: sync()
-        does. Raises OSError, which sync() would not tell again.
+        This keeps the disk's queue short for threads that read or sync meanwhile. It makes nothing
+        durable; only sync() does. Raises OSError, which a later sync() would not report again.
         """
         ...
 
@@ -89,11 +94,11 @@ class File(Protocol):
         ...
 
     def window(self, offset: int, size: int) -> Window | None:
-        """[offset, offset + size) as memory, for writing; None where that is not safe.
+        """Map [offset, offset + size) into memory for writing; return None if that is not safe.
 
-        It must be allocated and read as zeros. Safe is a file system that keeps room for the blocks
-        it promised and writes them in place: storing into memory cannot report that there is none.
-        Raises OSError: it cannot be written.
+        The range must be allocated and read as zeros. A store to memory cannot report a full disk,
+        so mapping is safe only if the file system keeps allocated blocks reserved and overwrites
+        them in place. Raises OSError if the range cannot be written.
         """
         ...
 
@@ -115,10 +120,10 @@ class File(Protocol):
 
 
 class Taken(BlockingIOError):
-    """Another handle has the directory.
+    """Another handle has locked the directory.
 
-    pid: of its process, 0 where the system does not tell. is_stopped: that process is, and will
-    not let go of the directory before it is continued.
+    pid: the id of its process, or 0 if the system does not report it.
+    is_stopped: that process is stopped, so it will not unlock the directory until it is continued.
     """
 
     pid = 0
@@ -126,23 +131,23 @@ class Taken(BlockingIOError):
 
 
 class HeldDirectory(Protocol):
-    """A directory that one handle has for itself, until release() or the end of the process."""
+    """A lock on a directory. It lasts until release(), or until the process ends."""
 
     @property
     def env(self) -> Env:
-        """The env that made the lock, but for one thing: it knows the directory itself (E5).
+        """Like the env that took the lock, but bound to the locked directory itself.
 
-        The directory's path, and any path below it, leads there and nowhere else.
+        The directory's path, and any path below it, leads to that directory even if it was moved.
         """
         ...
 
     @property
     def file(self) -> File | None:
-        """The lock file, open for reading and writing; None where it was to be left alone."""
+        """The lock file, open for reading and writing; None if locked with write=False."""
         ...
 
     def release(self) -> None:
-        """Give the directory up; idempotent. `env` fails from then on where a path leads there."""
+        """Unlock the directory; idempotent. Afterwards `env` fails for paths in the directory."""
         ...
 
 
@@ -150,7 +155,7 @@ class Task(Protocol):
     """Background work started by Env.start()."""
 
     def join(self, timeout_s: float | None = None) -> bool:
-        """Wait for its end; False when the time was over first."""
+        """Wait for the task to end; return False if the timeout came first."""
         ...
 
 
@@ -158,39 +163,39 @@ class Timer(Protocol):
     """Background work that Env.later() will start."""
 
     def cancel(self) -> None:
-        """Do not start it any more, if it did not; idempotent, and waits for nothing."""
+        """Prevent the work from starting, unless it has started. Idempotent; never waits."""
         ...
 
 
 class Channel(Protocol):
-    """Bytes to and from another process; one thread at a time."""
+    """A byte stream to and from another process, for one thread at a time."""
 
     def send(self, data: bytes, idle: Callable[[], None] = lambda: None) -> None:
-        """Send all of `data`. Raises OSError, or EOFError: the other process is gone.
+        """Send all of `data`. Raises OSError, or EOFError if the other process has ended.
 
-        idle: called a few times a second while the other process takes nothing; what it raises ends
-        the wait, and the channel is of no use any more.
+        idle: called a few times a second while the other process reads nothing. An exception from
+        it ends the wait and leaves the channel unusable.
         """
         ...
 
     def receive(self, size: int, idle: Callable[[], None] = lambda: None) -> bytes:
-        """Exactly `size` bytes; waits for them. Raises EOFError: it is gone; OSError.
+        """Wait for exactly `size` bytes. Raises OSError, or EOFError if the other process ended.
 
-        idle: called a few times a second while nothing comes; likewise.
+        idle: called a few times a second while nothing arrives, as in send().
         """
         ...
 
 
 class ParentChannel(Channel, Protocol):
-    """The way to the process that started this one."""
+    """The channel to the process that started this one."""
 
     def is_ready(self, wait_s: float = 0.0) -> bool:
-        """Whether there is something to receive, or the parent gone, now or by then."""
+        """Wait up to `wait_s`; return whether there is data to receive or the parent has ended."""
         ...
 
 
 class Child(Channel, Protocol):
-    """A process started by Env.spawn(). It ends with this one, and by kill()."""
+    """A process started by Env.spawn(). It ends when this process does, or at kill()."""
 
     @property
     def pid(self) -> int:
@@ -198,9 +203,9 @@ class Child(Channel, Protocol):
         ...
 
     def kill(self) -> None:
-        """End it at once and wait for its end; idempotent, from any thread, at any time.
+        """Kill the process and wait for its end. Idempotent; any thread may call it at any time.
 
-        A thread in send() or receive() then gets its error. A forked child's copy does nothing.
+        A thread in send() or receive() then gets an error. In a forked child this does nothing.
         """
         ...
 
@@ -213,7 +218,7 @@ class Env(Protocol):
     def open(
         self, path: str, *, write: bool = False, create: bool = False, exclusive: bool = False
     ) -> File:
-        """Open a file. create: make it where missing (mode 0600); exclusive: it must be missing.
+        """Open a file. create: create it if missing (mode 0600); exclusive: it must be missing.
 
         Raises FileNotFoundError, FileExistsError, PermissionError, IsADirectoryError.
         """
@@ -228,7 +233,7 @@ class Env(Protocol):
         ...
 
     def make_dir(self, path: str) -> None:
-        """Make a directory and its missing parents (mode 0700); fine where it exists."""
+        """Make a directory and its missing parents (mode 0700), unless it exists."""
         ...
 
     def rename(self, source: str, target: str) -> None:
@@ -240,11 +245,11 @@ class Env(Protocol):
         ...
 
     def remove_dir(self, path: str) -> None:
-        """Remove an empty directory. Raises OSError: it is not empty."""
+        """Remove an empty directory. Raises OSError if it is not empty."""
         ...
 
     def link(self, source: str, target: str) -> None:
-        """Make a hard link. Raises OSError where the file system has none."""
+        """Make a hard link. Raises OSError if the file system does not support them."""
         ...
 
     def sync_dir(self, path: str) -> None:
@@ -256,17 +261,21 @@ class Env(Protocol):
         ...
 
     def has_memory(self, size_bytes: int) -> bool:
-        """Whether this process could have so much more memory now; it is given back at once."""
+        """Whether this process could allocate that much more memory now. None is kept."""
         ...
 
     def lock(self, path: str, *, write: bool = True, alone: bool = True) -> HeldDirectory:
-        """Lock the directory that the lock file `path` is in.
+        """Lock the directory that contains the lock file `path`.
 
-        The directory itself is locked, so it stays so whatever happens to the file. The file is
-        made where it is missing, and locked as well: other machines hear of that alone, where they
-        share a network file system. write: False to leave the file alone, as in a directory that
-        is read only. alone: False to bear others who say so, too. Raises Taken at once where any
-        other handle has the directory: another process's, or this process's own; OSError.
+        The directory itself is locked, so the lock survives whatever happens to the file. The file
+        is created if it is missing, and locked too, because on a network file system other machines
+        see only the lock on the file.
+
+        write: False to leave the file untouched, as in a read-only directory.
+        alone: False for a shared lock, which admits other handles that also pass False.
+
+        Never waits. Raises Taken if another handle, in this process or another, has a conflicting
+        lock; or OSError.
         """
         ...
 
@@ -277,7 +286,7 @@ class Env(Protocol):
         ...
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since an arbitrary point; never goes back, counts suspended time."""
+        """Nanoseconds since an arbitrary point. Never goes back, and includes suspended time."""
         ...
 
     def random_bytes(self, size: int) -> bytes:
@@ -299,14 +308,17 @@ class Env(Protocol):
         ...
 
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:
-        """start() once `seconds` have passed. Simulated: when advance() has let them pass.
+        """Call start() after `seconds`. In a simulated env, advance() makes that time pass.
 
-        Raises RuntimeError: there can be no further thread.
+        Raises RuntimeError if no more threads can be started.
         """
         ...
 
     def apart(self, work: Callable[[], T]) -> T:
-        """work(), where no signal handler can interrupt it (apart.py). Simulated: here."""
+        """Return work(), run where no signal handler can interrupt it (uninterrupted.py).
+
+        A simulated env calls it directly.
+        """
         ...
 
     def pause(self) -> None:
@@ -314,19 +326,21 @@ class Env(Protocol):
         ...
 
     def wait(self, seconds: float) -> None:
-        """Let `seconds` pass: to keep to a rate, never to wait for something. Simulated: nothing.
+        """Sleep for `seconds`. This is for limiting a rate, never for waiting on a condition.
 
-        A simulated clock does not move by it, so do not loop until the time has come.
+        A simulated env returns at once and leaves its clock alone, so do not loop until a deadline.
         """
         ...
 
     def spawn(self, module: str) -> Child | None:
-        """Start a helper process that runs main() of `module`; None where there are none.
+        """Start a helper process that runs main() of `module`; None if the env cannot run any.
 
-        It finds the marram that this process runs, is a little less urgent, inherits no lock and
-        no descriptor but stderr and, not locked, that of the directory this env was made for (E5).
-        It does not hear this terminal's Ctrl-C, talks by posix.parent_channel(), and finds files by
-        posix.parent_env(). Whether it gets as far as main() shows when it answers. Raises OSError:
-        it could not be started.
+        The helper imports the same marram as this process, and runs at a slightly lower priority.
+        It inherits no lock and only two descriptors: stderr, and an unlocked one for the directory
+        that this env is bound to. Ctrl-C in this terminal does not reach it. It communicates
+        through posix.parent_channel() and opens files through posix.parent_env().
+
+        Only its first answer shows that it got as far as main(). Raises OSError if it could not be
+        started.
         """
         ...

@@ -1,11 +1,11 @@
-"""An open file of the machine: env/api.py's File.
+"""PosixFile: the real implementation of api.File, as system calls on one descriptor.
 
-Owns the system calls on one descriptor. Compiled, a call here is C from beginning to end: no signal
-handler runs in the middle of a write (apart.py).
+Compiled, a call here is C from beginning to end, so no signal handler runs in the middle of a write
+(see uninterrupted.py).
 
-Threading: as api.File says; close() must not race with any other call, since the kernel may give
-the descriptor to the next file opened; allocate() must not race with a write beyond the end of the
-file, which its failure would cut off.
+Threading: calls may overlap, with two exceptions. close() must not race with any other call,
+because the kernel may reuse the descriptor for the next file opened. allocate() must not race with
+a write beyond the end of the file, because a failed allocate() would truncate that write away.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from marram.foundation.env.api import Window
 from marram.foundation.native.pages import cached, expect, write_back
 
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF
-_ZEROS = bytes(1 << 20)  # takes no memory: nobody writes to it
-_QUICK_BYTES = 1 << 16  # what is copied while other threads wait, at most: some microseconds
+_ZEROS = bytes(1 << 20)  # takes no physical memory, because it is never written to
+_QUICK_BYTES = 1 << 16  # the most that a read copies while holding the GIL: some microseconds
 
-# Many disks read nothing while they empty their cache, for 1 ms a megabyte. So that is done often,
-# but takes a quarter of the time at most.
+# Many disks serve no reads while they flush their cache, which takes 1 ms per megabyte. So
+# write_back() syncs often, in small steps, but spends at most a quarter of the time on it.
 _SYNC_BYTES = 1 << 20
-_SYNC_PAUSE = 3  # times as long as the last one took
+_SYNC_PAUSE = 3  # the pause after a sync, as a multiple of that sync's duration
 
-# File systems that write allocated blocks in place, so that storing into them through memory finds
-# them there. On copy-on-write ones it may need new blocks, and a full disk is SIGBUS.
+# File systems that overwrite allocated blocks in place, so a write through mmap needs no new block.
+# On a copy-on-write file system it may need one, and a full disk then causes SIGBUS.
 _IN_PLACE = frozenset(("ext3", "ext4", "tmpfs", "xfs"))
 
 
 class PosixFile:
-    """An open descriptor. Closed at the latest when the object goes."""
+    """An open descriptor. It is closed at the latest when the object is freed."""
 
     # Hot: write and sync_data run once a commit group, read once a block.
     __slots__ = ("_has_windows", "_place", "_sync_from", "_unsynced", "fd", "path")
@@ -43,12 +43,12 @@ class PosixFile:
     def __init__(self, path: str, fd: int) -> None:
         self.path: str = path
         self.fd: int = fd
-        # Both asked here, and never with stat() in a write: that multiplies large integers, where
-        # signal handlers run.
+        # Both are looked up here, so that a write never calls stat(). stat() multiplies large
+        # integers, and Python runs signal handlers during that.
         self._has_windows = writes_in_place(os.fstat(fd).st_dev)
         self._place = place_of(fd)
-        self._unsynced = 0  # bytes that write_back() sent since it last had them synced
-        self._sync_from = 0.0  # it waits until then, monotonic seconds
+        self._unsynced = 0  # bytes that write_back() has sent since its last sync
+        self._sync_from = 0.0  # write_back() does not sync before this time, in monotonic seconds
 
     def size(self) -> int:
         return os.lseek(self.fd, 0, os.SEEK_END)
@@ -117,9 +117,9 @@ class PosixFile:
     def window(self, offset: int, size: int) -> Window | None:
         if not self._has_windows:
             return None
-        # Written once in the ordinary way: so what may fail fails here, where it can be told, and
-        # with the interpreter free. And the pages are there then: a store of 192 bytes takes 0.2 us
-        # on average instead of 0.6.
+        # Write the range once with pwrite(), so that any failure happens here, where it can be
+        # reported, and without the GIL. This also brings the pages into memory: copying 192 bytes
+        # into the window then takes 0.2 us on average instead of 0.6.
         self._fill(offset, offset + size)
         skip = offset % mmap.ALLOCATIONGRANULARITY
         try:
@@ -162,7 +162,7 @@ class PosixFile:
 
 
 def place_of(fd: int) -> str:
-    """Where an open file is by now; another name if it was removed; "" where that is not told."""
+    """The current path of an open file, or "" if unknown. Removing the file also changes it."""
     try:
         return os.readlink(f"/proc/self/fd/{fd}")
     except OSError:
@@ -171,7 +171,7 @@ def place_of(fd: int) -> str:
 
 @functools.lru_cache(maxsize=64)
 def writes_in_place(device: int) -> bool:
-    """Whether a mounted device has one of those file systems; no where that cannot be told."""
+    """Whether the device is mounted with a file system in _IN_PLACE; False if unknown."""
     name = f"{os.major(device)}:{os.minor(device)}"
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:

@@ -1,12 +1,12 @@
-"""Two services of Linux that Python has no functions for, called by ctypes.
+"""Two Linux services that Python has no functions for, called through ctypes.
 
     mark_thread_end()  changes a word of shared memory when a thread ends (a robust futex)
     FileWatch          wakes an event loop when a file is written to, removed or moved (inotify)
 
-Both are improvements that may be missing: on another kernel or processor, or where Python has no
-ctypes. What is built on them has to be right without them, only later.
+Either may be unavailable: on another kernel or processor, or if Python has no ctypes. Code that
+uses them must be correct without them, and may only notice the event later.
 
-Threading: mark_thread_end() is about the calling thread; a FileWatch belongs to one thread.
+Threading: mark_thread_end() applies to the calling thread. A FileWatch belongs to one thread.
 """
 
 from __future__ import annotations
@@ -23,24 +23,26 @@ from typing import Any, Final
 from marram.foundation.env.file import NO_FD
 
 _SET_ROBUST_LIST: Final = {"x86_64": 273, "aarch64": 99, "riscv64": 99, "loongarch64": 99}
-"""The number of the system call: set_robust_list(2)."""
-_LIST_HEAD: Final = struct.Struct("PlP")  # next entry, from an entry to its futex, one being locked
+"""The number of the system call set_robust_list(2), by processor."""
+_LIST_HEAD: Final = struct.Struct("PlP")  # next entry, offset from entry to futex, pending entry
 _POINTER: Final = struct.Struct("P")
 
 _IN_MODIFY: Final = 0x2
-_IN_ATTRIB: Final = 0x4  # also of a file that was removed: it has one name less
+_IN_ATTRIB: Final = 0x4  # also reported when a file is removed, because its link count drops
 _IN_MOVE_SELF: Final = 0x800
 _EVENTS_BYTES: Final = 1 << 12
 
-_lists: dict[int, object] = {}  # by thread: memory that the kernel reads when that ends
+_lists: dict[int, object] = {}  # by thread: keeps alive what the kernel reads when the thread ends
 
 
 def mark_thread_end(memory: mmap.mmap, offset: int) -> int:
     """Have the kernel change 4 bytes of shared memory when the calling thread ends.
 
-    It does so however the thread ends, also by SIGKILL, and before it closes the process's files
-    and drops their locks. Returns the number that the caller has to store there until then, never
-    0; or 0: the kernel will not do it. A thread has one such place: the last one counts.
+    The kernel does so however the thread ends, even by SIGKILL, and before it closes the process's
+    files and drops their locks.
+
+    Returns the nonzero number that the caller must keep in those bytes until then, or 0 if the
+    service is unavailable. A thread has only one such word: a second call replaces the first.
     """
     number = _SET_ROBUST_LIST.get(platform.machine())
     if number is None or sys.maxsize < 1 << 32:
@@ -67,10 +69,10 @@ def mark_thread_end(memory: mmap.mmap, offset: int) -> int:
 
 
 class FileWatch:
-    """Wakes a thread that selects on `fd` when something may have happened to a file.
+    """Makes `fd` readable when a file may have changed.
 
-    That is: it was written to, removed or moved, or a directory above it was moved. fd: NO_FD where
-    the system does not tell.
+    That is when the file is written to, removed or moved, or a directory above it is moved.
+    fd is NO_FD if inotify is unavailable.
     """
 
     def __init__(self, path: str) -> None:
@@ -89,17 +91,17 @@ class FileWatch:
         watch(fd, os.fsencode(path), _IN_MODIFY | _IN_ATTRIB | _IN_MOVE_SELF)
         above = os.path.dirname(os.path.realpath(path))
         while above != os.path.dirname(above):
-            watch(fd, os.fsencode(above), _IN_MOVE_SELF)  # fails where it may not be read
+            watch(fd, os.fsencode(above), _IN_MOVE_SELF)  # fails on an unreadable directory
             above = os.path.dirname(above)
 
     def clear(self) -> None:
-        """Forget what has happened: the next event wakes again."""
+        """Discard the pending events, so that only a new event makes `fd` readable."""
         with suppress(BlockingIOError):
             while os.read(self.fd, _EVENTS_BYTES):
                 pass
 
     def close(self) -> None:
-        """Watch no more; idempotent."""
+        """Stop watching; idempotent."""
         fd, self.fd = self.fd, NO_FD
         if fd != NO_FD:
             os.close(fd)

@@ -1,22 +1,24 @@
-"""Counters that say which keys of a shared directory have changed, in memory that processes share.
+"""Version counters in shared memory, which show other processes that a key has changed.
 
-Owns the file owner.touches: 65,536 counters, by the checksum of a key, and one for all keys; not
-what is remembered by them (api/client/near_cache.py), nor which changes there are
-(store/commit.py).
+The file owner.touches has 65,536 counters, indexed by the checksum of a key, and one counter for
+all keys. The directory's owner increments them, and other processes map them read-only:
 
-    who changes a key      invalidate(), then change it
-    who wants to know it   count = count_of(key), then ask for its value
+    the owner   calls invalidate(key), then changes the key
+    a reader    notes count_of(key), then asks the owner for the value
 
-T1  while count_of() says the same as before the value was asked for, nobody has changed the key. So
-    it needs no message to know that a value is current.
-T2  counters only grow, whichever process owns the directory. A process that takes it touches all
-    keys first: the last owner may have been killed in the middle of a change.
-T3  an owner that ends touches all keys before it unlocks the directory. If this file was removed,
-    or its directory moved, the next owner makes another one, and never counts in this one, which
-    other processes still have mapped. Where an owner is killed, the kernel does it: the upper half
-    of the counter for all keys changes when the owner's thread ends (kernel.py).
+As long as count_of() returns the same number, the key has not changed. So a reader needs no message
+to know that its cached value is current. This also holds when the owner changes:
 
-Threading: who writes, one thread at a time; count_of() anywhere.
+* The counters only grow, whichever process owns the directory. A new owner first invalidates all
+  keys, because the previous one may have been killed in the middle of a change.
+* An owner invalidates all keys before it unlocks the directory. If this file was removed or its
+  directory moved, the next owner creates a new file, and never updates the one that readers still
+  have mapped. If the owner is killed, the kernel does the invalidation: it changes the upper half
+  of the counter for all keys when the owner's thread ends (kernel.py).
+
+Not here: the cache that relies on the counters (api/client/near_cache.py), and which keys a batch
+changes (storage/store/invalidation.py).
+Threading: one thread at a time increments; count_of() from any thread.
 """
 
 from __future__ import annotations
@@ -37,9 +39,9 @@ from marram.foundation.env.ownership import open_file
 
 _MASK: Final = 0xFFFF
 ALL: Final = 1 << 16
-"""Where the counter for all keys is; what count_of() gives is the sum of two."""
+"""The index of the counter for all keys. count_of() adds it to the key's own counter."""
 _DEADLINES: Final = ALL + 1
-"""Where it says whether any key may have a deadline."""
+"""The index of the flag that says whether any key may have a deadline."""
 _COUNTERS: Final = ALL + 2
 _SIZE: Final = 8
 _HALF_BITS: Final = 32
@@ -48,12 +50,12 @@ _BYTES: Final = _COUNTERS * _SIZE
 
 
 def index_of(key: bytes) -> int:
-    """Where a key's counter is."""
+    """The index of a key's counter."""
     return crc32(key) & _MASK
 
 
 def invalidate_all(env: Env, directory: str) -> None:
-    """Touch all keys of a directory that was ever shared: for whoever takes it (T2).
+    """Invalidate all keys, if the directory was ever shared. Every new owner calls this.
 
     Raises OSError.
     """
@@ -69,17 +71,17 @@ def invalidate_all(env: Env, directory: str) -> None:
 
 
 class KeyVersions:
-    """The counters, for those who ask."""
+    """The counters, as a reader sees them."""
 
     __slots__ = ("counts", "identity")
 
     def __init__(self, directory: str) -> None:
-        """Raises FileNotFoundError: the owner counts nothing; OSError."""
+        """Map the counters. Raises FileNotFoundError if the owner keeps none; or OSError."""
         fd = os.open(f"{directory}/{OWNER_TOUCHES}", os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
         try:
             status = os.fstat(fd)
             if status.st_size < _BYTES:
-                raise FileNotFoundError(f"{directory}/{OWNER_TOUCHES} is not whole")
+                raise FileNotFoundError(f"{directory}/{OWNER_TOUCHES} is incomplete")
             self.counts: memoryview = memoryview(mmap.mmap(fd, _BYTES, prot=mmap.PROT_READ)).cast(
                 "Q"
             )
@@ -88,7 +90,7 @@ class KeyVersions:
         self.identity: tuple[int, int] = status.st_dev, status.st_ino
 
     def count_of(self, key: bytes) -> int:
-        """A number that is another one after the key changed, and sometimes if it did not (T1)."""
+        """A number that changes whenever the key does, and sometimes when it does not."""
         return int(self.counts[index_of(key)] + self.counts[ALL])
 
     def has_deadlines(self) -> bool:
@@ -97,12 +99,12 @@ class KeyVersions:
 
 
 class KeyVersionWriter:
-    """The counters, for the owner, made on a thread that lives as long as its process."""
+    """The counters, as the owner writes them. Create it on a thread that lasts until exit."""
 
     __slots__ = ("_counts", "_fd", "_is_mapped", "_place")
 
     def __init__(self, directory: str) -> None:
-        """Make them, if they are missing. Raises OSError."""
+        """Open the counters, creating the file if it is missing. Raises OSError."""
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._fd = fd = open_file(f"{directory}/{OWNER_TOUCHES}", flags)
         try:
@@ -111,12 +113,12 @@ class KeyVersionWriter:
                 os.pwrite(fd, bytes(_BYTES - size), size)
             self._place = place_of(fd)
             mapped = mmap.mmap(fd, _BYTES)
-            # Elsewhere storing into memory could not report a full disk.
+            # On other file systems pwrite() is used: a write through mmap can't report a full disk.
             self._is_mapped = writes_in_place(os.fstat(fd).st_dev)
             self._counts: memoryview | array[int] = (
                 memoryview(mapped).cast("Q") if self._is_mapped else array("Q", bytes(mapped))
             )
-            mark = mark_thread_end(mapped, _UPPER_HALF)  # keeps T3
+            mark = mark_thread_end(mapped, _UPPER_HALF)  # invalidates all keys if we are killed
             self._counts[ALL] = self._counts[ALL] % (1 << _HALF_BITS) | mark << _HALF_BITS
             self._add(ALL)
         except BaseException:
@@ -124,26 +126,26 @@ class KeyVersionWriter:
             raise
 
     def invalidate(self, key: bytes) -> None:
-        """This key is about to change."""
+        """Announce that this key is about to change."""
         self._add(crc32(key) & _MASK)
 
     def invalidate_all(self) -> None:
-        """Any key may be about to change."""
+        """Announce that any key may be about to change."""
         self._add(ALL)
 
     def note_deadline(self) -> None:
-        """A key is about to have a deadline."""
+        """Announce that a key is about to get a deadline."""
         if not self._counts[_DEADLINES]:
             self._add(_DEADLINES)
 
     def is_in_place(self) -> bool:
-        """Whether processes that come now find this very file."""
+        """Whether a process that opens the path now would get this same file."""
         return place_of(self._fd) == self._place
 
     def close(self) -> None:
-        """Touch all keys for the last time (T3), and count no more; idempotent."""
+        """Invalidate all keys one last time and close the file; idempotent."""
         if self._fd != NO_FD:
-            with suppress(OSError):  # a full disk: the end of the thread touches them
+            with suppress(OSError):  # on a full disk, the thread's end invalidates them instead
                 self.invalidate_all()
             fd, self._fd = self._fd, NO_FD
             os.close(fd)

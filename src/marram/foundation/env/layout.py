@@ -1,29 +1,27 @@
-"""The names in a store's directory, and the version switch.
+"""The file names in a store's directory, and the atomic switch from one generation to the next.
 
-Owns file names and the one atomic step that moves a store from a generation to the next; not what
-the files hold.
-
-    LOCK           who owns the directory (lock.py)
-    version        the active generation, decimal
+    LOCK           which process owns the directory (lock.py)
+    version        the active generation, in decimal
     newVersion     written and synced first, then renamed over version
-    checkpoint.N   what generation N starts from (engines/sstable)
-    newLogfile     one that takes the place of the end of a log (storage/store/rollback.py)
-    logfile.N      the log after checkpoint.N (log); older ones are kept for replicas
+    checkpoint.N   the state that generation N starts from (engines/sstable)
+    newLogfile     a new log that replaces the end of the old one (storage/store/rollback.py)
+    logfile.N      the log after checkpoint.N (storage/log); older ones are kept for replicas
     tables/N.sst   sorted tables of the lsm engine (engines/sstable)
     tables/N.blob  its large values (engines/lsm/blob.py)
-    role           whom the store follows as a replica; none: nobody (server/cluster/record.py)
-    member         who this is in an elected group, and its vote (server/cluster/record.py)
-    upgrade/       the files of an earlier release in today's formats (store/upgrade.py)
-    copying        a copy is being made here: no store yet (store/directory.py)
-    clock          how far the store's clock is ahead of the wall clock, ms; none: 0 (clock.py)
-    diverged-E-F-T.log  batches F to T of epoch E that the primary does not have (aside.py)
-    owner.sock, owner.lock, owner.log  of the process that shares the directory (marram/shared)
-    owner.touches  counters by which the others see that a key has changed (touches.py)
+    role           the upstream that this replica follows, if any (server/cluster/record.py)
+    member         this node's identity in its shard, and its vote (server/cluster/record.py)
+    upgrade/       an earlier release's files, converted to the current formats (store/upgrade.py)
+    copying        marks an unfinished copy, which is not a store yet (store/directory.py)
+    clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
+    diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/diverged.py)
+    owner.sock, owner.lock, owner.log  files of the process that shares the store (marram/shared)
+    owner.touches  counters that show other processes when a key has changed (key_versions.py)
 
-L1  after a crash at any call, `version` holds the old number or the new one, whole.
-L2  nothing is removed that the durable `version` still needs.
+After a crash at any point, `version` contains either the old number or the new one, complete.
+No file is removed while the durable `version` still needs it.
 
-Threading: callers serialize (open, checkpoint and close never overlap).
+Not here: the contents of the files.
+Threading: the callers serialize; open, checkpoint and close never overlap.
 """
 
 from __future__ import annotations
@@ -52,7 +50,7 @@ OWNER_LOCK = "owner.lock"
 OWNER_LOG = "owner.log"
 OWNER_TOUCHES = "owner.touches"
 LOST_FOUND = "lost+found"
-"""What a new file system has in its root; that may be a store's directory."""
+"""A new file system has this in its root, and that root may be a store's directory."""
 
 _NAMES = frozenset(
     {LOCK, VERSION, NEW_VERSION, NEW_LOG, TABLES, ROLE, NEW_ROLE, MEMBER, NEW_MEMBER, CLOCK,
@@ -68,12 +66,12 @@ _NUMBER = re.compile(rb"(0|-?[1-9][0-9]{0,17})\n\Z")
 
 
 def checkpoint_path(directory: str, generation: int) -> str:
-    """Where checkpoint.N is."""
+    """The path of checkpoint.N."""
     return f"{directory}/checkpoint.{generation}"
 
 
 def log_path(directory: str, number: int) -> str:
-    """Where logfile.N is."""
+    """The path of logfile.N."""
     return f"{directory}/logfile.{number}"
 
 
@@ -83,34 +81,34 @@ def tables_path(directory: str) -> str:
 
 
 def table_path(directory: str, number: int) -> str:
-    """Where table N is."""
+    """The path of table N."""
     return f"{directory}/{TABLES}/{number}.sst"
 
 
 def table_number(name: str) -> int | None:
-    """The number of a table by its file name; None for a name that is no table's."""
+    """The number in a table's file name; None if the name is not a table's."""
     match = _TABLE.match(name)
     return int(match[1]) if match else None
 
 
 def blob_path(directory: str, number: int) -> str:
-    """Where blob N is."""
+    """The path of blob N."""
     return f"{directory}/{TABLES}/{number}.blob"
 
 
 def blob_number(name: str) -> int | None:
-    """The number of a blob by its file name; None for a name that is no blob's."""
+    """The number in a blob's file name; None if the name is not a blob's."""
     match = _BLOB.match(name)
     return int(match[1]) if match else None
 
 
 def diverged_path(directory: str, epoch: int, first: int, last: int) -> str:
-    """Where the batches [first, last] that were set aside are; epoch: of the last of them."""
+    """The path for the diverged batches [first, last]; `epoch` is that of the last one."""
     return f"{directory}/diverged-{epoch}-{first}-{last}.log"
 
 
 def is_diverged(name: str) -> bool:
-    """Whether a file of that name holds batches that were set aside. No store needs it."""
+    """Whether a file of that name contains diverged batches. The store does not need it."""
     return _DIVERGED.match(name) is not None
 
 
@@ -125,21 +123,21 @@ def numbered(names: list[str]) -> dict[str, list[int]]:
 
 
 def unfinished(names: list[str]) -> list[str]:
-    """What of a listing a crash left in the middle of a change; the next opening removes it."""
+    """The names in a listing that a crash left half-finished. The next open removes them."""
     return [name for name in names if name in (NEW_VERSION, NEW_LOG, NEW_CLOCK, COPYING)]
 
 
 def is_later(data: bytes) -> bool:
-    """Whether a file that begins so may be of a kind that only a later release of marram knows.
+    """Whether a file that begins with `data` may be of a kind that only a later release knows.
 
-    Where the rest of a header is intact, it is a known kind, and its first bytes are damaged.
+    The caller checks the rest of the header: if that is intact, only the magic number is damaged.
     """
     magic = data[:8]
     return magic.startswith(b"marram") and magic not in _MAGICS and magic.isalnum()
 
 
 def is_owners(name: str) -> bool:
-    """Whether it is a file of the process that shares the directory; there may be no store yet."""
+    """Whether the file belongs to the process that shares the directory, even without a store."""
     return name in (OWNER_SOCKET, OWNER_LOCK, OWNER_LOG, OWNER_TOUCHES)
 
 
@@ -149,7 +147,7 @@ def is_ours(name: str) -> bool:
 
 
 def is_foreign(name: str) -> bool:
-    """Whether a file of that name is somebody else's: no store may be made beside it."""
+    """Whether the file is not marram's. No store may be created in a directory that has one."""
     return not (is_ours(name) or is_owners(name) or name == LOST_FOUND)
 
 
@@ -162,23 +160,24 @@ def read_version(env: Env, directory: str) -> int:
 
 
 def write_version(env: Env, directory: str, generation: int) -> None:
-    """Write down, durably, which generation switch_version() will make the active one.
+    """Durably record the generation that switch_version() will activate.
 
-    Everything the generation needs must be durable before. Raises OSError: the old one stays.
+    Everything that the generation needs must be durable already.
+    Raises OSError; the old generation then stays active.
     """
     write_number(env, directory, NEW_VERSION, generation)
 
 
 def switch_version(env: Env, directory: str) -> None:
-    """Make the generation of write_version() the active one, atomically and durably (L1).
+    """Activate the generation given to write_version(), atomically and durably.
 
-    Raises OSError: which of the two a crash would find is not known.
+    Raises OSError; it is then unknown which generation would be active after a crash.
     """
     put_in_place(env, directory, NEW_VERSION, VERSION)
 
 
 def read_number(env: Env, directory: str, name: str) -> int:
-    """What a file says that holds nothing but a number. Raises FileNotFoundError, Corruption."""
+    """Read a file that contains only a number. Raises FileNotFoundError, Corruption."""
     path = f"{directory}/{name}"
     file = env.open(path)
     try:
@@ -201,14 +200,14 @@ def size_of(env: Env, path: str) -> int:
 
 
 def write_number(env: Env, directory: str, name: str, number: int) -> None:
-    """Make a file that holds nothing but a number, durable but for its name. Raises OSError."""
+    """Write a file that contains only a number, as write_new() does. Raises OSError."""
     write_new(env, f"{directory}/{name}", lambda file: b"%d\n" % number)
 
 
 def write_new(env: Env, path: str, text: Callable[[File], bytes]) -> None:
-    """Make a small file, durable but for its name; text: gives what the file is to hold.
+    """Write a small file and sync it, but not its directory. Raises OSError.
 
-    Raises OSError.
+    text: called with the new file; returns its contents.
     """
     if env.exists(path):  # left by a crash before put_in_place()
         env.remove(path)
@@ -221,9 +220,9 @@ def write_new(env: Env, path: str, text: Callable[[File], bytes]) -> None:
 
 
 def put_in_place(env: Env, directory: str, new_name: str, name: str) -> None:
-    """Have a new file take the place of an old one, atomically and durably. Raises OSError."""
+    """Replace a file with a new one, atomically and durably. Raises OSError."""
     env.rename(f"{directory}/{new_name}", f"{directory}/{name}")
-    # The directory too: a crash may otherwise lose the rename while what it replaced is removed.
+    # Without this sync, a crash could lose the rename but keep the removal of the old files.
     env.sync_dir(directory)
 
 
@@ -234,9 +233,10 @@ def copy_file(
     stop: int | None = None,
     told: Callable[[int], None] = lambda size: None,
 ) -> None:
-    """Copy [0, stop) of a file to a new one, durably but for its name; None: all of it.
+    """Copy the first `stop` bytes of a file (None: all) to a new file. Raises OSError.
 
-    told: called with the size of each piece, bytes. Raises OSError.
+    The new file is synced, but its directory is not.
+    on_progress: called with the size in bytes of each piece copied.
     """
     reader = env.open(source)
     try:

@@ -1,19 +1,19 @@
-"""One owner a directory (P5), and LOCK: who that is, or what a clean close left for the next one.
+"""The lock that gives a directory one owner (P5), and the contents of its LOCK file.
 
-Owns the lock file's text; the locking itself is the env's.
+acquire() fails at once while any other handle holds the directory, and the error names the owner.
+Handles that only read can share the lock. There is one case in which acquire() waits: a handle of
+this process was dropped without close(), and is being closed in the background (leave()).
 
-K1  acquire() fails at once while any handle anywhere holds the directory, and says who. Those that
-    only read it bear each other.
-K2  the closing note is believed only with its checksum; without one there is no promise.
-K3  whoever has the lock works through its `env`, and so in the directory that was locked: not in
-    another one that somebody put in its place.
-K4  a directory that a lost handle is giving up (leave()) is waited for, in the same process.
+The holder must do all its I/O through the lock's `env`. So it keeps working in the directory that
+it locked, even if another directory is put at the same path.
 
-The text is one line of JSON: who owns the directory ("pid", "host", "started_ms", "address"), or,
-after a clean close, "closed": how far its last log was synced. A stale note is still true, for logs
-only get longer; whoever takes back the end of one removes the note first (forget_note()).
+LOCK contains one line of JSON. While the store is open, it names the owner ("pid", "host",
+"started_ms", "address"). After a clean close it is the close note, "closed", which says how far the
+last log was synced. A note without a valid checksum is ignored. A stale note is still true, because
+logs only grow; code that truncates a log removes the note first (forget_note()).
 
-Threading: callers serialize.
+Not here: the locking itself (Env.lock()).
+Threading: the callers serialize.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ _SHARE = "to share it, let every process open it with shared=True"
 
 
 class CloseNote(NamedTuple):
-    """What a clean close promises: that log was synced up to `end` bytes."""
+    """What a clean close promises: log `log_number` was synced up to `end` bytes."""
 
     log_number: int
     end: int
 
 
 class DirectoryLock:
-    """The lock of one directory. env: what to reach it by (K3)."""
+    """The lock of one directory. All access to the directory must go through `env`."""
 
     def __init__(self, directory: str, held: HeldDirectory) -> None:
         """Use acquire()."""
@@ -55,15 +55,15 @@ class DirectoryLock:
     def acquire(
         cls, env: Env, directory: str, *, write: bool = True, alone: bool = True
     ) -> DirectoryLock:
-        """Lock the directory. write: False to change nothing in it, not even LOCK; alone: False to
-        let others have it who say so, too.
+        """Lock the directory. Raises Locked, which names the owner; or OSError.
 
-        Raises Locked, naming the owner; OSError.
+        write: False to change nothing in the directory, not even LOCK.
+        alone: False to share the lock with other handles that also pass False.
         """
         path = f"{directory}/{LOCK}"
         before: DirectoryLock | None = None
         while True:
-            lost = _lost.get(directory)  # first: it may end right after the attempt
+            lost = _lost.get(directory)  # look first: its close may end right after the attempt
             try:
                 return cls(directory, env.lock(path, write=write, alone=alone))
             except BlockingIOError as error:
@@ -73,10 +73,10 @@ class DirectoryLock:
                 if pid != env.pid() or lost is None or lost is before or lost._leaving is None:
                     raise _locked(env, directory, pid) from None
                 before = lost
-                lost._leaving.join()  # K4
+                lost._leaving.join()  # a dropped handle of this process is closing: wait, retry
 
     def read_note(self) -> CloseNote | None:
-        """The note of the last clean close, where there is an intact one. Raises OSError."""
+        """The note of the last clean close, or None if there is no intact one. Raises OSError."""
         note = _read_text(self.env, self._directory).get("closed")
         if not isinstance(note, list) or len(note) != 3:
             return None
@@ -86,7 +86,7 @@ class DirectoryLock:
         return CloseNote(number, end) if checksum == crc32(b"%d %d" % (number, end)) else None
 
     def write_owner(self, address: str | None = None) -> None:
-        """Say who owns the directory, and where it is served."""
+        """Record in LOCK that this process owns the directory, and where it serves it."""
         self._owner = {
             "pid": self.env.pid(),
             "host": self.env.hostname(),
@@ -105,15 +105,15 @@ class DirectoryLock:
         self._write(self._owner).sync()
 
     def release(self) -> None:
-        """Give the directory up; idempotent."""
+        """Unlock the directory; idempotent."""
         self._held.release()
 
     def leave(self, close: Callable[[], None]) -> None:
-        """Have close() end in release(), in the background: for a finalizer, which must not wait.
+        """Run close(), which must end with release(), in the background. This is for finalizers.
 
-        A finalizer may run in the middle of anything, also of what close() has to wait for.
+        A finalizer must not wait: it may have interrupted the very work that close() waits for.
         """
-        with suppress(RuntimeError):  # no more threads: then the end of the process gives it up
+        with suppress(RuntimeError):  # no more threads: the lock then ends with the process
             self._leaving = self.env.start("marram-close", close)
             _lost[self._directory] = self
 
@@ -126,12 +126,12 @@ class DirectoryLock:
         return file
 
 
-# By directory; each lives as long as its close() takes.
+# The locks of dropped handles, by directory. An entry lives until its close() has finished.
 _lost: WeakValueDictionary[str, DirectoryLock] = WeakValueDictionary()
 
 
 def _read_text(env: Env, directory: str) -> dict[str, object]:
-    """What LOCK says; nothing where it is missing or damaged. Raises OSError."""
+    """The fields in LOCK; empty if the file is missing or damaged. Raises OSError."""
     try:
         file = env.open(f"{directory}/{LOCK}")
     except FileNotFoundError:
@@ -142,13 +142,13 @@ def _read_text(env: Env, directory: str) -> dict[str, object]:
         file.close()
     try:
         fields = json.loads(text)
-    except (ValueError, RecursionError):  # never written, or damaged: a courtesy, not a need
+    except (ValueError, RecursionError):  # never written, or damaged; the text is optional
         return {}
     return fields if isinstance(fields, dict) else {}
 
 
 def _locked(env: Env, directory: str, pid: int) -> Locked:
-    """The error that names the owner. pid: of its process, 0 where the system does not tell."""
+    """The error that names the owner. pid: its process, or 0 if the system does not report it."""
     fields: dict[str, object] = {}
     with suppress(OSError):
         fields = _read_text(env, directory)
@@ -174,14 +174,14 @@ def _locked(env: Env, directory: str, pid: int) -> Locked:
 
 
 def stopped(directory: str, pid: int) -> Locked:
-    """The error where the owner is a stopped process, which neither answers nor ends."""
+    """The error for an owner that is a stopped process, which neither answers nor exits."""
     return Locked(
-        f"{directory} is in use by pid {pid}, which is stopped: let it go on with "
+        f"{directory} is in use by pid {pid}, which is stopped: resume it with "
         f"`kill -CONT {pid}`, or end it with `kill -KILL {pid}`",
         pid,
     )
 
 
 def is_shared(address: str | None) -> bool:
-    """Whether an owner's address is that of one that shares the directory (marram/shared)."""
+    """Whether the address is that of an owner that shares the directory (marram/shared)."""
     return address is not None and address.endswith(f"/{OWNER_SOCKET}")

@@ -1,10 +1,10 @@
-"""To whom new files belong, and what to do where they belong to another user.
+"""Which user new files belong to, and the error message for files of another user.
 
-Owns the one rule: what root makes gets the owner and the group of the directory that it is in. So a
-command that root ran once does not shut out the user whose store it is. SQLite does so, too.
+What root creates gets the owner and group of its directory, as in SQLite. So a command that root
+ran once does not lock out the user who owns the store.
 
-W1  a symbolic link is never followed, nor is anything given away that was there before: the owner
-    of the directory may have put it there to get hold of it.
+While doing so, root never follows a symbolic link and never gives away a file that already existed.
+The directory's owner may have put either there to gain access to another file.
 
 Threading: any.
 """
@@ -24,7 +24,7 @@ _DIRECTORY_MODE: Final = 0o700
 
 
 def open_file(path: str, flags: int, *, dir_fd: int | None = None) -> int:
-    """os.open(), which makes files with mode 0600. Raises OSError."""
+    """Like os.open(), but new files get mode 0600 and the right owner. Raises OSError."""
     if not flags & os.O_CREAT or os.geteuid():
         return os.open(path, flags, _FILE_MODE, dir_fd=dir_fd)
     flags |= os.O_NOFOLLOW
@@ -44,7 +44,7 @@ def open_file(path: str, flags: int, *, dir_fd: int | None = None) -> int:
 
 
 def make_directory(path: str, *, dir_fd: int | None = None) -> None:
-    """os.mkdir(), with mode 0700. Raises OSError."""
+    """Like os.mkdir(), with mode 0700 and the right owner. Raises OSError."""
     if os.geteuid():
         os.mkdir(path, _DIRECTORY_MODE, dir_fd=dir_fd)
         return
@@ -52,18 +52,18 @@ def make_directory(path: str, *, dir_fd: int | None = None) -> None:
         os.mkdir(name, _DIRECTORY_MODE, dir_fd=folder)
         fd = os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
         try:
-            if not os.listdir(fd):  # else another one was put in its place (W1)
+            if not os.listdir(fd):  # if it has entries, it was swapped for another directory
                 _give(fd, folder)
         finally:
             os.close(fd)
 
 
 def admit_to_socket(path: str) -> None:
-    """Let the owner of its directory use a Unix socket that was just bound. Raises OSError."""
+    """Give the directory's owner access to a Unix socket that was just bound. Raises OSError."""
     with _folder(path, None) as (name, folder):
         fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
         try:
-            if stat.S_ISSOCK(os.fstat(fd).st_mode):  # W1
+            if stat.S_ISSOCK(os.fstat(fd).st_mode):  # it may have been swapped for another file
                 with suppress(FileNotFoundError):  # a chroot without /proc
                     os.chmod(f"/proc/self/fd/{fd}", _FILE_MODE)
                     if not os.geteuid():
@@ -74,9 +74,9 @@ def admit_to_socket(path: str) -> None:
 
 
 def explain(error: PermissionError, path: str) -> bool:
-    """Have the error say what to do, if the file, or else its directory, is another user's.
+    """Add advice to the error if the file, or else its directory, belongs to another user.
 
-    Returns whether it is.
+    Returns whether it did.
     """
     directory = os.path.dirname(path)
     if os.path.basename(directory) == TABLES:
@@ -98,7 +98,7 @@ def explain(error: PermissionError, path: str) -> bool:
 
 @contextmanager
 def _folder(path: str, dir_fd: int | None) -> Iterator[tuple[str, int]]:
-    """The name of a file, and a descriptor of the directory that it is in. Errors name the path."""
+    """Yield the file's name and a descriptor of its directory. Errors name the whole path."""
     above, name = os.path.split(path.rstrip("/"))
     try:
         fd = os.open(above or ".", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=dir_fd)
@@ -113,5 +113,5 @@ def _folder(path: str, dir_fd: int | None) -> Iterator[tuple[str, int]]:
 
 def _give(fd: int, folder: int) -> None:
     about = os.fstat(folder)
-    with suppress(OSError):  # not on every network file system, nor for every user in a container
+    with suppress(OSError):  # fails on some network file systems, and for some users in containers
         os.fchown(fd, about.st_uid, about.st_gid)

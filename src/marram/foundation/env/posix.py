@@ -1,32 +1,31 @@
-"""PosixEnv: the machine (Linux).
+"""PosixEnv: the implementation of Env for Linux.
 
-Owns every direct call of os, fcntl and time in marram, but one clock's (ticks.py), and what goes on
-between processes that share a directory (beside.py). Keeps E1-E5 of api.py, and for locks:
+marram's direct calls of os, fcntl and time are here, except for the monotonic clock (ticks.py), an
+open file (file.py), and the calls that shared directories need (processes.py). Beyond the promises
+in api.py, this implementation guarantees the following.
 
-L1  One holder, or several of whom none is to be alone: another lock() is refused, from another
-    process (flock) and from this one (a registry by device and inode: it also catches a second path
-    to the same directory).
-L2  A forked child holds no lock of its parent and cannot release one: its copies are closed
-    before any of its code runs.
-L3  A lock ends with release() or with the process, even where its children live on.
-L4  What is in a held directory is looked up from its descriptor (openat and its kin), never by a
-    path that somebody may have given to another directory meanwhile.
+Locks:
 
-And for helper processes:
+* A directory has one exclusive holder, or several shared ones. flock() refuses other processes.
+  A registry by device and inode refuses this process, even if it uses another path.
+* A forked child holds none of its parent's locks and cannot release them: its copies of the
+  descriptors are closed before any of its code runs.
+* A lock ends with release() or with the process, even if the process's children live on.
+* Files in a locked directory are looked up from its descriptor (openat() and similar calls), never
+  by a path that may lead to another directory by now.
 
-P1  A child has no lock, no socket and no other descriptor of this process but its stderr, and one
-    of the directory that it is to work in, which holds no lock.
-P2  A child ends when this process does, however that ends: its input ends, and where a forked
-    process keeps that open, its parent's id changes. It sees to it itself (parent_channel).
-P3  A killed child is waited for: it leaves no zombie, and nothing it was writing goes on.
+Helper processes:
 
-Files are regular files only, made with mode 0600; directories with 0700. What root makes belongs to
-the owner of its directory (ownership.py). A file opened for writing
-or creation is never reached through a symbolic link in the last place of its path.
+* A child inherits only stderr, and an unlocked descriptor of the directory that it works in.
+* A child ends when this process does, however that happens. The child checks for this itself
+  (parent_channel()): its input ends or, if a forked process keeps that open, its parent id changes.
+* A killed child is waited for, so it leaves no zombie and none of its writes is still in flight.
 
-Threading: calls may overlap freely, but for two of one file: close() must not race with any other
-call, since the kernel may give its descriptor to the next file opened; and allocate() must not
-race with a write beyond the end of the file, which its failure would cut off.
+Only regular files can be opened. Files are created with mode 0600, directories with 0700. What root
+creates belongs to the owner of its directory (ownership.py). When a file is created or opened for
+writing, a symbolic link as the last component of its path is not followed.
+
+Threading: calls may overlap freely, except for two methods of a file (see file.py).
 """
 
 from __future__ import annotations
@@ -66,20 +65,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# How often a lock is asked for that was taken, and that nobody has by the kernel's word.
+# How often to try a lock that is taken although the kernel lists no holder for it.
 _LOCK_TRIES = 10
 
 _NICE = 5
-# How often an idle child looks whether its parent lives, seconds. Nearly always its input tells.
+# How often an idle child checks that its parent is alive. Nearly always its input ends first.
 _LOOK_S = 5.0
-# How often who waits for a child is asked whether to go on, seconds.
+# How often idle() is called while this process waits for a child.
 _IDLE_S = 0.25
-# How long to wait for a killed child, seconds: one in the middle of a failing disk's call may
-# not die, and nobody shall hang on it.
+# How long to wait for a killed child. One that is stuck in a call to a failing disk may never die,
+# and that must not hang the caller.
 _KILL_S = 10.0
 
-# Not `python -m`: that would look for modules in the current directory first, and by PYTHONPATH.
-# The standard library comes first, so that nothing beside marram can stand in for it.
+# Not `python -m`, which would search the current directory and PYTHONPATH first. The standard
+# library comes first here, so that no module installed next to marram can shadow it.
 _CHILD = """
 import sys
 sys.path += sys.argv[5:]
@@ -122,7 +121,7 @@ class _PosixHeld:
 
     def release(self) -> None:
         with _held_guard:
-            # Not there: released before, or this is a forked child's copy (L2).
+            # Not listed if it was released already, or if this is a forked child's copy.
             holders = _held.get(self._key, [])
             if self not in holders:
                 return
@@ -130,7 +129,7 @@ class _PosixHeld:
             if not holders:
                 del _held[self._key]
             try:
-                # Closing alone would not do while a child between fork and exec has copies.
+                # Closing is not enough: a child between fork and exec has copies of both.
                 fcntl.flock(self._directory.fd, fcntl.LOCK_UN)
                 if self.file is not None:
                     fcntl.flock(self.file.fd, fcntl.LOCK_UN)
@@ -138,7 +137,7 @@ class _PosixHeld:
                 self.close()
 
     def close(self) -> None:
-        """Close the descriptors, which may leave the directory locked by copies of them."""
+        """Close the descriptors. Copies of them in other processes may keep the lock alive."""
         self._directory.close()
         if self.file is not None:
             self.file.close()
@@ -150,7 +149,7 @@ _held: dict[tuple[int, int], list[_PosixHeld]] = {}  # (st_dev, st_ino); guarded
 
 def _forget_locks_in_child() -> None:
     # The child shares the parent's flock through its copies of the descriptors. Closing them does
-    # not release it, but keeps it from outliving the parent (L3).
+    # not release the lock, but keeps it from outliving the parent.
     for holders in _held.values():
         for held in holders:
             held.close()
@@ -167,7 +166,7 @@ os.register_at_fork(
 
 
 def _flock(fd: int, path: str, is_alone: bool = True) -> None:
-    """Lock an open file or directory for good. Raises Taken; OSError."""
+    """Lock an open file or directory, without waiting. Raises Taken, OSError."""
     kind = fcntl.LOCK_EX if is_alone else fcntl.LOCK_SH
     pid = 0
     for _ in range(_LOCK_TRIES):
@@ -176,15 +175,15 @@ def _flock(fd: int, path: str, is_alone: bool = True) -> None:
             return
         except BlockingIOError:
             pid = _holder(os.fstat(fd))
-            if pid:  # else it was let go in between
+            if pid:  # otherwise the lock may have been released meanwhile
                 break
     raise _taken("another process", pid, path)
 
 
 def _holder(status: os.stat_result) -> int:
-    """The process that has a file locked by flock(); 0 where the kernel does not tell.
+    """The pid of the process that holds a flock() on the file; 0 if the kernel lists none.
 
-    It tells of nobody on another machine, or outside this process's pid namespace.
+    The kernel does not list processes on other machines or outside this pid namespace.
     """
     device = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}"
     found = 0
@@ -196,7 +195,7 @@ def _holder(status: os.stat_result) -> int:
             if " FLOCK " in line and int(inode) == status.st_ino:
                 found = int(pid)
                 if place == device:
-                    break  # on btrfs no lock is: stat() gives another device there
+                    break  # on btrfs the device never matches: stat() reports a different one
     return found
 
 
@@ -210,7 +209,7 @@ def _is_stopped(pid: int) -> bool:
 
 
 def stopped_owner(directory: str) -> int:
-    """The process that has a directory locked, if it is stopped; else 0. Raises OSError."""
+    """The pid of the process that locked the directory if it is stopped, or 0. Raises OSError."""
     pid = _holder(os.stat(directory))
     return pid if _is_stopped(pid) else 0
 
@@ -226,10 +225,10 @@ class _Thread:
     __slots__ = ("_thread",)
 
     def __init__(self, name: str, work: Callable[[], None]) -> None:
-        # A daemon, so that a store nobody closed cannot hang the interpreter's exit. Nothing is
-        # lost by it: what was acknowledged is synced, and recovery redoes what was under way.
+        # A daemon, so that a store that is never closed cannot hang the interpreter's exit. Nothing
+        # is lost: acknowledged writes are synced, and recovery redoes the work that was in flight.
         self._thread = threading.Thread(target=work, name=name, daemon=True)
-        # A signal handler that raised within would leave half a thread.
+        # A signal handler that raised inside start() would leave the thread half started.
         run_apart(self._thread.start)
 
     def join(self, timeout_s: float | None = None) -> bool:
@@ -254,9 +253,9 @@ class _Timer:
 
 
 class PosixEnv:
-    """The real files, clocks and threads. Any two are alike, but for the directories they hold.
+    """The real files, clocks and threads. Instances differ only in their locked directories.
 
-    held: a path at or below that of one of these leads to that very directory (L4).
+    directories: a path at or below one of these is resolved from that directory's descriptor.
     """
 
     __slots__ = ("_held",)
@@ -312,7 +311,7 @@ class PosixEnv:
     def sync_dir(self, path: str) -> None:
         name, held_fd = self._place(path)
         if held_fd is not None and name == ".":
-            os.fsync(held_fd)  # it works without a descriptor to spare, too
+            os.fsync(held_fd)  # works even if the process is out of descriptors
             return
         fd = self._at(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -330,7 +329,7 @@ class PosixEnv:
     def free_bytes(self, path: str) -> int:
         name, held_fd = self._place(path)
         if held_fd is not None and name == ".":
-            space = os.fstatvfs(held_fd)  # it works without a descriptor to spare, too
+            space = os.fstatvfs(held_fd)  # works even if the process is out of descriptors
         else:
             fd = self._at(os.open, path, os.O_PATH | os.O_CLOEXEC)
             try:
@@ -366,8 +365,8 @@ class PosixEnv:
             raise
 
     def _open(self, path: str, *, write: bool, create: bool, exclusive: bool = False) -> PosixFile:
-        # Non-blocking: a FIFO under a store's name gets an error below instead of hanging open().
-        # (It means nothing for regular files.)
+        # O_NONBLOCK: a FIFO with the name of a store's file gets the error below, instead of
+        # hanging open(). The flag has no effect on regular files.
         flags = os.O_CLOEXEC | os.O_NONBLOCK | (os.O_RDWR if write else os.O_RDONLY)
         if write or create or exclusive:
             flags |= os.O_NOFOLLOW
@@ -384,7 +383,7 @@ class PosixEnv:
         return file
 
     def _place(self, path: str) -> tuple[str, int | None]:
-        """(name from there, descriptor of a held directory); (path, None) where none is held."""
+        """(relative name, descriptor) for a path in a locked directory; otherwise (path, None)."""
         for directory in self._held:
             if path.startswith(directory.path):
                 rest = path[len(directory.path) :]
@@ -393,7 +392,7 @@ class PosixEnv:
         return path, None
 
     def _at(self, call: Callable[..., Any], path: str, *args: int) -> Any:
-        """Make a system call of a path (L4). An error names the path as it was given."""
+        """Make a system call on a path, relative to its locked directory. Errors name `path`."""
         name, fd = self._place(path)
         try:
             return call(name, *args, dir_fd=fd)
@@ -404,7 +403,7 @@ class PosixEnv:
             raise
 
     def _at_both(self, call: Callable[..., None], source: str, target: str) -> None:
-        """_at(), of a call of two paths."""
+        """Like _at(), for a call with two paths."""
         name, fd = self._place(source)
         new_name, new_fd = self._place(target)
         try:
@@ -418,8 +417,8 @@ class PosixEnv:
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
-    # Hot: asked for every commit group. No method, which saves a frame of the interpreter; and
-    # compiled code knows boot_ns when it meets it (store/clock.py).
+    # Hot: called for every commit group. It is not a method, which saves an interpreter frame, and
+    # lets compiled code recognize boot_ns and call it directly (store/clock.py).
     monotonic_ns: Callable[[], int] = staticmethod(
         boot_ns
         if compiled.state() == "compiled"
@@ -461,10 +460,10 @@ class PosixEnv:
         path, fd = "", NO_FD
         if self._held:
             path = self._held[0].path
-            # Another descriptor than the locked one, which would keep the lock (L3).
+            # A new descriptor: a copy of the locked one would keep the lock alive in the child.
             fd = self._at(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        # Isolated from the user's variables and files (-I); without site (-S), whose work is done
-        # by passing on where modules are found.
+        # -I isolates the child from the user's variables and files. -S skips the site module,
+        # which is not needed because the module paths are passed as arguments.
         command = [sys.executable, "-I", "-S", "-c", _CHILD, module]
         command += [str(os.getpid()), path, str(fd), *module_paths()]
         try:
@@ -487,7 +486,7 @@ class _PosixChild:
     __slots__ = ("_owner", "_pipes", "_process", "_receiving", "_sending", "pid")
 
     def __init__(self, command: Sequence[str], inherited: Sequence[int]) -> None:
-        import subprocess  # takes 10 ms and much memory: not for those who never need it
+        import subprocess  # takes 10 ms and much memory, so it is imported only when needed
 
         self._process: subprocess.Popen[bytes] = subprocess.Popen(
             command,
@@ -518,21 +517,21 @@ class _PosixChild:
 
     def kill(self) -> None:
         if os.getpid() != self._owner:
-            return  # a forked copy: the process is its parent's
+            return  # this is a forked copy, and the helper belongs to the parent
         import subprocess
 
         self._process.kill()
         try:
             self._process.wait(_KILL_S)
         except subprocess.TimeoutExpired:
-            return  # the pipes may still be waited on
-        # The process is gone, so a thread that waits on a pipe does so no more.
+            return  # a thread may still be waiting on the pipes, so leave them open
+        # The process has ended, so any thread that waited on a pipe returns and frees the lock.
         with self._pipes:
             self._sending.close()
             self._receiving.close()
 
     def __del__(self) -> None:
-        # At the interpreter's end the child's input ends as well: P2.
+        # When the interpreter exits, the child's input ends, and the child exits by itself.
         if hasattr(self, "pid") and not sys.is_finalizing():
             self.kill()
 
@@ -562,16 +561,16 @@ class _ParentChannel:
         return bool(readable.poll(wait_s * 1000))
 
     def _check_parent(self) -> None:
-        """P2, where a forked process holds the other ends of the pipes."""
+        """Notice the parent's end even if a forked process keeps the pipes open."""
         if os.getppid() != self._parent:
             raise EOFError("the parent process is gone")
 
 
 def parent_channel() -> ParentChannel:
-    """The way to the process that started this one by spawn(); to be called once, at first.
+    """The channel to the process that started this one with spawn(). Call it once, at startup.
 
-    From then on print() goes to stderr. When the parent is gone, its methods raise EOFError or
-    OSError: who is busy for long sends something now and then.
+    From then on print() goes to stderr. After the parent has ended, the channel's methods raise
+    EOFError or OSError. So a child that is busy for long should send something now and then.
     """
     input_fd, output_fd = os.dup(0), os.dup(1)
     nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
@@ -586,19 +585,19 @@ def parent_channel() -> ParentChannel:
 
 
 def parent_env() -> Env:
-    """The env that started this process: it holds the same directory, if that one held any (L4)."""
+    """An env bound to the same directory as the env that started this process, if there is one."""
     path, fd = sys.argv[3:5]
     return _ChildEnv((_Directory(path, int(fd)),) if path else ())
 
 
 def is_python(path: str | None) -> bool:
-    """Whether an executable is Python's own: it may be a program's that embeds it, or unknown."""
+    """Whether the executable is Python itself, and not unknown or a program that embeds it."""
     name = os.path.basename(path or "")
     return name.startswith(("python", "pypy")) and os.access(path or "", os.X_OK)
 
 
 def module_paths() -> list[str]:
-    """Where a child looks for modules: first where this marram is, then where this process does.
+    """A child's module search path: the location of this marram, then this process's sys.path.
 
     Empty entries, which stand for the current directory, are left out: it may change.
     """
@@ -617,7 +616,7 @@ def _write_all(fd: int, data: bytes, wait_s: float, idle: Callable[[], None]) ->
         if not writable.poll(wait_s * 1000):
             idle()
             continue
-        # More than that may block, also where there is some room.
+        # A write of more than PIPE_BUF may block, although poll() reported some room.
         view = view[os.write(fd, view[: select.PIPE_BUF]) :]
 
 
@@ -642,5 +641,5 @@ _POSIX_ENV: Env = PosixEnv()
 
 
 def posix_env() -> Env:
-    """The machine's env, for whoever was given none."""
+    """The real env: the default for code that was not given one."""
     return _POSIX_ENV

@@ -1,16 +1,14 @@
-"""Processes beside each other: whose turn it is, Unix sockets, and one that outlives its starter.
+"""The system calls for a shared directory: lock files, Unix sockets, and a detached process.
 
-Owns the system calls for a directory that many processes share; not what they say to each other,
-nor when one is started (marram/shared).
+* A process started here is detached. No parent has to wait for it, and neither Ctrl-C nor a hang-up
+  of this terminal ends it. It inherits only the descriptors that it was given.
+* It stays in this process's session. The scheduler divides CPU time by session, and in a session of
+  its own each durable write took several times as long.
+* A forked child keeps no copy of its parent's listening sockets, pipes or lock files. With one, it
+  would look like an owner that never answers.
 
-O1  a process that was started belongs to nobody: no parent has to wait for it, no Ctrl-C and no
-    hang-up of this terminal ends it, and it holds nothing of this process but what it was given.
-O2  it stays in this session. The scheduler shares the processors out by sessions: in one of its own
-    each durable write took several times as long.
-O3  a forked child has no copy of a listening socket, a pipe or a turn of its parent. It would pass
-    for somebody who never answers.
-
-Threading: functions from any thread; an object by one at a time.
+Not here: what the processes say to each other, and when one is started (marram/shared).
+Threading: functions from any thread; each object from one thread at a time.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ _UCRED: Final = struct.Struct("3i")  # pid, uid, gid: unix(7)
 _READ_BYTES: Final = 1 << 16
 _STANDARD_MAX: Final = 2
 
-# The fork is that of a young process with one thread. What it leaves behind is nobody's child.
+# The fork happens in a fresh process with one thread. That process exits, and orphans its child.
 _BESIDE: Final = """
 import os, sys
 if os.fork():
@@ -47,23 +45,23 @@ importlib.import_module(sys.argv[1]).main(sys.argv[2])
 """
 
 
-# -- keeps O3 --------------------------------------------------------------------------------------
+# -- descriptors that forked children close --------------------------------------------------------
 
 _guard = threading.Lock()
 _own: set[Descriptor] = set()  # guarded by _guard
 
 
 class Descriptor:
-    """A descriptor that no forked child keeps, until close().
+    """A file descriptor that is closed automatically in every forked child.
 
-    It is closed through this object alone, which forgets the number: a second close() must not
-    reach a file that another thread has opened under the same number meanwhile.
+    Close it only through this object, which forgets the number. A second close() then cannot hit a
+    file that another thread has opened under the same number.
     """
 
     __slots__ = ("fd",)
 
     def __init__(self, fd: int) -> None:
-        """Under _guard; see _keep()."""
+        """Call this under _guard; see _keep()."""
         self.fd: int = fd
         _own.add(self)
 
@@ -83,15 +81,15 @@ class Descriptor:
 
 
 def _keep(make: Callable[[], Sequence[int]]) -> list[Descriptor]:
-    """The descriptors that make() opens, while no other thread can fork."""
+    """Call make() while no other thread can fork, and wrap the descriptors that it opens."""
     with _guard:
         return [Descriptor(_above_standard(fd)) for fd in make()]
 
 
 def _above_standard(fd: int) -> int:
-    """The descriptor, or one in its place that is none of the standard streams'.
+    """Move the descriptor to a higher number if it is 0, 1 or 2.
 
-    A daemon may have closed those, and a process that is started gets others there.
+    A daemon may have closed its standard streams, and a new process gets its own at these numbers.
     """
     if fd > _STANDARD_MAX:
         return fd
@@ -113,24 +111,24 @@ os.register_at_fork(
 )
 
 
-# -- turns -----------------------------------------------------------------------------------------
+# -- lock files ------------------------------------------------------------------------------------
 
 
 class Turn:
-    """A small file that one process at a time has locked. Its text is for all to read."""
+    """A small file that one process at a time can lock. Every process may read its text."""
 
     def __init__(self, path: str) -> None:
-        """Open it, and make it if it is missing. Raises OSError."""
+        """Open the file, creating it if it is missing. Raises OSError."""
         flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         (self._own,) = _keep(lambda: [open_file(path, flags)])
         self._written = self._state()
 
     def wait(self) -> None:
-        """Return when it is this one's turn."""
+        """Block until this object has the lock."""
         fcntl.flock(self._own.fd, fcntl.LOCK_EX)
 
     def take(self) -> bool:
-        """Whether it is this one's turn now."""
+        """Try to take the lock without waiting; return whether that succeeded."""
         try:
             fcntl.flock(self._own.fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -152,8 +150,8 @@ class Turn:
         return place_of(self._own.fd), status.st_nlink, status.st_mtime_ns
 
     def close(self) -> None:
-        """Let the next one have its turn."""
-        fcntl.flock(self._own.fd, fcntl.LOCK_UN)  # of copies, too, that a child has until its exec
+        """Release the lock and close the file."""
+        fcntl.flock(self._own.fd, fcntl.LOCK_UN)  # a child between fork and exec may have a copy
         self._own.close()
 
 
@@ -161,16 +159,16 @@ class Turn:
 
 
 def listen(directory: str, name: str) -> Descriptor:
-    """A new Unix socket of that name that listens, for this user.
+    """Listen on a new Unix socket of that name, accessible only to this user.
 
-    One that is there is replaced. Raises OSError.
+    An existing socket is replaced. Raises OSError.
     """
 
     def make() -> Sequence[int]:
         with _short(directory) as folder, socket.socket(socket.AF_UNIX) as sock:
             with suppress(FileNotFoundError):
                 os.unlink(f"{folder}/{name}")
-            os.fchmod(sock.fileno(), 0o600)  # which bind() gives the file, less the umask
+            os.fchmod(sock.fileno(), 0o600)  # bind() gives the file this mode, less the umask
             sock.bind(f"{folder}/{name}")
             admit_to_socket(f"{folder}/{name}")
             sock.listen(_BACKLOG)
@@ -180,7 +178,7 @@ def listen(directory: str, name: str) -> Descriptor:
 
 
 def reach(directory: str, name: str) -> socket.socket | None:
-    """A connection to whoever listens there; None: nobody does. Raises OSError."""
+    """Connect to the Unix socket; return None if no process listens there. Raises OSError."""
     sock = socket.socket(socket.AF_UNIX)
     try:
         with _short(directory) as folder:
@@ -207,7 +205,7 @@ def owner_of(directory: str) -> int:
 
 @contextmanager
 def _short(directory: str) -> Iterator[str]:
-    """The directory by a path that leaves room for a socket's name."""
+    """Yield a path to the directory that is short enough for a socket's name to be appended."""
     if len(os.fsencode(directory)) + 16 <= _PATH_MAX:
         yield directory
         return
@@ -218,19 +216,19 @@ def _short(directory: str) -> Iterator[str]:
         os.close(fd)
 
 
-# -- starting one ----------------------------------------------------------------------------------
+# -- starting a process ----------------------------------------------------------------------------
 
 
 @contextmanager
 def pipe() -> Iterator[tuple[Descriptor, Descriptor]]:
-    """A pipe's ends, to read from and to write to, closed at the end."""
+    """Yield the read end and the write end of a new pipe, and close both afterwards."""
     reads, writes = _keep(lambda: os.pipe2(os.O_CLOEXEC))
     with reads, writes:
         yield reads, writes
 
 
 def read_all(fd: int) -> bytes:
-    """What comes through a pipe until nobody has its other end."""
+    """Read from a pipe until every copy of its write end is closed."""
     parts = []
     while part := os.read(fd, _READ_BYTES):
         parts.append(part)
@@ -238,12 +236,13 @@ def read_all(fd: int) -> bytes:
 
 
 def start_beside(module: str, argument: str, inherited: Sequence[int], log: str) -> None:
-    """Start a process that runs main(argument) of `module`, and return.
+    """Start a detached process that runs main(argument) of `module`, and return.
 
-    inherited: descriptors it gets, with the same numbers; log: the file that it writes to instead
-    of a terminal. Raises Unsupported: there is no Python to run; OSError.
+    inherited: the descriptors that it gets, under the same numbers.
+    log: the file for its stdout and stderr.
+    Raises Unsupported if there is no Python interpreter to run; or OSError.
     """
-    import subprocess  # takes 10 ms and much memory: not for those who never need it
+    import subprocess  # takes 10 ms and much memory, so it is imported only when needed
 
     command = [_python(), "-I", "-S", "-c", _BESIDE, module, argument, *module_paths()]
     flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -260,7 +259,7 @@ def start_beside(module: str, argument: str, inherited: Sequence[int], log: str)
 
 
 def bound_log(size_max: int, fd: int = 2) -> None:
-    """In a process that was started so: drop all but the end of a log that is longer."""
+    """In a detached process: if the log exceeds `size_max` bytes, keep half that, from its end."""
     size = os.fstat(fd).st_size
     if size > size_max:
         rest = os.pread(fd, size_max // 2, size - size_max // 2)
@@ -269,7 +268,7 @@ def bound_log(size_max: int, fd: int = 2) -> None:
 
 
 def _python() -> str:
-    """The interpreter. sys.executable is a program's where that embeds Python."""
+    """The interpreter's path. If a program embeds Python, sys.executable is that program."""
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     prefixes = (sys.exec_prefix, sys.base_exec_prefix)
     for path in (sys.executable, *(f"{prefix}/bin/{version}" for prefix in prefixes)):

@@ -1,6 +1,7 @@
-"""The machine's monotonic clock: what a store asks at every write that is not synced.
+"""The machine's monotonic clock, which a store reads at every write that is not synced.
 
-Owns that one call. Compiled, it is C's, without an object between; PosixEnv.monotonic_ns is it.
+Compiled, boot_ns() calls C directly and creates no Python object. PosixEnv.monotonic_ns is then
+this function.
 
 Threading: any thread.
 """
@@ -15,15 +16,15 @@ if False:  # seen by the compiler only
 else:
     from marram.foundation import interpreted as cython
 
-if not cython.compiled:  # else it is C's
+if not cython.compiled:  # compiled, ticks.pxd defines it
     from time import clock_gettime_ns
 
 BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Which clock: the one that counts suspended time."""
+"""The clock that includes time spent suspended."""
 
-_BOOT_CLOCK = BOOT_CLOCK  # again, which compiled code has without a look-up by name
+_BOOT_CLOCK = BOOT_CLOCK  # a copy that compiled code reads without a lookup by name
 
 
 def boot_ns() -> int:
-    """Nanoseconds since the machine was started. Raises OSError: it has no such clock."""
+    """Nanoseconds since the machine booted. Raises OSError if it has no such clock."""
     return clock_gettime_ns(_BOOT_CLOCK)

@@ -1,16 +1,16 @@
-"""Running a call where no signal handler can interrupt it: on a helper thread.
+"""Running a call on a helper thread, where no signal handler can interrupt it.
 
-Python runs signal handlers on the main thread, between any two steps of interpreted code. One may
-raise (Ctrl-C, a task's time limit), or call the store again, in the middle of a change. So where
-the main thread would run plain code that changes something, another thread does, and the main one
-waits. It can be interrupted there as often as one likes: the call goes on to its end, and a
-handler's own calls get threads of their own.
+Python runs signal handlers on the main thread, between any two steps of interpreted code. A handler
+may raise (Ctrl-C, a task's time limit) or call the store again, in the middle of a change. So when
+the main thread would run interpreted code that changes something, a helper thread runs it instead,
+and the main thread waits. However often that wait is interrupted, the call runs to its end.
 
-J1  an exception from a handler waits for the end of the call, so that nothing happens after it was
-    raised. Only a second one does not wait: the call then ends by itself.
-J2  handlers may call, and their calls may be interrupted in turn: each has a thread to itself.
+* An exception from a handler is held back until the call has ended, so that nothing changes after
+  the caller has seen the exception. A second exception is raised at once; the call then finishes in
+  the background.
+* A handler may call the store, and be interrupted in turn. Each nested call gets its own thread.
 
-Threading: run() from any thread; from any but the main one it is a plain call.
+Threading: run() from any thread. On any thread but the main one it is a plain call.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ P = ParamSpec("P")
 
 
 class _Call:
-    """One call, and what came of it."""
+    """One call and its outcome."""
 
     __slots__ = ("_work", "done", "error", "is_over", "value")
 
@@ -46,17 +46,17 @@ class _Call:
         self.done.acquire()
 
     def run(self) -> None:
-        """Run it; what it was made of is let go of before anybody hears that it is over."""
+        """Run the call. Its arguments are released before the waiting thread is woken."""
         work, self._work = self._work, None
         assert work is not None
         try:
             self.value = work()
-        except BaseException as error:  # it is raised to who waits
+        except BaseException as error:  # raised again in the waiting thread
             self.error = error
 
 
 class _Hand:
-    """A thread that does one call after the other; `call` is None while it has none."""
+    """A thread that runs one call after another. `call` is None while it is idle."""
 
     __slots__ = ("call", "gate")
 
@@ -78,12 +78,12 @@ class _Hand:
             del call
 
 
-_hands: list[_Hand] = []  # the main thread's
+_hands: list[_Hand] = []  # used only by the main thread
 
 
 def run(work: Callable[[], T]) -> T:
-    """work(), uninterrupted by signal handlers."""
-    if get_ident() != main_thread().ident or is_finalizing():  # then no other thread runs any more
+    """Return work(), which no signal handler interrupts."""
+    if get_ident() != main_thread().ident or is_finalizing():  # at exit, no other thread runs
         return work()
     call = _Call(work)
     for hand in _hands:
@@ -94,7 +94,7 @@ def run(work: Callable[[], T]) -> T:
         _hands.append(hand)
     interrupt: BaseException | None = None
     try:
-        # Handlers run after calls, so none comes between these two: a hand that has a call works.
+        # Handlers run only after calls, so none runs between assigning the call and the release.
         release = hand.gate.release
         hand.call = call
         release()
@@ -113,7 +113,7 @@ def run(work: Callable[[], T]) -> T:
         try:
             raise call.error
         finally:
-            call.error = None  # or it would hold itself, by its traceback
+            call.error = None  # avoids a reference cycle through the traceback
     value: T = call.value
     return value
 
@@ -130,7 +130,7 @@ S = TypeVar("S", bound=_HasEnv)
 
 
 def shielded(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
-    """A method that is not to be left half done, and that runs plain code in any case."""
+    """Decorate a method that must not be left half done and that always runs interpreted code."""
 
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -140,5 +140,5 @@ def shielded(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, 
 
 
 def shielded_if_plain(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
-    """Likewise, of one that is C from beginning to end if it was compiled: nothing interrupts C."""
+    """Like shielded(), for a method that is all C when compiled. Handlers never interrupt C."""
     return method if state() == "compiled" else shielded(method)
