@@ -1,4 +1,4 @@
-"""coding/batch.py: B1 inverse, B2 hostile bytes; joining batches, and gathering many."""
+"""coding/batch.py: decoding inverts encoding; hostile bytes; joining and gathering batches."""
 
 from __future__ import annotations
 

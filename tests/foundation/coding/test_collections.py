@@ -1,4 +1,4 @@
-"""Live collections, their steps and their bytes (collections.py V1-V3, live.py L1)."""
+"""Live collections, their steps and their bytes (collections.py, live.py)."""
 
 from __future__ import annotations
 
@@ -146,9 +146,9 @@ def test_a_collection_and_its_bytes_say_the_same(type_: int, data: st.DataObject
         before, older = content(live), live.copy(2)
         live.apply(steps)
         assert content(older) == before
-        assert len(live) == (len(bytes(live)) if live.count() or type_ == STREAM else 0)  # V2
+        assert len(live) == (len(bytes(live)) if live.count() or type_ == STREAM else 0)
     again = decoded(Entry(bytes(live), 0, type_), type_, 3)
-    assert content(again) == content(live)  # V1
+    assert content(again) == content(live)
     assert bytes(again) == bytes(live)
 
 
@@ -159,7 +159,7 @@ def test_what_is_checked_can_be_applied(type_: int, steps: bytes) -> None:
         check_steps(type_, steps)
     except ValueError:
         return
-    decoded(None, type_, 1).apply(steps)  # V3
+    decoded(None, type_, 1).apply(steps)  # checked steps never fail
 
 
 def test_a_list_does_what_a_list_does() -> None:
@@ -184,7 +184,7 @@ def test_a_hash_says_when_its_first_field_is_due() -> None:
     assert first_due_of(live, HASH) == first_due_of(bytes(live), HASH) == 5
     assert isinstance(live, Hash)
     assert (live.due(4, 9), live.due(9, 9), live.due(9, 1)) == ([], [b"b", b"a"], [b"b"])
-    live.apply(step(ADD, [b"b", b"4"]) + step(REMOVE, [b"a"]))  # F2
+    live.apply(step(ADD, [b"b", b"4"]) + step(REMOVE, [b"a"]))  # both drop the deadline
     assert live.deadlines is None
     assert bytes(live) == step(ADD, [b"b", b"4", b"c", b"3"])
 
@@ -217,7 +217,7 @@ def test_what_is_pinned_is_left_as_it_is() -> None:
     held = edited(None, SET, step(ADD, [b"a"]), 5)
     live = live_in(held, SET)
     assert live is not None
-    assert edit_in_place(live, step(ADD, [b"b"]), 5) is None  # L1
+    assert edit_in_place(live, step(ADD, [b"b"]), 5) is None  # it is pinned
     after = live_in(edited(held, SET, step(ADD, [b"b"]), 6), SET)
     assert after is not None
     assert live.count() == 1

@@ -1,30 +1,40 @@
-"""The batch: the unit of atomicity, of the log, of replication. One codec for all three.
+"""The batch: the unit of atomicity, of the log and of replication, with one encoding for all three.
 
-Owns what a store is given to write, the change tuples, and their bytes (docs/formats/batch.md); not
-the frames that carry batches (log/format.py), nor what a change does to a map
-(engines/memory/space.py).
-
-B1  encode and decode are inverse: decode(encode(changes)) == changes.
-B2  decode checks every length before it slices; hostile bytes cost no more memory than they have.
-B3  Kind and type numbers are never reused.
-
-Threading: pure functions; a batch does not change once it was made.
-
-A change is a plain tuple, because tuples are what Python makes and takes apart fastest:
+A batch is a list of changes; docs/formats/batch.md describes its bytes. A change is a plain tuple,
+because Python builds and unpacks tuples fastest:
 
     (kind, keyspace, key, value, number, type)
 
-    PUT           value is what the key holds now; number: deadline, ms since 1970, or 0 for none
-    DELETE        value is b"", number 0; type: 1 where the key's deadline had passed, which whoever
-                  hears of the change wants to know
-    EXPIRE        number: the new deadline, or 0 to drop it; a missing key stays missing
+    PUT           value is the key's new value; number is its deadline, ms since 1970, or 0 for none
+    DELETE        value is b"", number is 0; type is 1 if the key expired, which the change feed
+                  reports
+    EXPIRE        number is the new deadline, or 0 to remove it; a missing key stays missing
     PATCH         value overwrites the string from byte `number` on; gaps read as zeros; the
-                  deadline stays; a missing key is an empty string
-    DELETE_RANGE  keys in [key, value), or [key, end) where value is None
-    SWAP          `number` is the other keyspace; the two exchange all their keys
-    EDIT          value: the steps that change the elements of a collection (collections.py), a
-                  missing one being empty; the deadline stays. number: 1 where they only take away.
-                  None leaves one empty: then the key is deleted instead
+                  deadline stays; a missing key counts as an empty string
+    DELETE_RANGE  deletes the keys in [key, value), or from key to the end if value is None
+    SWAP          number is another keyspace; the two exchange all their keys
+    EDIT          value is the steps that change a collection's elements (collections.py); a missing
+                  key counts as empty; the deadline stays; number is 1 if the steps only remove.
+                  An EDIT never empties a collection: the key is deleted instead
+
+For speed, the common batches have classes that need no tuples:
+
+    Batch              any changes, as tuples in `changes`
+    Put, Delete, Edit  one change of one key, already encoded
+    Puts               many PUTs, as a list of keys and a list of values
+    FramedPuts         many PUTs that are still in the log's frames
+
+Only a plain Batch fills `changes`; changes_of() works for all. Hot code tells the classes apart by
+`type(batch) is ...`, here and in storage/, so a new class has to be added to each of those tests.
+
+* decode(encode(changes)) == changes.
+* decode() checks every length before it slices, so hostile input cannot make it allocate out of
+  proportion to its size.
+* The numbers of kinds and types are never reused.
+
+Not here: the frames that carry batches (log/format.py), and what a change does to a map
+(engines/memory/space.py).
+Threading: pure functions. A batch does not change once it is built.
 """
 
 from __future__ import annotations
@@ -73,7 +83,7 @@ EDIT = 7
 DATABASES = 16
 """Keyspaces that clients select."""
 OWN_KEYSPACE = DATABASES
-"""What servers keep for themselves is there: the members of a group, users."""
+"""The internal keyspace, where servers keep a shard's members and the users."""
 KEYSPACES = 17
 
 _FLAG_NUMBER = 1  # the change carries a number field
@@ -84,9 +94,9 @@ _CHANGE = struct.Struct("<BBBBII")
 _NUMBER = struct.Struct("<Q")
 # batch size u32 (bytes after this field), change count u32
 _BATCH = struct.Struct("<II")
-# A batch of one PUT without a deadline, whole up to the key: most batches are this.
+# Everything before the key, in a batch of one PUT without a deadline: the most common batch.
 _SINGLE = struct.Struct("<IIBBBBII")
-# A change's header in three parts: all but the sizes, that of the key, that of the value.
+# A change's header as three words: the four one-byte fields, the key's size, the value's size.
 _PARTS = struct.Struct("<III")
 
 _BATCH_SIZE = _BATCH.size
@@ -94,36 +104,37 @@ _CHANGE_SIZE = _CHANGE.size
 _NUMBER_SIZE = _NUMBER.size
 _SINGLE_SIZE = _SINGLE.size
 
-# The same numbers again, which compiled code has without a look-up by name.
+# Copies that compiled code reads without a lookup by name.
 _PUT, _DELETE, _DELETE_RANGE, _SWAP, _EDIT = PUT, DELETE, DELETE_RANGE, SWAP, EDIT
 _STRING, _KEYSPACES = TYPE_STRING, KEYSPACES
 
-# Of a change's first four bytes, all but whether it has a number; and but its keyspace, too.
+# Masks for a change's first four bytes: one clears _FLAG_NUMBER, the other the keyspace as well.
 _BUT_NUMBER = 0xFEFFFFFF
 _BUT_KEYSPACE = 0xFEFF00FF
 
 _HAS_DEADLINE = 2**63  # in FramedPuts.places
 
-_TYPES = 16  # less than that is a type, in every engine
+_TYPES = 16  # every engine can store a type below this
 _NUMBER_LIMIT = 2**63
-_LONGEST = 2**31  # sizes beyond it are the struct's to refuse or not
+_LONGEST = 2**31  # longer batches are encoded with struct, which checks that the sizes fit
 
-# Where compiled code writes headers: a struct's call takes longer than all the rest. Interpreted,
-# it is the other way round, so everything below that reads or writes a header does either.
+# Scratch space in which compiled code builds headers, where a call of struct would take longer than
+# all the rest. Interpreted, struct is faster, so code that reads or writes a header has both forms.
 _HEAD = bytearray(_SINGLE_SIZE + _NUMBER_SIZE)
 
 
-# What a store writes has few fields, and is made and freed for every write. Compiled, all but Puts
-# have one shape, so that a freed one is the next one.
+# A batch is allocated and freed for every write. Compiled, the classes for single writes have the
+# same layout as Batch, so they share its freelist.
 
 
 @cython.freelist(64)
 @cython.no_gc
 @cython.cclass
 class Batch:
-    """Changes that happen together, all of them or none.
+    """Changes that are applied atomically: all of them or none.
 
-    changes: in order; reply: for whoever asked for them, of no interest to the store.
+    changes: in the order in which they apply.
+    reply: the result for the caller that asked for the changes; the store ignores it.
     """
 
     __slots__ = ("changes", "reply")
@@ -136,9 +147,9 @@ class Batch:
 @cython.no_gc
 @cython.cclass
 class Single(Batch):
-    """A batch of one change of one key, without a tuple: nearly all are this.
+    """A batch of one change of one key, without a tuple. Nearly all batches are of this kind.
 
-    data: its bytes.
+    data: the encoded batch.
     """
 
     __slots__ = ("data", "deadline_ms", "key", "keyspace", "value")
@@ -153,7 +164,7 @@ class Single(Batch):
 @cython.no_gc
 @cython.cclass
 class Put(Single):
-    """The batch that stores one string, with a deadline or without (0). put_of() makes them."""
+    """A batch that stores one string; deadline_ms is 0 for none. Create it with put_of()."""
 
     __slots__ = ()
 
@@ -161,7 +172,7 @@ class Put(Single):
 @cython.no_gc
 @cython.cclass
 class Delete(Single):
-    """The batch that removes one key. delete_of() makes them."""
+    """A batch that deletes one key. Create it with delete_of()."""
 
     __slots__ = ()
 
@@ -169,7 +180,7 @@ class Delete(Single):
 @cython.no_gc
 @cython.cclass
 class Edit(Single):
-    """The batch that changes one collection's elements; value: the steps. edit_of() makes them."""
+    """A batch that changes one collection by the steps in `value`. Create it with edit_of()."""
 
     __slots__ = ("takes_away", "type")
 
@@ -180,9 +191,9 @@ class Edit(Single):
 @cython.no_gc
 @cython.cclass
 class Puts(Batch):
-    """A batch of nothing but PUTs into one keyspace, by column.
+    """A batch of PUTs into one keyspace, as two parallel lists.
 
-    values: in the order of the keys, as a map holds them (entry.py).
+    values: in the order of `keys`, and in the form in which a map stores them (entry.py).
     """
 
     __slots__ = ("keys", "keyspace", "values")
@@ -197,11 +208,12 @@ class Puts(Batch):
 @cython.no_gc
 @cython.cclass
 class FramedPuts(Batch):
-    """PUTs of strings into one keyspace that still lie in a log's frames.
+    """PUTs of strings into one keyspace, still encoded in the log's frames.
 
-    data: the frames' bytes. places: for each of the `count` PUTs the offset in `data` of two sizes,
-    u32 each: the key's and the value's. Key and value follow; if the place's highest bit is set, a
-    deadline of 8 bytes comes before them.
+    data: the bytes of the frames.
+    places: for each of the `count` PUTs, the offset in `data` of the key's size and the value's
+        size, a u32 each. Key and value follow. If the offset's highest bit is set, an 8-byte
+        deadline comes before the key.
     """
 
     __slots__ = ("_header", "_room", "count", "data", "keyspace", "places")
@@ -211,16 +223,19 @@ class FramedPuts(Batch):
         self.data: bytes = data
         self.keyspace: int = 0
         self.count: int = 0
-        self._header = 0  # that all have, but for _FLAG_NUMBER
+        self._header = 0  # the first four bytes that all the PUTs share, without _FLAG_NUMBER
         self._room = 64
         self.places: Any = zeros(self._room)
 
     def __dealloc__(self) -> None:
-        """Only ever compiled: the interpreter calls no method of this name."""
+        """Runs only when compiled: the interpreter calls no method of this name."""
         let_go(self.places)
 
     def take(self, start: int, end: int) -> bool:
-        """Add the batch in data[start:end], which ends there by batch_end(), if it fits in here."""
+        """Add the batch in data[start:end] if it has only such PUTs; return whether it was added.
+
+        `end` must come from batch_end().
+        """
         if start < 0 or end - start < _SINGLE_SIZE or end > len(self.data):
             return False
         where = first_of(self.data)
@@ -260,7 +275,7 @@ class FramedPuts(Batch):
         return True
 
     def columns(self, puts: Puts, start: int, stop: int) -> Puts:
-        """Add some of them, as objects, to a batch by column, which is returned."""
+        """Append the PUTs [start, stop) to `puts` as Python objects, and return `puts`."""
         where = self.data  # compiled, a pointer
         for row in range(start, stop):
             at = self.places[row] & ~_HAS_DEADLINE
@@ -321,7 +336,7 @@ def edit_of(
 
 
 def puts_of(reply: Any, keyspace: int, keys: list[bytes], values: list[Any]) -> Puts:
-    """The batch that stores strings without deadlines, each at the key in its place."""
+    """The batch that stores values[i] at keys[i], as strings without deadlines."""
     made = Puts(keyspace)
     made.reply = reply
     made.keys = keys
@@ -340,7 +355,7 @@ def delete(keyspace: int, key: bytes) -> Change:
 
 
 def expire_delete(keyspace: int, key: bytes) -> Change:
-    """delete(), of a key whose deadline has passed."""
+    """Like delete(), for a key whose deadline has passed."""
     return (DELETE, keyspace, key, b"", 0, 1)
 
 
@@ -370,7 +385,7 @@ def swap(first: int, second: int) -> Change:
 
 
 def held_by(batch: Put) -> Stored:
-    """What its key holds then (entry.py)."""
+    """What a map stores for the batch's key (entry.py)."""
     return stored(batch.value, batch.deadline_ms, TYPE_STRING)
 
 
@@ -397,7 +412,7 @@ def changes_of(batch: Batch) -> list[Change]:
 
 
 def encoded(batch: Batch) -> bytes:
-    """The bytes of any batch: encode(changes_of(batch)). A Single has them already."""
+    """Encode any batch, like encode(changes_of(batch)). A Single has its bytes in `data`."""
     if _COMPILED and type(batch) is Puts:
         found = _encode_puts(batch)
         if found is not None:
@@ -431,7 +446,7 @@ def encode(changes: Sequence[Change]) -> bytes:
 
 
 def join(batches: list[bytes]) -> bytes:
-    """Encoded batches as one, with the changes of all in order."""
+    """Join encoded batches into one that has all their changes, in order."""
     if len(batches) == 1:
         return batches[0]
     size, count = _BATCH_SIZE, 0
@@ -439,7 +454,7 @@ def join(batches: list[bytes]) -> bytes:
         size += len(batch) - _BATCH_SIZE
         count += u32s(first_of(batch), 4, 1)[0]
     made, at = blank(size), size
-    for batch in reversed(batches):  # so that the one before is written over the header
+    for batch in reversed(batches):  # backwards, so each batch overwrites the next one's header
         at -= len(batch) - _BATCH_SIZE
         put_bytes(made, at - _BATCH_SIZE, batch)
     put_u32(made, 0, size - 4)
@@ -448,7 +463,7 @@ def join(batches: list[bytes]) -> bytes:
 
 
 def _encoded_size(changes: Sequence[Change]) -> int:
-    """How long the batch is, bytes; _LONGEST where a struct has to say what cannot be."""
+    """The encoded size in bytes; _LONGEST if a field is out of range, so that struct reports it."""
     size = _BATCH_SIZE
     for kind, keyspace, key, value, number, type_ in changes:
         if (kind | keyspace | type_) >> 8:
@@ -462,7 +477,7 @@ def _encoded_size(changes: Sequence[Change]) -> int:
 
 
 def _written(changes: Sequence[Change], size: int) -> bytes:
-    """The batch, of `size` bytes. Only ever compiled: interpreted, structs are quicker."""
+    """Encode a batch of `size` bytes. Runs only when compiled; interpreted, struct is faster."""
     made: bytes = blank(size)
     put_u32(made, 0, size - 4)
     put_u32(made, 4, len(changes))
@@ -507,7 +522,7 @@ def _encode_one(
         put_u32(_HEAD, _BATCH_SIZE, kind | keyspace << 8 | type_ << 16 | flags << 24)
         put_u32(_HEAD, _BATCH_SIZE + 4, key_size)
         put_u32(_HEAD, _BATCH_SIZE + 8, value_size)
-        put_u64(_HEAD, _SINGLE_SIZE, number)  # of no interest where it is 0
+        put_u64(_HEAD, _SINGLE_SIZE, number)  # beyond head_size, and so ignored, if it is 0
         return headed(_HEAD, head_size, key, value)
     head = _SINGLE.pack(size, 1, kind, keyspace, type_, flags, key_size, value_size)
     if number:
@@ -516,7 +531,7 @@ def _encode_one(
 
 
 def _encode_puts(puts: Puts) -> bytes | None:
-    """Its bytes; None if a value has more to it, or all are too long. Only ever compiled."""
+    """Encode Puts; None if a value is an Entry or the batch is too long. Only used compiled."""
     size = _BATCH_SIZE
     for held in puts.values:
         if type(held) is not bytes:
@@ -545,7 +560,7 @@ def _encode_puts(puts: Puts) -> bytes | None:
 
 
 def batch_end(buffer: bytes, start: int, limit: int) -> int:
-    """Where the batch that starts at `start` ends. Raises ValueError where it passes `limit`."""
+    """The end of the batch that starts at `start`. Raises ValueError if it is beyond `limit`."""
     if start < 0 or limit - start < _BATCH_SIZE or limit > len(buffer):
         raise ValueError("batch header cut short")
     if _COMPILED:
@@ -561,7 +576,7 @@ def batch_end(buffer: bytes, start: int, limit: int) -> int:
 def decode(buffer: bytes, start: int, end: int) -> list[Change]:
     """The changes of the batch in buffer[start:end].
 
-    Raises ValueError: the bytes are not one whole batch (the caller knows the file and offset).
+    Raises ValueError if the bytes are not exactly one batch; the caller adds file and offset.
     """
     if start < 0 or end > len(buffer):
         raise ValueError(f"[{start}, {end}) is not all there")
@@ -612,7 +627,7 @@ def decode(buffer: bytes, start: int, end: int) -> list[Change]:
 
 
 def adds_data(batch: Batch) -> bool:
-    """Whether it may make a store larger."""
+    """Whether the batch may make a store larger."""
     if type(batch) is Put or type(batch) is Puts or type(batch) is FramedPuts:
         return True
     if type(batch) is Edit:
@@ -627,18 +642,21 @@ def adds_data(batch: Batch) -> bool:
 
 
 def clears(batch: Batch) -> bool:
-    """Whether it deletes more than single keys."""
+    """Whether the batch deletes a range of keys."""
     return type(batch) is Batch and any(change[0] == DELETE_RANGE for change in batch.changes)
 
 
 def largest(batches: list[Batch]) -> Batch:
-    """One that adds data, if any does; one without changes if there is none."""
+    """The first batch that adds data; failing that the last batch, or an empty one."""
     others = batches[-1] if batches else Batch(None, [])
     return next((batch for batch in batches if adds_data(batch)), others)
 
 
 def gathered(buffer: bytes, count: int) -> list[Batch]:
-    """`count` encoded batches, which fill the buffer, as few. Raises ValueError: they do not."""
+    """Decode `count` batches into as few as possible, with a Gatherer.
+
+    Raises ValueError unless they fill the buffer exactly.
+    """
     gatherer = Gatherer()
     at, size = 0, len(buffer)
     for _ in range(count):
@@ -651,7 +669,7 @@ def gathered(buffer: bytes, count: int) -> list[Batch]:
 
 
 def by_column(batches: list[Batch]) -> list[Batch]:
-    """The same batches with Puts in place of FramedPuts; neighbours of a keyspace become one."""
+    """Convert each FramedPuts to Puts, merging adjacent ones of the same keyspace."""
     found: list[Batch] = []
     for batch in batches:
         if type(batch) is not FramedPuts:
@@ -668,24 +686,25 @@ def by_column(batches: list[Batch]) -> list[Batch]:
 
 
 class Gatherer:
-    """Makes few batches of many that are still encoded: `batches`, in order.
+    """Merges many encoded batches into a few large ones, which it collects in `batches`, in order.
 
-    Hot: where a log is replayed, or a primary followed, nearly all are PUTs. Those of strings stay
-    in their frames (FramedPuts): making objects of them would take longer than all else here.
+    Hot: when a log is replayed or a replica follows its primary, nearly all changes are PUTs. PUTs
+    of strings stay in their frames (FramedPuts), because creating objects for them would take
+    longer than everything else here.
     """
 
     __slots__ = ("_rows", "batches", "size_bytes")
 
     def __init__(self) -> None:
         self.batches: list[Batch] = []
-        self.size_bytes: int = 0  # of what was taken, encoded
-        # The last one, which takes the next PUTs if they fit; it is among the batches unless empty.
+        self.size_bytes: int = 0  # the encoded size of all batches taken
+        # Receives the next PUTs if they fit. Unless it is empty, it is the last of `batches`.
         self._rows = FramedPuts(b"")
 
     def take(self, buffer: bytes, start: int, end: int) -> None:
-        """Take the batch in buffer[start:end], which ends there by batch_end().
+        """Add the batch in buffer[start:end]; `end` must come from batch_end().
 
-        Raises ValueError: it is malformed.
+        Raises ValueError if the batch is malformed.
         """
         self.size_bytes += end - start
         rows = self._rows

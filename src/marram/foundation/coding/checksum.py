@@ -1,12 +1,14 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-"""Checksums of everything on disk, tagged with their kind so that the kind can change.
+"""The checksums of everything on disk.
 
-Owns the choice of algorithm; a file or frame stores the kind byte beside the checksum.
-CRC-32 (IEEE) through zlib; isal computes the same values faster where it is installed.
+The algorithm is CRC-32 (IEEE). A file or frame stores a kind byte next to its checksum, so that the
+algorithm can change. There are three implementations, which all give the same values
+(tests/foundation/coding/test_checksum.py):
 
-Compiled, short runs of bytes are done here, for a call of zlib costs more than they take; and all,
-where the processor has an instruction for it (folding.pxd): that is as fast as isal, which is not
-loaded then. Each way gives the same values (tests/foundation/coding/test_checksum.py).
+* zlib, or the faster isal if it is installed.
+* Compiled, a table-driven loop for short inputs, where a call of zlib costs more than the work.
+* Compiled, and if the processor has an instruction for it (folding.pxd), that loop with folding for
+  inputs of any length. This is as fast as isal, which is then not loaded.
 
 Threading: pure functions.
 """
@@ -41,25 +43,24 @@ __all__ = [
 KIND_CRC32 = 1
 """The only kind there is so far. Never reuse a number."""
 
-# Names, since as literals compiled code would take them for Python integers.
+# Named, because compiled code would treat literals of this size as Python integers.
 _POLYNOMIAL = 0xEDB88320
 _ONES = 0xFFFFFFFF
 
-# Bytes up to which the loop here is quicker than zlib with its call: 52 bytes take 25 ns instead of
-# 140, 132 bytes 55 instead of 170. Interpreted there is no such length; where the processor helps,
-# no end of it.
+# _SHORT is the length in bytes up to which the loop here beats a call of zlib: 52 bytes take 25 ns
+# instead of 140, and 132 bytes 55 instead of 170. Interpreted it never does; with folding, always.
 _FOLDS = can_fold()
 _SHORT = 0 if compiled.state() != "compiled" else 2**62 if _FOLDS else 256
 
-# What is folded, bytes: at least so many, and a multiple of a part.
+# Folding takes at least _FOLDED_MIN bytes, and a multiple of _PART.
 _FOLDED_MIN = 64
 _PART = 16
 
 
 def _tables() -> memoryview:
-    """Eight tables of 256: [n][b] is what byte b does to a checksum n bytes further on.
+    """Eight tables of 256 entries: [n][b] is the effect of byte b on the checksum n bytes later.
 
-    One number where nothing is done here.
+    If the loop here is never used, a placeholder of one entry.
     """
     if not _SHORT:
         return memoryview(array("I", [0]))
@@ -77,11 +78,11 @@ def _tables() -> memoryview:
 
 _TABLES = _tables()
 
-_LONG = 1024 * 1024  # bytes that other threads need not wait for
+_LONG = 1024 * 1024  # from this many bytes on, the GIL is released
 
 
 def _crc32_here(data: bytes | bytearray | memoryview, seed: int = 0) -> int:
-    """crc32() by crc32_run(). Only ever compiled: see _SHORT."""
+    """crc32() computed by crc32_run(). Only used compiled: see _SHORT."""
     seen = data if type(data) is bytes else memoryview(data).cast("B")
     size, first = len(seen), first_of(seen)
     if size < _LONG:
@@ -101,7 +102,7 @@ def _quickest() -> Callable[..., int]:
 
 
 crc32: Final = _quickest()
-"""crc32(data, seed=0): the checksum of data; seed: that of what was before it."""
+"""crc32(data, seed=0): the checksum of `data`; `seed` is the checksum of the bytes before it."""
 
 _POLYNOMIAL_64 = 0x95AC9329AC4BC9B5  # Jones's, reflected
 
@@ -120,9 +121,9 @@ _TABLE_64 = _table_64()
 
 
 def crc64(data: bytes, seed: int = 0) -> int:
-    """CRC-64 as Redis has it in what DUMP gives; interpreted it takes 0.1 s a MiB.
+    """The CRC-64 that Redis uses in DUMP payloads. Interpreted, it takes 0.1 s per MiB.
 
-    seed: the checksum of what was before `data`.
+    seed: the checksum of the bytes before `data`.
     """
     value = seed
     for at in range(len(data)):
@@ -131,7 +132,7 @@ def crc64(data: bytes, seed: int = 0) -> int:
 
 
 def crc32_short(data: bytes | bytearray, start: int, stop: int, seed: int) -> int:
-    """crc32(data[start:stop], seed), quick where that is short; 0 <= start <= stop <= len(data)."""
+    """crc32(data[start:stop], seed), fast for short ranges; 0 <= start <= stop <= len(data)."""
     if stop - start > _SHORT:
         whole = start == 0 and stop == len(data)
         long: int = crc32(data if whole else memoryview(data)[start:stop], seed)
@@ -141,7 +142,7 @@ def crc32_short(data: bytes | bytearray, start: int, stop: int, seed: int) -> in
 
 
 def crc32_run(data: bytes | bytearray | memoryview, at: int, stop: int, seed: int) -> int:
-    """crc32_short() without a look at sizes. Only ever compiled: see _SHORT."""
+    """crc32_short() without bounds checks. Only used compiled: see _SHORT."""
     value = seed ^ _ONES
     if _FOLDS and stop - at >= _FOLDED_MIN:
         size = (stop - at) // _PART * _PART
@@ -168,23 +169,26 @@ def crc32_run(data: bytes | bytearray | memoryview, at: int, stop: int, seed: in
 
 
 def place_seed(file_number: int, offset: int, store_id: bytes) -> int:
-    """A CRC seed that binds a checksum to its place.
+    """A CRC seed that binds a checksum to its location.
 
-    file_number: the file's own number; offset: where the checked bytes start in it, bytes;
-    store_id: 16 bytes. A block that is read back from any other place, file or store then fails,
-    even though its bytes are intact.
+    A block that is read from another offset, file or store then fails its check, even though its
+    bytes are intact.
+
+    file_number: the file's number.
+    offset: where the checked bytes start in the file.
+    store_id: 16 bytes.
     """
     return number_seed(offset, place_start(file_number, store_id))
 
 
 def place_start(file_number: int, store_id: bytes) -> int:
-    """What all place seeds of one file have in common, for number_seed()."""
+    """The part of place_seed() that is the same for a whole file; pass it to number_seed()."""
     start: int = crc32(b"%d:" % file_number, crc32(store_id))
     return start
 
 
 def number_seed(offset: int, start: int) -> int:
-    """place_seed() at `offset` of the file that place_start() gave `start` for."""
+    """place_seed() at `offset`, given the file's place_start()."""
     if not _SHORT:
         seed: int = crc32(offset.to_bytes(8, "little"), start)
         return seed
@@ -192,7 +196,7 @@ def number_seed(offset: int, start: int) -> int:
 
 
 def number_run(number: int, start: int) -> int:
-    """number_seed(). Only ever compiled: see _SHORT."""
+    """number_seed() with the tables here. Only used compiled: see _SHORT."""
     # One step of crc32_run(), over the number's eight bytes.
     low = start ^ _ONES ^ (number & _ONES)
     high = number >> 32

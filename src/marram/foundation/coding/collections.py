@@ -1,23 +1,25 @@
-"""Values that have elements: hashes, lists, sets, sorted sets; how they change, and their bytes.
+"""Collections: hashes, lists, sets and sorted sets, the steps that change them, and their bytes.
 
-Owns what each step means to them; native/elements.py has how steps and elements lie in memory,
-streams.py one more kind, live.py how a map holds them. What the log has of an HSET is a step with
-one field, whatever the hash has (batch.py EDIT).
+A change of a collection is logged as steps (EDIT in batch.py). For example, HSET of one field logs
+one step with that field, however large the hash is.
 
     steps    (kind u8, count u32, then each item: size u32, its bytes) once or more
 
-V1  the bytes of a collection are the steps that make it from nothing: bytes(decoded(t, b)) == b.
-V2  len() of one is the length of its bytes, and takes no time.
-V3  apply() never fails for steps that check() let pass, and gives the same everywhere.
+* The bytes of a collection are the steps that build it from nothing: bytes(decoded(t, b)) == b.
+* len() of a collection is the length of its bytes, in O(1).
+* apply() never fails for steps that passed check(), and gives the same result on every node.
 
-A field of a hash may have a deadline. One kind of step sets it (UNTIL), and once it has come, a
-REMOVE in the log takes the field away. So replays, replicas, checkpoints, copies and watchers have
-deadlines of fields without knowing of them.
+A field of a hash may have a deadline. An UNTIL step sets it, and once it has passed, an ordinary
+REMOVE in the log deletes the field. So replay, replicas, checkpoints, copies and watchers handle
+these deadlines without any code for them.
 
-F1  a hash holds deadlines beside its fields, as a sorted set holds scores: None if it has none.
-F2  ADD takes a field's deadline away, as HSET does; HINCRBY sets it again in the same change.
-F3  the bytes of a hash with deadlines begin with the first of these (DUE), which a map asks for.
-F4  commands are shown remaining(), which hides the fields that are due until they are removed.
+* A hash keeps its deadlines as a sorted set keeps scores, or None if it has none.
+* ADD removes a field's deadline, as HSET does. HINCRBY sets it again in the same change.
+* The bytes of a hash with deadlines begin with the earliest one (DUE), so a map can read it there.
+* Commands see remaining(), which hides expired fields until they are removed.
+
+Not here: the memory layout of steps and elements (native/elements.py), streams (streams.py), and
+how a map keeps a collection (live.py).
 
 Threading: under the store's lock.
 """
@@ -51,24 +53,25 @@ else:
     from marram.foundation import interpreted as cython
 
 LIST, SET, SORTED_SET, HASH = 1, 2, 3, 4
-"""Types of values, beside TYPE_STRING; never reused."""
+"""The value types other than TYPE_STRING. A number is never reused."""
 
 ADD, REMOVE = 1, 2
-"""Steps of sets (members), hashes (fields with values; fields), sorted sets (scores with members;
-members)."""
+"""Steps of sets, hashes and sorted sets. The items of ADD are members for a set, field and value
+pairs for a hash, and score and member pairs for a sorted set. REMOVE has members or fields."""
 PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL, REPLACE, INSERT, DROP = range(3, 10)
-"""Steps of lists: elements; how many, one if nothing is said; an index and an element; indexes, the
-last one first."""
+"""Steps of lists. The items are elements for a push; a count for a pop (1 if there is none); an
+index and an element for REPLACE and INSERT; and indexes in descending order for DROP."""
 UNTIL, DUE = 18, 19
-"""Steps of hashes: deadlines with fields, 0 for none; the first deadline, which changes nothing.
+"""Steps of hashes. UNTIL has deadline and field pairs; a deadline of 0 means none. DUE has the
+earliest deadline, and changes nothing.
 
-The numbers between are those of streams.
+The numbers 10 to 17 are the steps of streams.
 """
 
 FEW: Final = 128
-"""So many members of a sorted set may lie in the order of their scores, and not as they came."""
+"""A sorted set of up to this many members may be stored in score order, not in insertion order."""
 
-# The same numbers again, which compiled code has without a look-up by name.
+# Copies that compiled code reads without a lookup by name.
 _ADD, _PUSH_HEAD, _PUSH_TAIL, _POP_HEAD, _POP_TAIL = ADD, PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL
 _REMOVE, _UNTIL, _HASH = REMOVE, UNTIL, HASH
 
@@ -78,16 +81,16 @@ _HEAD_BYTES: Final = 5  # of a step
 _SIZE_BYTES: Final = 4  # before each item
 _DUE_BYTES: Final = _HEAD_BYTES + _SIZE_BYTES + NUMBER_BYTES  # of DUE
 _STARTS_DUE: Final = bytes((DUE,))
-_LATEST_MS: Final = 2**53  # up to there a score is exact
+_LATEST_MS: Final = 2**53  # deadlines are kept as doubles, which are exact up to here
 
 
 def number(value: int) -> bytes:
-    """A count or an index, as an item."""
+    """Encode a count or an index as an item."""
     return value.to_bytes(NUMBER_BYTES, "little")
 
 
 def read_number(item: bytes) -> int:
-    """What number() made."""
+    """The inverse of number()."""
     return u64(item, 0)
 
 
@@ -96,7 +99,7 @@ def _ms(score: float) -> bytes:
 
 
 def cost(*items: bytes) -> int:
-    """How long a step with these items is, bytes."""
+    """The encoded size in bytes of a step with these items."""
     return _HEAD_BYTES + _weight(*items)
 
 
@@ -109,10 +112,10 @@ def _check_elements(kind: int) -> None:
         raise LaterFormat(f"step {kind} of a collection")
 
 
-@cython.no_gc  # deadlines lead to nothing: so a hash is no larger for having a place for them
+@cython.no_gc  # `deadlines` cannot form a cycle, so the hash needs no header for the collector
 @cython.cclass
 class Hash(Table):
-    """Fields with their values. deadlines: of the fields that have one, ms; None: none has (F1)."""
+    """Fields and their values. deadlines: in ms, by field; None if no field has one."""
 
     __slots__ = ("deadlines",)
 
@@ -137,9 +140,7 @@ class Hash(Table):
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
-        """Raises ValueError: these are no items of a step of that kind, or there is no such
-        kind.
-        """
+        """Raise ValueError if the kind is unknown, or the items do not fit a step of that kind."""
         if kind in (UNTIL, DUE):
             times = items[::2]
             if len(items) != (1 if kind == DUE else 2 * len(times)):
@@ -176,12 +177,12 @@ class Hash(Table):
         return made
 
     def deadline(self, field: bytes) -> int:
-        """Until when a field is there, ms; 0: for ever, or it is not there."""
+        """A field's deadline in ms; 0 if it has none or does not exist."""
         at_ms = None if self.deadlines is None else self.deadlines.score(field)
         return 0 if at_ms is None else int(at_ms)
 
     def first_due(self, after_ms: int = 0) -> int:
-        """The first deadline that is later, ms; 0: there is none."""
+        """The earliest deadline after `after_ms`, in ms; 0 if there is none."""
         timed = self.deadlines
         if timed is None:
             return 0
@@ -190,12 +191,12 @@ class Hash(Table):
         return int(found[0][0]) if found else 0
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
-        """Up to `limit` fields whose deadlines have come."""
+        """Up to `limit` fields whose deadlines have passed."""
         timed = self.deadlines
         return [] if timed is None else timed.members(0, min(limit, timed.below(now_ms, True)))
 
     def stored(self) -> Hash:
-        """The hash with what is due, whose fields keep their places: for a cursor."""
+        """The hash including its expired fields. Cursors use it, since its indexes stay stable."""
         return self
 
     def _size(self) -> int:
@@ -207,7 +208,7 @@ class Hash(Table):
         return size + _DUE_BYTES + _HEAD_BYTES + 2 * _SIZE_BYTES * timed.count() + timed.weight()
 
     def _limit(self, field: bytes, at_ms: int) -> None:
-        """Give a field a deadline, or none (0)."""
+        """Set a field's deadline; 0 removes it."""
         timed = self.deadlines
         if timed is None:
             if not at_ms:
@@ -222,9 +223,9 @@ class Hash(Table):
 @cython.no_gc
 @cython.cclass
 class Remaining(Hash):
-    """A hash without the fields that are due, only to be read.
+    """A read-only view of a hash that hides its expired fields.
 
-    It is made for one command. To look one field up takes no longer than in the hash itself.
+    It is created for one command. Looking up one field takes no longer than in the hash itself.
     """
 
     __slots__ = ("_fields", "_now_ms", "_whole")
@@ -233,7 +234,7 @@ class Remaining(Hash):
         super().__init__(whole.since)
         self._whole: Hash = whole
         self._now_ms: int = now_ms
-        self._fields: list[bytes] | None = None  # those that names() found
+        self._fields: list[bytes] | None = None  # cached by names()
 
     def __bytes__(self) -> bytes:
         left = self._whole.copy(0)
@@ -245,7 +246,7 @@ class Remaining(Hash):
         return self._whole
 
     def count(self) -> int:
-        """Fields."""
+        """The number of fields that have not expired."""
         timed = self._whole.deadlines
         return self._whole.count() - (0 if timed is None else timed.below(self._now_ms, True))
 
@@ -293,14 +294,14 @@ class Remaining(Hash):
 
 
 def remaining(held: Hash, now_ms: int) -> Hash:
-    """What is there of a hash at a time: itself, if nothing is due."""
+    """The hash without the fields that have expired at `now_ms`; the hash itself if none has."""
     if held.deadlines is None or held.first_due() > now_ms:  # HOT
         return held
     return Remaining(held, now_ms)
 
 
 def by_clock(type_: int, steps: bytes, ahead_ms: int) -> bytes:
-    """Steps, or a value, for a clock that is so far ahead of the one that its deadlines are by."""
+    """Shift the deadlines in steps, or in an encoded value, to a clock that is `ahead_ms` ahead."""
     if not ahead_ms or type_ != HASH:
         return steps
     parts = []
@@ -313,7 +314,7 @@ def by_clock(type_: int, steps: bytes, ahead_ms: int) -> bytes:
 
 
 def first_due_of(held: Any, type_: int) -> int:
-    """When the first field of what a key holds is due, ms; 0: never. held: live, or bytes."""
+    """The earliest field deadline of a value, live or encoded, in ms; 0 if there is none."""
     if type_ != _HASH:
         return 0
     if type(held) is not bytes:
@@ -323,7 +324,7 @@ def first_due_of(held: Any, type_: int) -> int:
 
 
 class Set(Names):
-    """Members."""
+    """A set of members."""
 
     __slots__ = ()
 
@@ -354,7 +355,10 @@ class SortedSet(Ranking):
     type = SORTED_SET
 
     def __bytes__(self) -> bytes:
-        """As they came: a cursor goes by that. But the first ones by score, as few are held."""
+        """The members in insertion order, which cursors rely on; but the first FEW by score.
+
+        That is the order in which a small sorted set may be stored.
+        """
         names, scores = self.names(), self.values()
         first = sorted(zip(map(score_of, scores[:FEW]), names[:FEW], strict=True))
         items = [item for score, member in first for item in (score_bytes(score), member)]

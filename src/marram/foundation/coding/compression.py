@@ -1,10 +1,10 @@
-"""Compressing blocks: which ways there are, and inflating what nobody vouches for.
+"""Compressing blocks with zlib or zstd, and inflating untrusted ones safely.
 
-Owns the numbers of the ways, which are in files, and the bounds of inflating: nothing inflates to
-more than its header says, nor than its way could have made of its bytes.
+The number of each codec is defined here and stored in files. A block never inflates to more than
+its header says, nor to more than its codec could produce from that many bytes.
 
-zstd is Python 3.14's own, or the package backports.zstd, looked for only where a writer asks for it
-or a block needs it.
+zstd comes from Python 3.14 or from the package backports.zstd. It is imported only when a writer
+asks for it or a block needs it.
 
 Threading: pure functions.
 """
@@ -25,7 +25,7 @@ _ZLIB = 1
 _ZSTD = 2
 
 COMPRESSION_LEVELS = {"none": range(1, 10), "zlib": range(1, 10), "zstd": range(1, 20)}
-"""What a writer can be told, and the levels each has; "none" passes over its level.
+"""The codecs that a writer accepts, with the levels of each. "none" ignores its level.
 
 Higher levels of zstd have windows of more than 8 MiB, which readers refuse.
 """
@@ -34,28 +34,28 @@ Higher levels of zstd have windows of more than 8 MiB, which readers refuse.
 # four bytes at least, and makes 128 KiB at most.
 _DEFLATE_RATIO = 1032
 _ZSTD_RATIO = 32 * 1024
-# What RFC 8878 asks every reader to grant, and what no level above goes beyond.
+# The window that RFC 8878 recommends every decoder to support. No level listed above exceeds it.
 _ZSTD_WINDOW_LOG = 23
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _ZSTD_MODULES = ("compression.zstd", "backports.zstd")
 
 
 class Compressor(NamedTuple):
-    """How a writer compresses: the kind, by its number, and what does it. One thread's."""
+    """A codec's number and its compress function. It belongs to one thread."""
 
     kind: int
     compress: Callable[[bytes], bytes]
 
 
 def compressor(name: str, level: int) -> Compressor | None:
-    """What compresses as COMPRESSION_LEVELS has it; None for "none".
+    """The Compressor for a name and level in COMPRESSION_LEVELS; None for "none".
 
-    Raises UnsupportedFormat: there is no zstd here.
+    Raises UnsupportedFormat if zstd is asked for and not installed.
     """
     if name == "zlib":
         return Compressor(_ZLIB, partial(zlib.compress, level=level))
     if name == "zstd":
-        # One for all blocks: twice as fast as one each (level 3, 32 KiB), and the same bytes.
+        # One object for all blocks: same bytes, twice as fast as one per block (level 3, 32 KiB).
         packer = load_zstd().ZstdCompressor(level)
         return Compressor(_ZSTD, partial(packer.compress, mode=packer.FLUSH_FRAME))
     return None
@@ -63,10 +63,10 @@ def compressor(name: str, level: int) -> Compressor | None:
 
 @cache
 def load_zstd() -> Any:
-    """The module that has zstd, with the names of Python 3.14's compression.zstd.
+    """The zstd module, which has the interface of Python 3.14's compression.zstd.
 
-    Raises UnsupportedFormat: there is none, and what to install.
-    Cached, for an import that fails takes longer than a block.
+    Raises UnsupportedFormat, saying what to install, if there is none.
+    Cached, because a failed import takes longer than inflating a block.
     """
     for name in _ZSTD_MODULES:
         try:
@@ -79,9 +79,9 @@ def load_zstd() -> Any:
 
 
 def inflate(kind: int, body: memoryview, raw_size: int) -> bytes:
-    """What was compressed in this way, which must come to exactly raw_size bytes.
+    """Decompress `body` with codec `kind`. The result must have exactly raw_size bytes.
 
-    Raises ValueError: it does not; UnsupportedFormat: an unknown kind, or zstd where there is none.
+    Raises ValueError if it does not; UnsupportedFormat for an unknown kind, or if zstd is missing.
     """
     if kind == _ZLIB:
         return _inflate(body, raw_size)
@@ -109,16 +109,16 @@ def _inflate_zstd(body: memoryview, raw_size: int) -> bytes:
     """`body`, one frame of zstd, inflated, which must give exactly raw_size bytes."""
     if raw_size > len(body) * _ZSTD_RATIO:
         raise ValueError(f"{len(body)} bytes cannot inflate to {raw_size}")
-    if body[:4] != _ZSTD_MAGIC:  # or it might be a frame that is there to be skipped
+    if body[:4] != _ZSTD_MAGIC:  # this also refuses a skippable frame
         raise ValueError("a block does not inflate: it is no frame of zstd")
     zstd = load_zstd()
     try:
-        # The frame says itself what it makes: asked before anything is made of it.
+        # The frame states its own size: check that before inflating anything.
         if zstd.get_frame_info(body).decompressed_size != raw_size:
             raise ValueError(f"a block does not inflate to {raw_size} bytes, by its frame")
         limit = {zstd.DecompressionParameter.window_log_max: _ZSTD_WINDOW_LOG}
         inflater = zstd.ZstdDecompressor(options=limit)
-        # A frame can lie: one byte more than wanted, as above, and never all that it makes.
+        # The frame may lie, so limit the output to one byte more than expected, as for zlib.
         raw: bytes = inflater.decompress(body, raw_size + 1)
     except zstd.ZstdError as error:
         raise ValueError(f"a block does not inflate: {error}") from error

@@ -1,13 +1,13 @@
-"""What a map holds for a key: the bytes themselves, or an Entry where there is more to say.
+"""What a map stores for a key: plain bytes, or an Entry if there is a deadline or another type.
 
-Owns the in-memory shape of a value. A string without a deadline is stored as plain `bytes`: no
-wrapper to allocate, and a reader's whole check is `type(stored) is bytes`. Everything else is
-an Entry. Either way one dict look-up yields value and deadline together, so a reader without a
-lock never pairs the value of one write with the deadline of another.
+A string without a deadline is stored as plain `bytes`. That needs no wrapper, and a reader's whole
+check is `type(stored) is bytes`. Everything else is an Entry. Either way one lookup returns value
+and deadline together, so a lock-free reader never pairs the value of one write with the deadline
+of another.
 
-HOT: an Entry's parts are read by name. Compiled, an index takes five times as long.
+HOT: read an Entry's fields by name. Compiled, an index takes five times as long.
 
-Threading: immutable values.
+Threading: entries are immutable. A live collection inside one is not (live.py).
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ MAX_MS: Final = 2**63 - 1
 NEVER_MS: Final = 2**64
 """Later than any deadline."""
 TYPE_STRING = 0
-"""The value type of plain byte strings. Others follow; numbers are never reused."""
+"""The value type of byte strings. collections.py and streams.py number the others; none is reused.
+"""
 
 _ZEROS = bytes(64 * 1024)
 
@@ -44,8 +45,11 @@ class WrongType(Error):
 class Entry(NamedTuple):
     """A value with a deadline, or of a type other than string.
 
-    value: a collection that was changed is a live one (collections.py); flat() gives its bytes.
-    deadline_ms: when it stops existing, ms since 1970, or 0 for never; type: coding.batch.TYPE_*.
+    value: annotated as `bytes`, but that is not the whole truth. Once a collection has been read or
+        edited, this is the live object (live.py), and the code that puts it here silences the type
+        checker. Unless `type` is TYPE_STRING, call flat() before treating the value as bytes.
+    deadline_ms: when the key expires, in ms since 1970; 0 for never.
+    type: TYPE_STRING, or a type from collections.py or streams.py.
     """
 
     value: bytes
@@ -57,56 +61,57 @@ Stored = bytes | Entry
 
 
 def stored(value: bytes, deadline_ms: int, type_: int) -> Stored:
-    """The cheapest shape that holds all three."""
+    """The cheapest form that can carry all three: bytes if possible, otherwise an Entry."""
     if deadline_ms or type_ != TYPE_STRING:
         return triple(Entry, value, deadline_ms, type_)  # type: ignore[no-any-return]
     return value
 
 
 def entry_of(held: Stored) -> Entry:
-    """The same as an Entry, whichever shape it has."""
+    """A stored value as an Entry, whichever form it has."""
     if isinstance(held, bytes):
         return triple(Entry, held, 0, TYPE_STRING)  # type: ignore[no-any-return]
     return held
 
 
 def deadline_of(held: Stored) -> int:
-    """Its deadline, or 0."""
+    """A stored value's deadline in ms, or 0 for none."""
     return 0 if type(held) is bytes else held.deadline_ms  # type: ignore[union-attr]
 
 
 def flat(entry: Entry) -> Entry:
-    """The same with its value in bytes."""
+    """The entry with a live collection replaced by its bytes."""
     return entry if type(entry.value) is bytes else entry._replace(value=bytes(entry.value))
 
 
 def by_other_clock(deadline_ms: int, ahead_ms: int) -> int:
-    """A deadline for a clock that is so far ahead of the one it is by; 0, for none, stays 0."""
+    """Convert a deadline to a clock that is `ahead_ms` ahead. 0, for no deadline, stays 0."""
     return min(max(1, deadline_ms + ahead_ms), MAX_MS) if deadline_ms else 0
 
 
 def is_expired(held: Stored, now_ms: int) -> bool:
-    """Whether its deadline has come."""
+    """Whether the value's deadline has passed."""
     return type(held) is not bytes and 0 < held.deadline_ms <= now_ms  # type: ignore[union-attr]
 
 
 def lasts_until(until_ms: int, held: Stored) -> int:
-    """Until when what a reader was shown stays so if nobody writes: its earliest deadline, or 0.
+    """The earlier of `until_ms` and the value's deadline, where 0 means none.
 
-    until_ms: of what it was shown before. Whoever writes on the strength of it looks whether that
-    time has come: a deadline that passes is no write.
+    A reader calls this for each value that it reads, to learn how long its reads stay valid if
+    there is no write. Code that writes based on these reads must check that time separately,
+    because a deadline can pass without any write.
     """
     deadline_ms = deadline_of(held)
     return min(until_ms, deadline_ms) if until_ms and deadline_ms else until_ms or deadline_ms
 
 
 def is_string(held: Stored) -> bool:
-    """Whether it is a string, and no collection."""
+    """Whether the value is a string, and not a collection."""
     return isinstance(held, bytes) or held.type == TYPE_STRING
 
 
 def string_of(held: Stored) -> bytes:
-    """The string it is. Raises WrongType."""
+    """The bytes of a string value. Raises WrongType for a collection."""
     if isinstance(held, bytes):
         return held
     if held.type != TYPE_STRING:
@@ -115,13 +120,13 @@ def string_of(held: Stored) -> bytes:
 
 
 def patched(held: Stored | None, offset: int, data: bytes) -> Stored:
-    """A string with `data` written over it from `offset` on; a gap is zeros, its deadline stays."""
+    """The string with `data` written at `offset`. A gap is filled with zeros; a deadline stays."""
     value, deadline_ms = b"", 0
     if held is not None:
         value, deadline_ms = entry_of(held)[:2]
     before = memoryview(value)  # slices of bytes would copy a large string twice
     zeros, rest = divmod(max(0, offset - len(value)), len(_ZEROS))
-    gap = [_ZEROS] * zeros  # so a long one takes no memory beside the string's
+    gap = [_ZEROS] * zeros  # so that a long gap takes no memory beyond that of the result
     parts: list[bytes | memoryview] = [
         before[:offset],
         *gap,

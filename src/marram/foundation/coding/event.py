@@ -1,16 +1,19 @@
-"""What the change feed tells: one change of a key, or of a range of keys, and where it stands.
+"""The events of the change feed, their positions, and how a batch becomes events.
 
-Owns events, their positions and how a batch becomes events; not who reads a log (store/feed.py).
+An event is one change of a key or of a range of keys. Applying the events of a keyspace in order to
+a copy of its keys keeps the copy equal to it. A feed that resumes at an event's position continues
+with the next event, so none is missed or delivered twice.
 
-E1  applied to a copy of the keys, in order, the events of a keyspace keep the copy equal to it.
-E2  after any event's position the feed goes on with the next event: none is missed, none told
-    twice.
-E3  keys that move between groups have not changed: the batches that bring them, or take them away,
-    begin with a change of MOVED_KEY, and are not told.
-E4  where a feed has to go on in another group is in the log as well, for those who ask (GIVEN_KEY,
-    TAKEN_KEY): all changes that a group takes over stand before the position that it names.
-E5  a feed of some slots does not go on behind a place where one of them came: what changed while
-    the slot was another group's is not in this log.
+When slots migrate between shards:
+
+* Keys that move have not changed. The batches that add or remove them begin with a change of
+  MOVED_KEY, and produce no events.
+* The log also records where a feed must continue in the other shard (GIVEN_KEY, TAKEN_KEY), for
+  clients that ask. All changes that a shard takes over come before the position that it records.
+* A feed that is limited to some slots cannot continue past the point where one of them arrived.
+  The changes made while another shard owned the slot are not in this log.
+
+Not here: reading the log (store/feed.py).
 
 Threading: pure functions over immutable values.
 """
@@ -51,39 +54,39 @@ KINDS: Final = {
     DELETE_RANGE: "delete_range",
     EDIT: "edit",
 }
-"""An event's kind, by the change it tells of."""
+"""The name of an event's kind, by the kind of its change."""
 
 MOVED_KEY: Final = b"moved"
-"""The row of the own keyspace with which such a batch begins."""
+"""The key in the internal keyspace whose change begins a batch of migrating keys."""
 GIVEN_KEY: Final = b"given"
-"""The row that says to which group slots were given last: its id in hex."""
+"""The key that records the shard to which slots were last given: its id, in hex."""
 TAKEN_KEY: Final = b"taken"
-"""The row that says from which group slots were taken last, a position there, and which slots."""
+"""The key that records the shard that slots were last taken from, a position in it, the slots."""
 WITHIN_KEY: Final = b"within"
-"""The row with which a batch begins that deletes ranges in a group that has some of the slots."""
+"""The key that begins a batch of range deletions in a shard that owns only some of the slots."""
 
 _PLACE: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})(?:\.([0-9]{1,9}))?", re.ASCII)
 
 
 class Event(NamedTuple):
-    """A change.
+    """One change, as the change feed reports it.
 
-    kind: "put": the key holds `value` now, until `deadline_ms`;
-          "delete": the key is gone; number is 1 where its deadline had passed;
-          "expire": the key has another deadline now;
-          "patch": `value` was written over a part of the string, from byte `number` on, as APPEND
-          and SETBIT do; a gap before it is zeros, and a missing key was an empty string;
-          "edit": elements of a collection changed, by the steps in `value`; number is 1 if these
-          only take away;
-          "delete_range": all keys from `key` up to `value` are gone; value None: to the last one;
-          "given", "taken": a group has given slots to the group `key`, or taken them from it, with
-          all changes up to the position `value` there. Only clients that ask for them see these.
-    number: what the kind says. deadline_ms: ms since 1970 by the wall clock, 0 for none.
-    position: "epoch-sequence", for watch(after=...): what follows this event. "" within a first
-    copy of the keys, which is of use only when it is whole.
-    type: of what the key holds, of "put" and "edit": "string", "hash", "list", "set", "zset",
-    "stream". The value of a collection is the steps that make it (docs/formats/batch.md). Of
-    "delete_range", the slots whose keys are gone, as "0-5460,7000"; "" for all.
+    kind: "put": the key now holds `value`, until `deadline_ms`;
+          "delete": the key was deleted; number is 1 if it expired;
+          "expire": the key has a new deadline;
+          "patch": `value` overwrote part of the string, from byte `number` on, as APPEND and SETBIT
+          do; a gap before it is zeros, and a missing key counts as an empty string;
+          "edit": the steps in `value` changed a collection's elements; number is 1 if they only
+          remove;
+          "delete_range": the keys in [key, value) were deleted; value None means to the last key;
+          "given", "taken": a shard gave slots to the shard `key`, or took them from it with all
+          changes up to the position `value` there. Only clients that ask for these receive them.
+    number: depends on the kind. deadline_ms: ms since 1970 by the wall clock, 0 for none.
+    position: "epoch-sequence". Pass it to watch(after=...) to resume after this event. It is ""
+    within the initial copy of the keys, which is usable only once it is complete.
+    type: for "put" and "edit", the value's type: "string", "hash", "list", "set", "zset" or
+    "stream". The value of a collection is the steps that build it (docs/formats/batch.md). For
+    "delete_range", the slots whose keys were deleted, such as "0-5460,7000"; "" means all.
     """
 
     kind: str
@@ -95,16 +98,16 @@ class Event(NamedTuple):
 
     @property
     def deadline_ms(self) -> int:
-        """When the key stops existing, of "put" and "expire"."""
+        """When the key expires, for "put" and "expire"; 0 for never, and for other kinds."""
         return self.number if self.kind in ("put", "expire") else 0
 
     @property
     def is_expired(self) -> bool:
-        """Whether the key went because its deadline had passed."""
+        """Whether the key was deleted because it expired."""
         return self.kind == "delete" and self.number == 1
 
     def apply(self, copy: MutableMapping[bytes, bytes]) -> None:
-        """Do to a mapping what the event tells of (E1)."""
+        """Apply the change to a mapping, to keep that a copy of the keyspace."""
         if self.kind == "put":
             copy[self.key] = self.value or b""
         elif self.kind == "delete":
@@ -123,9 +126,9 @@ class Event(NamedTuple):
 
 
 def change_of(event: Event, keyspace: int, ahead_ms: int) -> Change:
-    """The change that does the same to another store; ahead_ms: of its clock.
+    """The change that repeats the event in another store, whose clock is `ahead_ms` ahead.
 
-    Not of "delete_range", which may concern less than it says.
+    Not for "delete_range", which may cover only some slots of its range.
     """
     kind, key, value, number, _, type_ = event
     deadline_ms = by_other_clock(number, ahead_ms) if kind in ("put", "expire") else 0
@@ -144,7 +147,7 @@ def change_of(event: Event, keyspace: int, ahead_ms: int) -> Change:
 
 
 def to_fields(events: Iterable[Event]) -> list[Any]:
-    """Position, kind, key, value, number and type of each: how CHANGES answers."""
+    """The reply to CHANGES: position, kind, key, value, number and type of each event, flat."""
     fields: list[Any] = []
     for kind, key, value, number, at, type_ in events:
         fields += (at.encode(), kind.encode(), key, value, number, type_.encode())
@@ -152,7 +155,7 @@ def to_fields(events: Iterable[Event]) -> list[Any]:
 
 
 def from_fields(fields: Sequence[Any]) -> list[Event]:
-    """The other way. Raises ValueError: they are no events."""
+    """The inverse of to_fields(). Raises ValueError if the fields are not events."""
     events = []
     for at, kind, key, value, number, type_ in zip(*[iter(fields)] * 6, strict=True):
         if not all(type(text) is bytes for text in (at, kind, key, type_)):
@@ -162,7 +165,7 @@ def from_fields(fields: Sequence[Any]) -> list[Event]:
 
 
 class FeedPosition(NamedTuple):
-    """Between two changes: behind batch `sequence`, or behind the first `part` changes of it."""
+    """A point between two changes: after batch `sequence`, or after its first `part` changes."""
 
     epoch: int
     sequence: int
@@ -174,7 +177,7 @@ class FeedPosition(NamedTuple):
 
 
 def read_feed_position(text: str) -> FeedPosition:
-    """The place that an event's position names. Raises ValueError."""
+    """Parse an event's position. Raises ValueError."""
     match = _PLACE.fullmatch(text)
     if match is None:
         raise ValueError(f"a position is epoch-sequence, for instance 1-42, not {text[:60]!r}")
@@ -182,10 +185,10 @@ def read_feed_position(text: str) -> FeedPosition:
 
 
 class Scope(NamedTuple):
-    """Which keys a feed tells of: those of a keyspace that begin with a prefix.
+    """The keys that a feed reports: those in `keyspace` that begin with `prefix`.
 
-    slots: and of these only what is in some slots (Slots.flags); None: all. moves: and of
-    slots that come and go (E4).
+    slots: report only keys in these slots (Slots.flags); None for all slots.
+    moves: also report when the shard gives slots away or takes them over.
     """
 
     keyspace: int
@@ -197,17 +200,17 @@ class Scope(NamedTuple):
 def events_of(
     changes: Sequence[Change], scope: Scope, place: FeedPosition, ahead_ms: int
 ) -> Iterator[Event]:
-    """The events of a batch, those of the first place.part changes left out.
+    """Yield the events of a batch, skipping its first `place.part` changes.
 
-    ahead_ms: how far the clock of the store's deadlines is ahead of the wall clock.
-    Raises LogGone: all keys of the keyspace are others now; slots came (E5).
+    ahead_ms: how far the store's clock, which its deadlines use, is ahead of the wall clock.
+    Raises LogGone if the keyspace was swapped with another, or if one of the scope's slots arrived.
     """
     keyspace, prefix, slots, moves = scope
     epoch, sequence, seen = place
-    if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):  # E3
+    if changes and changes[0][1:3] == (OWN_KEYSPACE, MOVED_KEY):  # a migration is not a change
         return
     before: Event | None = None  # its position depends on whether another one follows
-    behind = 0  # changes up to `before`
+    behind = 0  # the number of changes up to and including `before`
     for at in range(seen, len(changes)):
         kind, where, key, value, number, flag = changes[at]
         if kind == SWAP and where != number and keyspace in (where, number):
@@ -246,7 +249,7 @@ def events_of(
 
 
 def is_move(change: Change) -> bool:
-    """Whether it says that slots came or went (E4)."""
+    """Whether the change records that slots were given away or taken over."""
     return change[1] == OWN_KEYSPACE and change[2] in _MOVES
 
 
@@ -259,7 +262,7 @@ def _move_of(key: bytes, value: bytes) -> Event:
 
 
 def _within(changes: Sequence[Change]) -> str:
-    """The slots of which a batch deletes ranges, as text; "" for all."""
+    """The slots that a batch's range deletions apply to, as text; "" for all."""
     found = (value for _, where, key, value, *_ in changes
              if where == OWN_KEYSPACE and key == WITHIN_KEY)  # fmt: skip
     return (next(found, None) or b"").decode()

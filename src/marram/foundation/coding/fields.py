@@ -1,10 +1,10 @@
-"""Little-endian numbers in a buffer, read where they lie.
+"""Reading little-endian numbers from a buffer, in place.
 
-For the compiled leaves, which take a buffer apart without an object for each piece: a number takes
-them a nanosecond. Interpreted, a struct is the faster way to a few of them at once, and what is hot
-uses one there. Writing is not here, nor what a number means.
+These functions are for compiled modules, which parse a buffer without creating an object for each
+piece; there a number takes a nanosecond. Interpreted, struct is faster for several numbers at once,
+so hot code uses that instead. No argument can make them read outside the buffer.
 
-Nothing outside the buffer is read, whatever the arguments.
+Not here: writing numbers, and what they mean.
 
 Threading: pure functions.
 """
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 
 def u32(data: bytes, at: int) -> int:
-    """The number in data[at:at + 4]. Raises IndexError: it has no such part."""
+    """The number in data[at:at + 4]. Raises IndexError if that is out of bounds."""
     if at < 0 or len(data) - at < 4:
         raise IndexError(at)
     where = data  # compiled, a pointer
@@ -24,6 +24,6 @@ def u32(data: bytes, at: int) -> int:
 
 
 def u64(data: bytes, at: int) -> int:
-    """The number in data[at:at + 8]. Raises IndexError: it has no such part."""
+    """The number in data[at:at + 8]. Raises IndexError if that is out of bounds."""
     number = u32(data, at + 4)
     return number << 32 | u32(data, at)

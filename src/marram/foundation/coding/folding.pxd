@@ -1,4 +1,4 @@
-# folding.py as C: see there.
+# The C implementation of folding.py, which documents it.
 #
 # Source: Gopal et al., Fast CRC Computation for Generic Polynomials Using PCLMULQDQ Instruction
 # (Intel, 2009); the constants are those of the reflected CRC-32.

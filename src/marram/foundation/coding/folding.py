@@ -1,6 +1,7 @@
-"""CRC-32 of many bytes at once, where the processor has an instruction for that (folding.pxd).
+"""CRC-32 of many bytes at once, by carry-less multiplication ("folding").
 
-Owns that step, which checksum.py takes where it can; here it is for the interpreter.
+checksum.py uses this step if the processor has the instruction. The real code is C, in folding.pxd;
+this module is its pure-Python fallback.
 
 Threading: pure functions.
 """
@@ -18,8 +19,8 @@ def can_fold() -> bool:
 
 
 def folded(data: bytes | bytearray | memoryview, at: int, size: int, value: int) -> int:
-    """A checksum under way, `value`, after the bytes [at, at + size); a multiple of 16, >= 64.
+    """Advance the CRC register `value` over data[at:at + size]; size: a multiple of 16, >= 64.
 
-    Hot: 128 bytes in 20 ns, where eight bytes a step take 90; 16 KiB in 1.4 us, zlib 9.
+    Hot: 128 bytes take 20 ns (90 with tables), and 16 KiB take 1.4 us (9 with zlib).
     """
     return crc32(data[at : at + size], value ^ _ONES) ^ _ONES

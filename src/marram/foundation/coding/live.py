@@ -1,10 +1,11 @@
-"""Live collections in a map: which class a type has, and how an EDIT changes what a key holds.
+"""Live collections: how a map keeps a collection as an object, and how an EDIT changes it.
 
-A map holds a collection as its bytes until the first EDIT or reader makes an object of it, and as
-that object from then on.
+A map stores a collection as bytes until the first EDIT or read decodes it. From then on the map
+stores the object, which is called live, and EDITs change it in place.
 
-L1  whoever pinned an earlier state does not see a change. `since` is the batch that made the
-    object: if a pin is as new, a copy is changed in its place.
+A reader that pinned an earlier state must not see these changes, so the object is copied on write.
+Its `since` is the batch that created it. If a pin is at least that new, an EDIT changes a copy,
+which replaces the object in the map.
 
 Threading: under the store's lock.
 """
@@ -27,14 +28,14 @@ TYPE_NAMES: Final = {
 }  # fmt: skip
 """What Redis calls the types."""
 DECODED: Final = 4
-"""How many times its bytes a live value takes, about."""
-_ELEMENT_BYTES: Final = 100  # what an element takes beside its bytes, at the most
+"""Roughly how much larger a live value is than its bytes, as a factor."""
+_ELEMENT_BYTES: Final = 100  # the most memory that an element needs in addition to its bytes
 
 TYPE_NUMBERS: Final = {name: number for number, name in TYPE_NAMES.items()}
 
 
 def check_steps(type_: int, steps: bytes) -> None:
-    """Raises ValueError: they are no steps of a value of that type (collections.py V3)."""
+    """Raise ValueError unless the steps are valid for the type. Valid steps never fail to apply."""
     of_type = _CLASSES.get(type_)
     if type_ == TYPE_STRING:
         raise ValueError("a string has no steps")
@@ -45,9 +46,10 @@ def check_steps(type_: int, steps: bytes) -> None:
 
 
 def made_by(type_: int, steps: bytes) -> bytes:
-    """The bytes of the collection that steps from outside make.
+    """Apply untrusted steps to an empty collection, and return the bytes of the result.
 
-    Raises ValueError: they are no steps of that type, or make an empty one, which no key holds.
+    Raises ValueError if the steps are invalid for the type, or if the result is empty. Only a
+    stream may be stored empty.
     """
     check_steps(type_, steps)
     made = _CLASSES[type_](0)
@@ -58,15 +60,15 @@ def made_by(type_: int, steps: bytes) -> bytes:
 
 
 def live_in(held: Stored | None, type_: int) -> Collection | None:
-    """The live value of that type in what a key holds, if it is one."""
+    """The live collection in a stored value; None if it is not live or has another type."""
     value: object = held.value if type(held) is Entry and held.type == type_ else None
     return value if isinstance(value, Collection) else None
 
 
 def decoded(held: Stored | None, type_: int, since: int) -> Collection:
-    """A live value that is nobody else's: of what a key holds, or an empty one.
+    """A new live collection with the stored value's elements; empty if that has another type.
 
-    Raises ValueError: what it holds is damaged.
+    The result is not shared with the map. Raises ValueError if the stored bytes are damaged.
     """
     value: Any = held.value if type(held) is Entry and held.type == type_ else b""
     if isinstance(value, Collection):
@@ -77,7 +79,7 @@ def decoded(held: Stored | None, type_: int, since: int) -> Collection:
 
 
 def is_gone(held: Stored, now_ms: int) -> bool:
-    """Whether its deadline has come, or those of all fields of a hash: then nothing is there."""
+    """Whether the key has expired, or is a hash whose fields have all expired."""
     if type(held) is not Entry:
         return False
     entry: Entry = held
@@ -92,7 +94,7 @@ def is_gone(held: Stored, now_ms: int) -> bool:
 
 
 def next_due(held: Stored, now_ms: int) -> int:
-    """When the next field of a hash will be past its deadline, ms; 0: never, or it is no hash."""
+    """When the next field of a hash expires, in ms; 0 if none does, or if it is not a hash."""
     if type(held) is not Entry or not first_due_of(held.value, held.type):
         return 0
     live = live_in(held, Hash.type)
@@ -102,7 +104,7 @@ def next_due(held: Stored, now_ms: int) -> int:
 
 
 def edited(held: Stored | None, type_: int, steps: bytes, sequence: int) -> Entry:
-    """What a key holds after an EDIT, as a new entry; its deadline stays."""
+    """Apply an EDIT to a copy of the value, and return it as a new entry with the same deadline."""
     live = decoded(held, type_, sequence)
     live.apply(steps)
     deadline_ms = held.deadline_ms if type(held) is Entry and held.type == type_ else 0
@@ -110,8 +112,9 @@ def edited(held: Stored | None, type_: int, steps: bytes, sequence: int) -> Entr
 
 
 def edit_bytes(live: Collection, steps_bytes: int, pinned: int) -> int:
-    """About what an EDIT of so many bytes allocates at once beside these: for a copy, if somebody
-    pinned the value as it is, or where a large table of elements is full.
+    """Estimate the bytes that an EDIT allocates at once, in addition to its steps.
+
+    That is a copy of the value if a reader has pinned it, or a larger hash table if that is full.
     """
     count = live.count()
     if live.since <= pinned:
@@ -122,10 +125,10 @@ def edit_bytes(live: Collection, steps_bytes: int, pinned: int) -> int:
 
 
 def edit_in_place(live: Collection, steps: bytes, pinned: int) -> int | None:
-    """Change a live value where it is; how many bytes more it takes.
+    """Apply an EDIT in place, and return by how many bytes the value grew.
 
-    None: it is to be edited(), as somebody may see it as it is. pinned: the newest position that is
-    pinned, or -1.
+    Returns None and changes nothing if a reader may have pinned the value; use edited() then.
+    pinned: the newest pinned position, or -1.
     """
     if live.since <= pinned:
         return None

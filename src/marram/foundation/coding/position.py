@@ -1,6 +1,6 @@
-"""Where a batch stands among all that were ever written.
+"""Positions: a batch's place in the commit order, and its text form.
 
-Owns the shapes of a position and their text; who is where is known to the store, and to groups.
+Not here: which position a store, a replica or a shard has reached.
 
 Threading: immutable values.
 """
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Self
 
 
 class Position(NamedTuple):
-    """A place in the commit order; compares in that order."""
+    """A place in the commit order. Positions compare in that order."""
 
     epoch: int
     sequence: int
@@ -21,15 +21,15 @@ class Position(NamedTuple):
 
 
 class PartPosition(Position):
-    """A place in the commit order of one of several groups; watch() needs one of all."""
+    """A position in one shard of a cluster. watch() needs a position of all shards instead."""
 
     __slots__ = ()
 
 
 class Positions(Position):
-    """A place in the commit order of each of several groups, as text: for watch(after=...) alone.
+    """A position in each shard of a cluster, as text. Its only use is watch(after=...).
 
-    It has no numbers of its own; two are equal if their texts are.
+    Its epoch and sequence mean nothing. Two of them are equal if their texts are.
     """
 
     text: str
@@ -52,7 +52,7 @@ class Positions(Position):
         return hash(self.text)
 
     def __lt__(self, other: object) -> bool:
-        """Positions of several groups have no order between them."""
+        """Positions of several shards are not ordered."""
         return NotImplemented
 
     def __le__(self, other: object) -> bool:

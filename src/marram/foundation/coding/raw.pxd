@@ -1,4 +1,4 @@
-# raw.py as C: see there.
+# The C implementation of raw.py, which documents it.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -23,7 +23,7 @@ cdef extern from *:
         offsetof(PyBytesObject, ob_sval) == offsetof(PyVarObject, ob_size) + 16, "copy_out()");
     #define marram_swapped __builtin_bswap64
     """
-    # As they are in files: anywhere, not only where C would put them.
+    # Unaligned types: in a file, a number may be at any offset.
     ctypedef unsigned int u32 "marram_u32"
     ctypedef unsigned long long u64 "marram_u64"
     const unsigned char* bytes_at "marram_bytes"(unsigned long long place) noexcept nogil
@@ -32,7 +32,7 @@ cdef extern from *:
     unsigned long long swapped "marram_swapped"(unsigned long long number) nogil
     PyObject** PySequence_Fast_ITEMS(list items)
 
-# Of bytes, or of a memoryview of bytes that stands for them one by one.
+# `data` is bytes, or a memoryview with one byte per item.
 cdef inline const unsigned char* first_of(data) except NULL:
     if type(data) is bytes:
         return <const unsigned char*>PyBytes_AS_STRING(data)
@@ -190,7 +190,7 @@ cdef inline void put_view(
 cdef extern from "Python.h":
     ctypedef struct PyTypeObject:
         object (*tp_alloc)(PyTypeObject* kind, Py_ssize_t count)
-    void PyTuple_SET_ITEM(object made, Py_ssize_t at, object item)  # which is its own from then on
+    void PyTuple_SET_ITEM(object made, Py_ssize_t at, object item)  # steals the reference
 
 cdef inline triple(kind, first, second, third):
     made = (<PyTypeObject*>kind).tp_alloc(<PyTypeObject*>kind, 3)

@@ -1,11 +1,13 @@
-"""Bytes in place: what interpreted code has for the pointers of compiled code (raw.pxd).
+"""Access to bytes in place: the pure-Python fallback of the pointer functions in raw.pxd.
 
-A compiled leaf reads keys, values and columns of numbers where they are in a block's payload, and
-moves bytes without a call for each. The few words it has for that are in raw.pxd, as C; here they
-are for the interpreter, which is fastest with copies that one call makes: of the same arguments
-they give what reads alike. raw.pxd is inlined into the leaves, so this module is none.
+Compiled modules read keys, values and arrays of numbers directly in a block's payload, and move
+bytes without Python calls. The functions for that are C, in raw.pxd. They are inlined into each
+module that uses them, so this module is not compiled itself.
 
-Whoever asks has checked that the bytes are there: C does not.
+The functions here take the same arguments, and return objects that are read in the same way. They
+return copies where C returns pointers, because one copying call is fastest in the interpreter.
+
+The caller must have checked the bounds: the C versions do not.
 
 Threading: pure functions.
 """
@@ -19,47 +21,47 @@ from typing import Any
 
 
 def first_of(data: bytes | memoryview) -> bytes | memoryview:
-    """`data`, to be seen in place; compiled: a pointer, good as long as it is held."""
+    """`data` itself. Compiled: a pointer to its first byte, valid while `data` is alive."""
     return data
 
 
 def view(data: bytes | memoryview, start: int, stop: int) -> bytes:
-    """The bytes [start, stop); compiled: a pointer, good as long as `data` is held."""
+    """The bytes [start, stop). Compiled: a pointer, valid while `data` is alive."""
     return bytes(data[start:stop])
 
 
 def u32s(data: bytes | memoryview, at: int, count: int) -> array[int]:
-    """`count` little-endian numbers of 4 bytes from `at` on; compiled: a pointer, likewise."""
+    """`count` little-endian 4-byte numbers from offset `at`. Compiled: a pointer, as in view()."""
     return _numbers("I", data, at, count)
 
 
 def u64s(data: bytes | memoryview, at: int, count: int) -> array[int]:
-    """`count` little-endian numbers of 8 bytes from `at` on; compiled: a pointer, likewise."""
+    """`count` little-endian 8-byte numbers from offset `at`. Compiled: a pointer, as in view()."""
     return _numbers("Q", data, at, count)
 
 
 def place(memory: memoryview, at: int) -> memoryview:
-    """The memory from `at` on; compiled: a pointer, good as long as `memory` is held."""
+    """The memory from offset `at` on. Compiled: a pointer, valid while `memory` is alive."""
     return memory[at:]
 
 
 def put_u32(data: Any, at: int, number: int) -> None:
-    """Write a little-endian number of 4 bytes there."""
+    """Write a little-endian 4-byte number at offset `at`."""
     data[at : at + 4] = number.to_bytes(4, "little")
 
 
 def put_u64(data: Any, at: int, number: int) -> None:
-    """Write a little-endian number of 8 bytes there."""
+    """Write a little-endian 8-byte number at offset `at`."""
     data[at : at + 8] = number.to_bytes(8, "little")
 
 
 def put_bytes(data: Any, at: int, given: bytes) -> None:
-    """Write bytes there."""
+    """Write `given` at offset `at`."""
     data[at : at + len(given)] = given
 
 
 def joined(first: int, rest: bytes) -> bytes:
-    """A byte, and bytes after it."""
+    """The byte `first`, followed by `rest`."""
     return bytes((first,)) + rest
 
 
@@ -69,19 +71,19 @@ def headed(head: bytes | bytearray, head_size: int, key: bytes, value: bytes) ->
 
 
 def blank(size: int) -> Any:
-    """Bytes to be written by put_u32() and so on before anybody sees them; compiled: bytes."""
+    """A buffer to fill with put_u32() and the like before it is shared. Compiled: bytes."""
     return bytearray(size)
 
 
 def triple(kind: type[Any], first: Any, second: Any, third: Any) -> Any:
-    """A NamedTuple of three, without the function of Python's that its constructor is."""
+    """Build a NamedTuple of three fields, bypassing its constructor, which is interpreted."""
     return tuple.__new__(kind, (first, second, third))
 
 
 def head(data: bytes, size: int, skip: int) -> int:
-    """The 8 bytes after the first `skip` as a number that sorts as they do; zeros for none.
+    """The 8 bytes after the first `skip`, padded with zeros, as a number that sorts as they do.
 
-    size: of the data; skip <= size.
+    size: the length of `data`; skip <= size.
     """
     return int.from_bytes(data[skip : skip + 8].ljust(8, b"\0"), "big")
 
@@ -92,20 +94,24 @@ def insert_into(items: list[Any], at: int, item: object) -> None:
 
 
 def resized(numbers: array[int] | None, count: int) -> array[int]:
-    """Room for `count` numbers of 8 bytes, as many of the old ones in it as there are; compiled: a
-    pointer, good until let_go()."""
+    """An array of `count` 8-byte numbers that begins with as many of the old ones as fit.
+
+    Compiled: a pointer, valid until let_go().
+    """
     kept = array("Q") if numbers is None else numbers
     return array("Q", (*kept, *bytes(count))[:count])
 
 
 def zeros(count: int) -> array[int]:
-    """Room for `count` numbers of 8 bytes, all 0; compiled: a pointer, good until let_go()."""
+    """An array of `count` 8-byte zeros. Compiled: a pointer, valid until let_go()."""
     return array("Q", bytes(8 * count))
 
 
 def doubled(numbers: array[int], count: int) -> array[int]:
-    """Room for twice as many numbers, with the `count` old ones in either half; compiled: a
-    pointer, which takes the place of the old one."""
+    """An array of twice the size, with the `count` old numbers in both halves.
+
+    Compiled: a pointer, which replaces the old one.
+    """
     return numbers + numbers[:count]
 
 
@@ -114,7 +120,7 @@ def let_go(numbers: array[int] | None) -> None:
 
 
 def open_gap(numbers: array[int], at: int, count: int) -> None:
-    """Move the numbers [at, count) up by one; there is room for it."""
+    """Move the numbers [at, count) up by one. The array must have room for that."""
     numbers[at + 1 : count + 1] = numbers[at:count]
 
 
@@ -134,57 +140,57 @@ def u64_list(numbers: array[int], start: int, stop: int) -> Sequence[int]:
 
 
 def order(left: bytes, left_size: int, right: bytes, right_size: int) -> int:
-    """< 0, 0 or > 0, as two views with their sizes, bytes, compare."""
+    """Compare two views of the given sizes like memcmp(): the result is < 0, 0 or > 0."""
     return (left > right) - (left < right)
 
 
 def address(held: Any) -> Any:
-    """Where an object is, as a number of 8 bytes; interpreted it stands for itself."""
+    """An object's address as an 8-byte number. Interpreted: the object itself."""
     return held
 
 
 def text_at(place: Any) -> bytes:
-    """Those bytes, as an object."""
+    """The bytes at an address() or copy_at(), as a bytes object."""
     return bytes(place)
 
 
 def copy_at(copies: list[tuple[bytes, int]], at: int) -> Any:
-    """As address(), of one of the strings that are next to each other from 0 on, room_of() each.
+    """Like address(), for the copied string at `at`. The first is at 0, the next room_of() later.
 
-    Compiled, they are in one piece of memory, by copy_out(): each with its size before it, as bytes
-    objects have that, so that bytes_at() and size_at() read them, too. Where such an object
-    has its hash, a copy has a number.
+    Compiled, copy_out() has put the copies into one piece of memory. Each has its size in front,
+    laid out as in a bytes object, so that bytes_at() and size_at() work on both. Where a bytes
+    object has its hash, a copy has a number (number_at()).
     """
     return copies[at][0]
 
 
 def copied(room: bytearray, at: int, data: bytes, size: int) -> Any:
-    """copy_at(), of a view that is copied there first; there is room for it."""
+    """Copy a view into `room` at `at`, and return its copy_at(). There must be room for it."""
     return data[:size]
 
 
 def number_at(copies: list[tuple[bytes, int]], at: int) -> int:
-    """The number that one of them has."""
+    """The number stored with the copy at `at`."""
     return copies[at][1]
 
 
 def room_of(size: int) -> int:
-    """How far it is to the next one."""
+    """The distance from a copy of `size` bytes to the next copy."""
     return 1
 
 
 def bytes_at(place: Any) -> bytes:
-    """view() of all of the bytes that address() gave the place of."""
+    """A view() of all bytes of the object at an address()."""
     return bytes(place)
 
 
 def size_at(place: Any) -> int:
-    """How many bytes_at() has."""
+    """The length of bytes_at()."""
     return len(place)
 
 
 def put_view(buffer: bytearray, at: int, data: bytes, size: int) -> None:
-    """Write `size` bytes of a view; there is room for them."""
+    """Write `size` bytes of a view at offset `at`. There must be room for them."""
     buffer[at : at + size] = data[:size]
 
 

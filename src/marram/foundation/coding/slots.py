@@ -1,6 +1,6 @@
-"""Slots: which of 16384 parts of the keys a key belongs to, as in Redis Cluster.
+"""Hash slots: which of the 16384 slots a key belongs to, as in Redis Cluster, and sets of slots.
 
-Owns the function, and sets of slots; not who serves one (marram.cluster.sharding).
+Not here: which shard serves a slot (marram.cluster.sharding).
 
 Threading: pure functions, frozen values.
 """
@@ -34,8 +34,7 @@ def slot_of(key: bytes) -> int:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Slots:
-    """A set of slots: bit n of a number says whether slot n is in it. So to see whether two of them
-    overlap, or what is left, costs less than a microsecond.
+    """A set of slots, as a bitmap in one integer. A set operation takes less than a microsecond.
 
     >>> some = Slots.read("1-3,7")
     >>> len(some), 7 in some, str(some - Slots.of(range(2, 5)))
@@ -51,7 +50,7 @@ class Slots:
 
     @classmethod
     def read(cls, text: str) -> Slots:
-        """The slots of "0-5460,7000"; "" has none. Raises ValueError."""
+        """Parse text such as "0-5460,7000"; "" is the empty set. Raises ValueError."""
         runs = []
         for part in text.split(",") if text else ():
             first, dash, last = part.partition("-")
@@ -88,7 +87,7 @@ class Slots:
         return f"Slots.read({str(self)!r})"
 
     def __str__(self) -> str:
-        """As people write them; read() reads it."""
+        """The text form, such as "0-5460,7000", which read() parses."""
         return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in self.runs)
 
     @property

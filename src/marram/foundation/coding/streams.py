@@ -1,11 +1,10 @@
-"""Streams: entries in the order of their ids, and groups of consumers that share them.
+"""Streams: entries in the order of their ids, and the consumer groups that read them.
 
-Owns the live object and its steps; native/entries.py has how entries lie in memory, collections.py
-what all collections have in common.
+An id is 16 bytes: milliseconds and a sequence number, both big-endian, so ids sort as bytes do.
 
-An id is 16 bytes, milliseconds and a number, most significant first: so ids sort as bytes do.
-
-Threading: as collections.py.
+Not here: the memory layout of the entries (native/entries.py), and what all collections have in
+common (collections.py).
+Threading: under the store's lock.
 """
 
 from __future__ import annotations
@@ -23,9 +22,17 @@ from marram.foundation.native.entries import Entries
 STREAM: Final = 5
 
 TRIM, SET_LAST, GROUP, NO_GROUP, CONSUMER, NO_CONSUMER, PENDING, ACK = range(10, 18)
-"""Steps: how many from the start; the last id, entries ever added, the greatest id deleted; a
-group, its last id, entries it read (+1; 0: not known); a group; a group, a consumer, when it was
-seen; these two; a group, a consumer, an id, when it was delivered, how often; a group and ids."""
+"""The steps of streams, in addition to ADD and REMOVE, with their items:
+
+    TRIM         how many entries to remove from the start
+    SET_LAST     the last id, the number of entries ever added, the greatest deleted id
+    GROUP        a group, its last id, the number of entries it has read plus 1 (0: unknown)
+    NO_GROUP     a group
+    CONSUMER     a group, a consumer, when it was last seen
+    NO_CONSUMER  a group, a consumer
+    PENDING      a group, a consumer, an id, when it was delivered, how often
+    ACK          a group, ids
+"""
 
 _SIZES: Final = {
     TRIM: 1,
@@ -42,13 +49,13 @@ ID_BYTES: Final = 16
 NO_ID: Final = bytes(ID_BYTES)
 LAST_ID: Final = b"\xff" * ID_BYTES
 _ONE: Final = number_bytes(0)
-_ADD = ADD  # again, which compiled code has without a look-up by name
+_ADD = ADD  # a copy that compiled code reads without a lookup by name
 _HEAD: Final = cost(NO_ID, _ONE, NO_ID)
 _PART_IDS: Final = 512
 
 
 class Delivery:
-    """An entry that a consumer has and did not acknowledge."""
+    """A pending entry: one that was delivered to a consumer and is not acknowledged yet."""
 
     __slots__ = ("consumer", "count", "time_ms")
 
@@ -59,17 +66,17 @@ class Delivery:
 
 
 class Ids:
-    """Ids in order, in parts: adding one, or taking one out, moves few others. count: how many."""
+    """A sorted set of `count` ids. It is kept in parts, so that a change moves few other ids."""
 
     __slots__ = ("_lasts", "_parts", "count")
 
     def __init__(self) -> None:
         self.count: int = 0
         self._parts: list[list[bytes]] = []  # none is empty
-        self._lasts: list[bytes] = []  # of each part
+        self._lasts: list[bytes] = []  # the last id of each part
 
     def add(self, id_: bytes) -> None:
-        """Add one that is not there."""
+        """Add an id that is not in the set."""
         parts, lasts = self._parts, self._lasts
         self.count += 1
         at = bisect_left(lasts, id_)
@@ -88,7 +95,7 @@ class Ids:
         lasts[at] = part[-1]
 
     def remove(self, id_: bytes) -> None:
-        """Take out one that is there."""
+        """Remove an id that is in the set."""
         self.count -= 1
         at = bisect_left(self._lasts, id_)
         part = self._parts[at]
@@ -99,7 +106,7 @@ class Ids:
             del self._parts[at], self._lasts[at]
 
     def after(self, start: bytes) -> Iterator[bytes]:
-        """Those from `start` on."""
+        """Yield the ids from `start` on, including `start`."""
         at = bisect_left(self._lasts, start)
         for part in self._parts[at : at + 1]:
             yield from part[bisect_left(part, start) :]
@@ -107,18 +114,18 @@ class Ids:
             yield from part
 
     def copy_from(self, other: Ids) -> None:
-        """Hold the same ids as another one."""
+        """Replace the ids with a copy of those in `other`."""
         self.count = other.count
         self._parts = [part.copy() for part in other._parts]
         self._lasts = other._lasts.copy()
 
     def last(self) -> bytes:
-        """The greatest. Raises IndexError: there is none."""
+        """The greatest id. Raises IndexError if the set is empty."""
         return self._lasts[-1]
 
 
 class Consumer(Ids):
-    """What a consumer has and did not acknowledge. seen_ms: when it last got something."""
+    """The ids of a consumer's pending entries. seen_ms: when it last received an entry."""
 
     __slots__ = ("seen_ms",)
 
@@ -128,7 +135,12 @@ class Consumer(Ids):
 
 
 class Group:
-    """read: how many entries it read, or -1. pending: by id; ids: the same ones, in order."""
+    """A consumer group.
+
+    last: the id of the last entry delivered.
+    read: how many entries the group has read, or -1 if that is unknown.
+    pending: the unacknowledged deliveries, by id; `ids` has the same ids in order.
+    """
 
     __slots__ = ("consumers", "ids", "last", "pending", "read")
 
@@ -140,13 +152,13 @@ class Group:
         self.ids: Ids = Ids()
 
     def give(self, id_: bytes, delivery: Delivery) -> None:
-        """A consumer has an entry that nobody has."""
+        """Record a delivery. The entry must not be pending already."""
         self.pending[id_] = delivery
         self.ids.add(id_)
         self.consumers[delivery.consumer].add(id_)
 
     def take(self, id_: bytes) -> Delivery | None:
-        """Nobody has an entry any more; who had it."""
+        """Remove an entry from the pending ones, and return its delivery if it had one."""
         it = self.pending.pop(id_, None)
         if it is not None:
             self.ids.remove(id_)
@@ -154,7 +166,7 @@ class Group:
         return it
 
     def copy(self) -> Group:
-        """Another one that is equal."""
+        """A deep copy."""
         made = Group(self.last, self.read)
         made.pending = {
             id_: Delivery(it.consumer, it.time_ms, it.count) for id_, it in self.pending.items()
@@ -167,7 +179,7 @@ class Group:
 
 
 class Stream(Entries):
-    """It may be empty, and is there. No entry has a greater id than `last`."""
+    """A stream. Unlike other collections, it may be empty. No entry's id is greater than `last`."""
 
     __slots__ = ("_size", "added", "groups", "last", "most_deleted")
 
@@ -220,7 +232,7 @@ class Stream(Entries):
                 raise ValueError("an id has 16 bytes")
 
     def end(self, *, reverse: bool = False) -> bytes | None:
-        """The first id, or the last one if reverse; None: it is empty."""
+        """The first id, or the last one if `reverse`; None if the stream is empty."""
         found = self.ids(NO_ID, LAST_ID, 1, reverse)
         return found[0] if found else None
 
