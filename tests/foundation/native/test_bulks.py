@@ -1,4 +1,4 @@
-"""native/bulks.py, plain or compiled: B1."""
+"""native/bulks.py, plain or compiled: the same bytes as for each item alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""native/elements.py, plain or compiled, beside Python's own types: X1 to X3."""
+"""native/elements.py, plain or compiled, compared with Python's own types."""
 
 from __future__ import annotations
 

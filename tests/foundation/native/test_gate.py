@@ -1,4 +1,4 @@
-"""native/gate.py, plain or compiled: E1 a gate is opened once; E2 nobody stays asleep."""
+"""native/gate.py, plain or compiled: a gate is opened once, and no thread stays asleep."""
 
 from __future__ import annotations
 

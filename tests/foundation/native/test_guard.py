@@ -1,4 +1,4 @@
-"""native/guard.py, plain or compiled: G1 one holder, who may enter again; G2; G3; G4."""
+"""native/guard.py, plain or compiled: one holder; reentry; signals; fork; no starvation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""native/lua.py, plain or compiled: L1 what comes and goes; L2 replies; L3 errors."""
+"""native/lua.py, plain or compiled: values in both directions, replies and errors."""
 
 from __future__ import annotations
 

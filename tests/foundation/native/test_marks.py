@@ -1,4 +1,4 @@
-"""native/marks.py, plain or compiled: M1, beside a set."""
+"""native/marks.py, plain or compiled, compared with a set."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""native/packed.py, plain or compiled, beside a dict: M1, M2, M3."""
+"""native/packed.py, plain or compiled, compared with a dict: values, tombstones, hidden keys."""
 
 from __future__ import annotations
 

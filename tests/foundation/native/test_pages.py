@@ -1,4 +1,4 @@
-"""native/pages.py, plain or compiled: G1, G3."""
+"""native/pages.py, plain or compiled: cached reads and write-back."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""native/sockets.py, plain or compiled: K1 to K5."""
+"""native/sockets.py, plain or compiled."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ def test_bytes_come_and_go_without_waiting() -> None:
     here, there = socket.socketpair()
     with here, there:
         here.setblocking(False)
-        with pytest.raises(BlockingIOError):  # K4
+        with pytest.raises(BlockingIOError):
             receive(here.fileno(), 100)
-        assert send(here.fileno(), [b"\0hel", b"", b"lo"]) == 6  # K3
+        assert send(here.fileno(), [b"\0hel", b"", b"lo"]) == 6
         assert there.recv(100) == b"\0hello"
         there.sendall(b"a\r\n\0")
-        assert receive(here.fileno(), 3) == b"a\r\n"  # K2
+        assert receive(here.fileno(), 3) == b"a\r\n"
         assert receive(here.fileno(), 100) == b"\0"
         sent = 0
         with pytest.raises(BlockingIOError):
             while True:
-                sent += send(here.fileno(), [b"x", bytes(1 << 20)])  # K3
+                sent += send(here.fileno(), [b"x", bytes(1 << 20)])
         received = 0
         while received < sent:
             received += len(there.recv(1 << 20))
         there.close()
         assert receive(here.fileno(), 100) == b""
-        with pytest.raises(BrokenPipeError):  # K4
+        with pytest.raises(BrokenPipeError):
             send(here.fileno(), [b"x"])
     for call in (lambda: receive(here.fileno(), 1), lambda: send(here.fileno(), [b"x"])):
         with pytest.raises(OSError, match="Bad file descriptor"):

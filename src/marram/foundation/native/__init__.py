@@ -1,27 +1,35 @@
-"""Primitives that compiled code has as C: a short plain form and a compiled one, side by side.
+"""Primitives written in Cython, each with a pure-Python fallback.
 
-NAME.py is the plain form, for the interpreter and for readers; NAME.pyx, with its types in
-NAME.pxd, does the same as C. tests/foundation/native holds both to one contract. Whoever imports
-them never asks which it got.
+NAME.pyx, with its C types in NAME.pxd, is what runs when marram is compiled. NAME.py is its
+pure-Python fallback, which runs otherwise. The fallback is short and documents the interface, so
+read it first. Importers never need to know which of the two they got, and tests/foundation/native
+holds both to the same contract.
 
-    guard.py     the lock of a store
-    gate.py      where threads sleep until they are woken; a lock
-    marks.py     which keys were written
-    requests.py  the commands in what a client sent
-    bulks.py     a long reply's bytes
-    sockets.py   bytes from a socket, and to it
-    pages.py     bytes of a file that are in memory already
-    packed.py    a map in order, its keys and values packed
-    elements.py  what a hash, a set or a ranking is made of
-    queue.py     what a list is made of
-    entries.py   what a stream is made of
-    digits.py    numbers as text
-    lua.py       what scripts run in
+    guard.py     the store's reentrant lock
+    gate.py      where a thread sleeps until it is woken; a mutex
+    marks.py     a set of key hashes, which records the keys that were written
+    requests.py  parsing many RESP commands at once
+    bulks.py     encoding many RESP bulk strings at once
+    digits.py    formatting integers and stream ids
+    sockets.py   non-blocking reads and writes on sockets
+    pages.py     reading from the page cache without blocking; prefetch and write-back
+    packed.py    the memory engine's ordered map
+    elements.py  the storage of hashes, sets and sorted sets
+    queue.py     the storage of lists
+    entries.py   the storage of streams
+    lua.py       the Lua interpreter that runs scripts
 
-The parts of the three long ones are C alone, in .pxd files that their .pyx takes in:
+Three of the .pyx files are built from parts. Each part is a .pxd of inline C, without a fallback:
 
-    packed.pyx    items.pxd (a key with its value), slabs.pxd (where they lie), table.pxd (points),
-                  tree.pxd (order), placed.pxd (many at once), heap.pxd (deadlines)
-    elements.pyx  pieces.pxd (an element's bytes), many.pxd (points), scores.pxd (order)
-    entries.pyx   entry.pxd (an entry's bytes)
+    packed.pyx    items.pxd   a key and its value in one allocation
+                  slabs.pxd   the allocator for items
+                  table.pxd   the hash table, for lookups
+                  tree.pxd    the B+ tree, for ranges
+                  placed.pxd  sorting new items for a bulk insert into the tree
+                  heap.pxd    the heap of deadlines
+                  map.pxd     all of these together
+    elements.pyx  pieces.pxd  the layout of one element
+                  many.pxd    the hash table of a large collection
+                  scores.pxd  the score order of a large sorted set
+    entries.pyx   entry.pxd   the layout of one stream entry
 """

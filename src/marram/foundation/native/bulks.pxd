@@ -11,7 +11,7 @@ cdef class Bulks:
 
 
 cdef inline size_t bulk_size(size_t size) noexcept nogil:
-    """Of a bulk string with so many bytes."""
+    """The encoded size of a bulk string of `size` bytes."""
     cdef size_t needs = size + 6
     while size >= 10:
         size //= 10

@@ -1,10 +1,9 @@
-"""RESP's bulk strings of many items at once: what nearly every long reply is made of.
+"""Encoding many RESP bulk strings at once. Nearly every long reply consists of them.
 
-B1  the bytes of items[at:stop] are appended as if each were written alone; `stop` is returned: the
-    end, or the first item that is not bytes or has BULK_BYTES or more.
-B2  a collection that gives Bulks makes no object for any of its elements.
+A collection can return its elements as Bulks, already encoded. Compiled, no Python object is then
+created for any element.
 
-Threading: pure functions; nobody changes the list meanwhile.
+Threading: pure functions. The list of items must not change during a call.
 """
 
 from __future__ import annotations
@@ -12,18 +11,19 @@ from __future__ import annotations
 from typing import Any, Final
 
 BULK_BYTES: Final = 1024
-"""An item as long as this is better not copied twice."""
+"""write_bulks() stops at an item of this size or more, which is better not copied twice."""
 
 ARRAY, SET, MAP = range(3)
-"""What RESP3 makes of Bulks; a map's are its keys, each with its value behind it."""
+"""The RESP3 type of a Bulks. The items of a MAP are keys and values in turn."""
 
 _HEADS: Final = tuple(b"$%d\r\n" % size for size in range(BULK_BYTES))
 
 
 class Bulks:
-    """A reply of many bulk strings, encoded already. wire: they alone; count: how many.
+    """A reply of many bulk strings, already encoded.
 
-    An item may also be a list of items: an array within.
+    wire: the encoded items, without the reply's header.
+    count: the number of items. An item may also be a list of items, which is a nested array.
     """
 
     __slots__ = ("count", "items", "kind", "wire")
@@ -42,9 +42,11 @@ def _wire_of(item: Any) -> bytes:
 
 
 def write_bulks(out: list[bytes], items: list[Any], at: int) -> int:
-    """Append the bulk strings of items from `at` on to `out`; returns where it stopped (B1).
+    """Append the bulk strings of items[at:] to `out`, and return the index at which it stopped.
 
-    Plain, each is a piece, as the interpreter sums three faster than it counts; compiled, all are.
+    It stops at the end, or at the first item that is not bytes or has BULK_BYTES or more. The bytes
+    are the same as if each item were written alone. Compiled, they are appended as one piece. The
+    fallback appends a piece per item, which is faster in the interpreter than adding up the sizes.
     """
     for place in range(at, len(items)):
         item = items[place]

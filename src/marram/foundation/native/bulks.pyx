@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# bulks.py as C: see there.
+# The compiled form of bulks.py, which documents it.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 
@@ -22,7 +22,7 @@ cdef class Bulks:
 
 
 cdef list _read(const char** at, Py_ssize_t count):
-    """So many items, which begin there; moves behind them."""
+    """Decode `count` items at the pointer `at[0]`, and advance it past them."""
     cdef list found = []
     cdef Py_ssize_t size
     cdef char kind
@@ -49,7 +49,7 @@ cdef bytes _wire_of(item):
 
 
 cdef bytes _written(list items, Py_ssize_t at, Py_ssize_t stop, Py_ssize_t size):
-    """The bulk strings of items[at:stop], which are `size` bytes."""
+    """The bulk strings of items[at:stop], which take `size` bytes together."""
     cdef bytes made = PyBytes_FromStringAndSize(NULL, size), item
     cdef char* to = PyBytes_AS_STRING(made)
     while at < stop:

@@ -8,7 +8,7 @@ cpdef bytes id_text(bytes id_)
 
 
 cdef inline char* digits_before(char* end, word number) noexcept nogil:
-    """Write a number that ends there; returns where it begins."""
+    """Write a number's digits so that they end at `end`; return where they begin."""
     while True:
         end -= 1
         end[0] = 48 + number % 10

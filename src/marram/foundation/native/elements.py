@@ -1,16 +1,18 @@
-"""What live collections are made of: steps, names with values, members in the order of scores.
+"""The storage of hashes, sets and sorted sets, and the encoding of steps.
 
-Owns how elements lie in memory; what a step means to a hash or a set is coding/collections.py's.
+A Table maps names to values, a Names is a Table without values, and a Ranking is a Table that also
+keeps its members in the order of their scores.
 
-X1  names() of a Table are in the order in which they came. If more than ORDERED are there, the last
-    one takes the place of one that is removed; else those behind it move up.
-X2  names(), values() and halves() are in the same order.
-X3  a Ranking's members ascend by score, those with the same score as bytes do.
+* names() of a Table are in insertion order. When a name is removed, the later ones move up; but if
+  there are more than ORDERED names, the last one takes its place instead.
+* names(), values() and halves() have the same order.
+* A Ranking's members ascend by score, and members with equal scores by their bytes.
 
-Compiled, up to 128 elements are one piece of bytes, about as large as Redis's listpack. More have a
-piece each, which an open hash table finds by 8 bytes, and a Ranking's order by 16. Plain, they are
-Python's own dict and lists.
+Compiled, up to 128 elements share one piece of memory, about as large as Redis's listpack. Beyond
+that each element has its own allocation. An open-addressing hash table with 8-byte slots finds it,
+and a Ranking's order takes another 16 bytes per member. The fallback uses a dict and lists.
 
+Not here: what a step means to a hash or a set (coding/collections.py).
 Threading: under the store's lock.
 """
 
@@ -27,12 +29,12 @@ from marram.foundation.native.bulks import ARRAY, Bulks
 
 ORDERED: Final = 512
 NAMES, VALUES = 1, 2
-"""What of a Table's elements bulks() gives."""
+"""Flags for Table.bulks(): which halves of the elements to return."""
 
 _STEP: Final = struct.Struct("<BI")
 _SIZE: Final = struct.Struct("<I")
 _SCORE: Final = struct.Struct(">d")
-_CHUNK: Final = 512  # members that are in one list
+_CHUNK: Final = 512  # a Ranking's order is kept in chunks, which split at twice this length
 
 Pair = tuple[float, bytes]
 """(score, member)."""
@@ -47,7 +49,7 @@ def step(kind: int, items: Sequence[bytes], first: int = 0) -> bytes:
 
 
 def read_steps(steps: bytes) -> list[tuple[int, list[bytes]]]:
-    """(kind, items) of each. Raises ValueError: they are cut short."""
+    """Decode steps into (kind, items) pairs. Raises ValueError if they are cut short."""
     found = []
     at, end = 0, len(steps)
     while at < end:
@@ -77,14 +79,14 @@ def score_bytes(score: float) -> bytes:
 
 
 def score_of(item: bytes) -> float:
-    """What score_bytes() made. Raises ValueError: it has another length."""
+    """The inverse of score_bytes(). Raises ValueError unless the item has 8 bytes."""
     if len(item) != _SCORE.size:
         raise ValueError("a score has eight bytes")
     return float(_SCORE.unpack(item)[0])
 
 
 class Collection:
-    """A live value. since: the batch that made the object (coding/live.py L1)."""
+    """A live collection. since: the batch that created this object (see coding/live.py)."""
 
     __slots__ = ("since",)
 
@@ -96,7 +98,7 @@ class Collection:
         raise AssertionError("every type has its own")
 
     def apply(self, steps: bytes) -> None:
-        """Change it."""
+        """Apply encoded steps."""
         for kind, items in read_steps(steps):
             self.take(kind, items)
 
@@ -105,12 +107,12 @@ class Collection:
         raise AssertionError("every type has its own")
 
     def copy(self, since: int) -> Self:
-        """Another one that is equal."""
+        """An independent copy, created by batch `since`."""
         raise AssertionError("every type has its own")
 
 
 class Table(Collection):
-    """Names, each once, with values."""
+    """A map from names to values."""
 
     __slots__ = ("_names", "_places", "_values", "_weight")
 
@@ -122,11 +124,11 @@ class Table(Collection):
         self._weight = 0
 
     def __len__(self) -> int:
-        """How long the step is that adds them all, bytes; 0 for none. count() has the elements."""
+        """The size in bytes of the step that adds all elements; 0 if empty. See also count()."""
         return self.count() and _STEP.size + 2 * _SIZE.size * self.count() + self._weight
 
     def count(self) -> int:
-        """Names."""
+        """The number of names."""
         return len(self._names)
 
     def weight(self) -> int:
@@ -134,11 +136,11 @@ class Table(Collection):
         return self._weight
 
     def has(self, name: bytes) -> bool:
-        """Whether it is there."""
+        """Whether the name exists."""
         return name in self._places
 
     def get(self, name: bytes) -> bytes | None:
-        """Its value."""
+        """The name's value, or None."""
         place = self._places.get(name)
         return None if place is None else self._values[place]
 
@@ -147,7 +149,7 @@ class Table(Collection):
         return list(map(self.get, names))
 
     def put(self, name: bytes, value: bytes) -> bool:
-        """Add a name, or change its value; whether it is new."""
+        """Add a name or change its value; return whether the name is new."""
         place = self._places.get(name)
         if place is None:
             self._places[name] = len(self._names)
@@ -160,7 +162,7 @@ class Table(Collection):
         return False
 
     def remove(self, name: bytes) -> bool:
-        """Remove a name; whether it was there (X1)."""
+        """Remove a name; return whether it existed."""
         names, values = self._names, self._values
         place = self._places.pop(name, None)
         if place is None:
@@ -177,15 +179,15 @@ class Table(Collection):
         return True
 
     def names(self, start: int = 0, stop: int = 2**62) -> list[bytes]:
-        """Those at the places [start, stop), start >= 0."""
+        """The names with the indexes [start, stop); start >= 0."""
         return self._names[start:stop]
 
     def values(self) -> list[bytes]:
-        """All of them."""
+        """All values."""
         return self._values.copy()
 
     def halves(self) -> list[bytes]:
-        """Each name with its value behind it."""
+        """Names and values in turn, as one flat list."""
         return list(chain.from_iterable(zip(self._names, self._values, strict=True)))
 
     def bulks(self, halves: int, kind: int) -> Bulks:
@@ -195,7 +197,7 @@ class Table(Collection):
         return Bulks(kind, self.names() if halves == NAMES else self.values())
 
     def copy(self, since: int) -> Self:
-        """Another one that is equal."""
+        """See Collection."""
         made = type(self)(since)
         made._names, made._values = self._names.copy(), self._values.copy()
         made._places, made._weight = self._places.copy(), self._weight
@@ -203,7 +205,7 @@ class Table(Collection):
 
 
 class Names(Table):
-    """A Table without values; so is the step that adds them."""
+    """A Table without values. The step that adds its names has no values either."""
 
     __slots__ = ()
 
@@ -212,22 +214,22 @@ class Names(Table):
 
 
 class Ranking(Table):
-    """Members by their scores, which are no NaN. Its values are score_bytes()."""
+    """Members ordered by score. A score is never NaN. The Table's values are score_bytes()."""
 
     __slots__ = ("_chunks", "_lasts")
 
     def __init__(self, since: int) -> None:
         super().__init__(since)
         self._chunks: list[list[Pair]] = []
-        self._lasts: list[Pair] = []  # of each chunk
+        self._lasts: list[Pair] = []  # the last pair of each chunk
 
     def score(self, member: bytes) -> float | None:
-        """Its score."""
+        """The member's score, or None."""
         value = self.get(member)
         return None if value is None else score_of(value)
 
     def rate(self, member: bytes, score: float) -> bool:
-        """Add a member, or change its score; whether it is new."""
+        """Add a member or change its score; return whether the member is new."""
         before = self.score(member)
         if before == score:
             return False
@@ -237,14 +239,14 @@ class Ranking(Table):
         return self.put(member, score_bytes(score))
 
     def remove(self, name: bytes) -> bool:
-        """Remove a member; whether it was there."""
+        """Remove a member; return whether it existed."""
         before = self.score(name)
         if before is not None:
             self._take_out((before, name))
         return super().remove(name)
 
     def below(self, score: float, inclusive: bool = False) -> int:
-        """How many members have a lower score; inclusive: or that one."""
+        """How many members have a lower score or, if `inclusive`, a lower or equal one."""
         if inclusive:
             if score == inf:
                 return self.count()
@@ -252,12 +254,12 @@ class Ranking(Table):
         return self._before((score, b""))
 
     def rank(self, member: bytes) -> int | None:
-        """How many members are before this one."""
+        """How many members come before this one; None if it does not exist."""
         score = self.score(member)
         return None if score is None else self._before((score, member))
 
     def members(self, start: int, stop: int) -> list[bytes]:
-        """Those with the ranks [start, stop), start >= 0."""
+        """The members with the ranks [start, stop); start >= 0."""
         return [member for _, member in self.pairs(start, stop)]
 
     def pairs(self, start: int, stop: int) -> list[Pair]:
@@ -277,7 +279,7 @@ class Ranking(Table):
         return Bulks(ARRAY, self.members(start, stop))
 
     def copy(self, since: int) -> Self:
-        """Another one that is equal."""
+        """See Collection."""
         made = super().copy(since)
         made._chunks = [chunk.copy() for chunk in self._chunks]
         made._lasts = self._lasts.copy()

@@ -1,8 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# elements.py as C: see there.
+# The compiled form of elements.py, which documents it.
 #
-# Few elements are one piece of bytes, one after the other (pieces.pxd); many are a piece each
-# (many.pxd). A Ranking's have an order beside that (scores.pxd).
+# A small collection is one piece of memory, with its elements back to back (pieces.pxd). In a large
+# one each element has its own allocation (many.pxd), and a Ranking also has an Order (scores.pxd).
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.object cimport PyObject
@@ -26,7 +26,7 @@ from marram.foundation.native.scores cimport (
 )
 
 cdef extern from "Python.h":
-    # These give, and take, a reference of their own.
+    # The first returns a new reference, and the second steals one.
     PyObject* new_bytes "PyBytes_FromStringAndSize"(const char* text, Py_ssize_t size) except NULL
     void set_item "PyList_SET_ITEM"(list items, Py_ssize_t at, PyObject* item)
     list new_list "PyList_New"(Py_ssize_t size)
@@ -35,7 +35,7 @@ ORDERED = ORDER_KEPT
 NAMES, VALUES = 1, 2
 Pair = tuple[float, bytes]
 
-cdef uint32_t _LARGE = 0xFFFFFFFF  # in the place of _used: the elements are in a Large
+cdef uint32_t _LARGE = 0xFFFFFFFF  # as the value of _used, it means that _data is a Large
 cdef uint32_t _PIECE_COUNT = 128
 cdef size_t _PIECE_BYTES = 8192
 
@@ -63,7 +63,7 @@ cpdef bytes step(int kind, items, Py_ssize_t first=0):
 
 
 cdef list _items(const byte* start, Py_ssize_t* at, Py_ssize_t end):
-    """The items of the step at `at`, which is moved behind it."""
+    """Decode the items of the step at offset `at[0]`, and advance the offset past it."""
     cdef Py_ssize_t here = at[0], size
     cdef uint32_t count, place
     cdef list items
@@ -121,7 +121,7 @@ cdef class Collection:
 
 
 cdef Bulks _bulks(const byte** elements, Py_ssize_t count, int halves, int kind):
-    """Of elements, which are freed."""
+    """Encode elements as a reply, and free the array `elements`."""
     cdef Seen it
     cdef Py_ssize_t at
     cdef size_t size = 0
@@ -230,7 +230,7 @@ cdef class Table(Collection):
         return True
 
     cdef void _leave(self, byte* at, Seen* it) noexcept:
-        """An element of many is about to go."""
+        """A hook for Ranking: an element of a large collection is about to be removed."""
 
     cpdef list names(self, Py_ssize_t start=0, Py_ssize_t stop=0x4000000000000000):
         return self._listed(start, min(stop, self._count), 1)
@@ -282,7 +282,7 @@ cdef class Table(Collection):
         return made
 
     cdef byte* _find(self, bytes name, Seen* it) noexcept:
-        """The element of that name, or NULL; `it` is it then."""
+        """The element with that name, or NULL. If it is found, `it` describes it."""
         cdef const char* text = PyBytes_AS_STRING(name)
         cdef size_t size = PyBytes_GET_SIZE(name)
         cdef byte* at
@@ -301,7 +301,7 @@ cdef class Table(Collection):
         return NULL
 
     cdef bint _fits(self, uint32_t count, size_t more) noexcept:
-        """Whether one piece is good for so many elements, and for so many bytes more."""
+        """Whether a single piece can still hold `count` elements, and `more` additional bytes."""
         return count <= _PIECE_COUNT and self._used + more <= _PIECE_BYTES
 
     cdef int _splice(
@@ -327,7 +327,7 @@ cdef class Table(Collection):
         return 0
 
     cdef int _add(self, bytes name, const void* value, size_t size) except -1:
-        """Add an element that is not there."""
+        """Add an element with a new name."""
         if self._used != _LARGE and self._fits(
             self._count + 1, needs(PyBytes_GET_SIZE(name), size)
         ):
@@ -341,7 +341,7 @@ cdef class Table(Collection):
         return 0
 
     cdef int _enlarge(self) except -1:
-        """Give each element a piece of its own."""
+        """Convert to the large form, in which each element has its own allocation."""
         cdef Large* large = new_large(<byte*>self._data, self._count)
         free(self._data)
         self._data = large
@@ -458,7 +458,7 @@ cdef class Ranking(Table):
         return 0
 
     cdef size_t _offset(self, double score, bytes member, Py_ssize_t* rank=NULL) noexcept:
-        """Where in the piece a member belongs."""
+        """The offset in the piece at which a member belongs."""
         cdef byte* at = <byte*>self._data
         cdef byte* end = at + self._used
         cdef Rated rated
@@ -475,7 +475,7 @@ cdef class Ranking(Table):
         return at - <byte*>self._data
 
     cdef Py_ssize_t _before(self, double score, bytes member) except -1:
-        """How many members are before one."""
+        """How many members sort before the given one."""
         cdef Py_ssize_t found = 0
         if self._order is NULL:
             self._offset(score, member, &found)
@@ -485,7 +485,7 @@ cdef class Ranking(Table):
         )
 
     cdef const byte** _ranked(self, Py_ssize_t start, Py_ssize_t count) except NULL:
-        """So many elements from a rank on, which are there. To be freed."""
+        """An array of `count` elements from rank `start`; all must exist. The caller frees it."""
         cdef const byte** found = <const byte**>sized(NULL, (count + 1) * sizeof(byte*))
         cdef Order* order = <Order*>self._order
         cdef const byte* onward = <byte*>self._data
@@ -511,7 +511,7 @@ cdef class Ranking(Table):
             found[at] = order.runs[run].members[start].element
             start += 1
         if start < order.runs[run].count:
-            fetch_line(order.runs[run].members[start].element)  # for who takes one after the other
+            fetch_line(order.runs[run].members[start].element)  # for a caller that pops one by one
         return found
 
     cdef list _slice(self, Py_ssize_t start, Py_ssize_t stop, bint with_scores):

@@ -1,12 +1,13 @@
-"""Entries with ids, which come behind all others: what a stream is made of.
+"""The storage of a stream: entries with ascending ids, appended at the end.
 
-Owns how they lie in memory; what a step means to a stream is coding/streams.py's. An id is 16 bytes
-that sort as ids do (digits.py); an entry's items are its id, then fields and values in turn.
+An id is 16 bytes that sort in the order of the ids (digits.py). An entry's items are its id,
+followed by fields and values in turn.
 
-Compiled, neighbours share pieces of up to 4 kB: there an id is what it adds to the piece's first
-one, and fields have names only if they are not called as the first entry's are. Plain, they are in
-a dict, in order.
+Compiled, adjacent entries share pieces of up to 4 kB (entry.pxd). There an id is stored relative to
+the piece's first id, and field names are left out if they are the same as in the piece's first
+entry. The fallback keeps the entries in a dict, and their ids in a list.
 
+Not here: what a step means to a stream (coding/streams.py).
 Threading: under the store's lock.
 """
 
@@ -28,8 +29,10 @@ def _weight(items: list[bytes]) -> int:
 
 
 class Entries(Collection):
-    """Ranges are [start, stop], and have at most `count` entries, the first or last ones; any
-    number if it is below 0.
+    """The entries of a stream.
+
+    A range [start, stop] includes both ends. It is limited to its first `count` entries, or to its
+    last ones if `reverse`. A negative count means no limit.
     """
 
     __slots__ = ("_ids", "_items", "_weight")
@@ -41,15 +44,15 @@ class Entries(Collection):
         self._weight = 0
 
     def count(self) -> int:
-        """Entries."""
+        """The number of entries."""
         return len(self._ids)
 
     def weight(self) -> int:
-        """How long the steps are that add them all, one for each, bytes."""
+        """The size in bytes of steps()."""
         return self._weight
 
     def steps(self, kind: int) -> bytes:
-        """These steps."""
+        """The steps that add all entries: one step of that kind per entry."""
         return b"".join([step(kind, self._items[id_]) for id_ in self._ids])
 
     def get(self, id_: bytes) -> list[bytes] | None:
@@ -58,7 +61,7 @@ class Entries(Collection):
         return None if items is None else items[1:]
 
     def below(self, id_: bytes) -> int:
-        """How many entries have a lesser id."""
+        """How many entries have a smaller id."""
         return bisect_left(self._ids, id_)
 
     def ids(self, start: bytes, stop: bytes, count: int = -1, reverse: bool = False) -> list[bytes]:
@@ -75,13 +78,13 @@ class Entries(Collection):
         return Bulks(ARRAY, [[id_text(id_), self._items[id_][1:]] for id_ in ids])
 
     def add(self, items: list[bytes]) -> None:
-        """Add an entry. Its id is greater than all that are there."""
+        """Append an entry. Its id must be greater than all existing ones."""
         self._ids.append(items[0])
         self._items[items[0]] = items
         self._weight += _weight(items)
 
     def remove(self, id_: bytes) -> bool:
-        """Remove an entry; False: it is not there."""
+        """Remove an entry; return whether it existed."""
         items = self._items.pop(id_, None)
         if items is None:
             return False
@@ -90,13 +93,13 @@ class Entries(Collection):
         return True
 
     def trim(self, count: int) -> None:
-        """Remove so many from the start, or all there are."""
+        """Remove up to `count` entries from the start."""
         for id_ in self._ids[:count]:
             self._weight -= _weight(self._items.pop(id_))
         del self._ids[:count]
 
     def copy(self, since: int) -> Self:
-        """Another one that is equal."""
+        """See Collection."""
         made = type(self)(since)
         made._items, made._ids = self._items.copy(), self._ids.copy()
         made._weight = self._weight

@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# entries.py as C: see there. How an entry lies in its piece is entry.pxd's.
+# The compiled form of entries.py, which documents it. entry.pxd has the layout of a piece.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
@@ -14,9 +14,9 @@ from marram.foundation.native.entry cimport (
 from marram.foundation.native.pieces cimport byte, sized
 
 cdef enum:
-    _PIECE_BYTES = 4096  # of a piece of more than one entry
+    _PIECE_BYTES = 4096  # the limit for a piece that has more than one entry
     _PIECE_COUNT = 128
-    _HEAD = 30  # bytes before an entry's items, at the most
+    _HEAD = 30  # the most bytes that come before an entry's items
 
 
 cdef class Entries(Collection):
@@ -190,7 +190,7 @@ cdef class Entries(Collection):
         return made
 
     cdef Piece* _new_piece(self, const Id* first, list items) except NULL:
-        """Add an empty one, with the names of an entry's fields."""
+        """Append an empty piece that has the field names of the entry `items`."""
         cdef size_t at, count = self._end - self._first
         cdef Piece* piece
         cdef byte* to
@@ -225,7 +225,7 @@ cdef class Entries(Collection):
         return 0
 
     cdef size_t _place(self, const Id* id_) noexcept:
-        """The only piece where an id may be; there is one."""
+        """The index of the only piece that can contain the id. There must be a piece."""
         cdef size_t first = self._first, end = self._end, middle
         while end - first > 1:
             middle = first + (end - first) // 2
@@ -236,7 +236,7 @@ cdef class Entries(Collection):
         return first
 
     cdef byte* _find(self, const Id* id_, Entry* it) noexcept:
-        """An entry, or NULL."""
+        """The entry with that id, or NULL."""
         cdef Piece* piece
         cdef const byte* at
         if not self._count:
@@ -301,7 +301,7 @@ cdef class Entries(Collection):
 
 
 cdef int _fit(Piece* piece) except -1:
-    """Give back the room that a piece does not need."""
+    """Shrink a piece's memory to the size that it uses."""
     piece.memory = <byte*>sized(piece.memory, piece.stop)
     piece.room = piece.stop
     return 0

@@ -1,10 +1,13 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# How an entry lies in memory, and what it looks like elsewhere: as a step, and in a reply.
+# The layout of a stream entry in memory, and its conversion to a step and to a reply.
 #
-# A piece begins with the names of its first entry's fields: [count], then [size][name] of each. An
-# entry is [0][ms][number], then [size][value] of each of these names; or [1 + count of its fields
-# and values][ms][number], then [size][its bytes] of each. All numbers are varints; ms is what the
-# entry has beyond the piece's first id.
+# A piece begins with the field names of its first entry: [count], then [size][name] for each.
+# Its entries follow, each in one of two forms:
+#
+#     the same field names   [0][ms][number], then [size][value] for each name
+#     other field names      [1 + count of fields and values][ms][number], then [size][bytes] each
+#
+# All numbers are varints. ms is relative to the piece's first id.
 #
 # Threading: none of its own.
 
@@ -17,7 +20,7 @@ from marram.foundation.native.digits cimport digits_before
 from marram.foundation.native.pieces cimport byte, sized, write_u32
 
 cdef enum:
-    STEP_BYTES = 25  # of an entry's step, beside the items: with its id
+    STEP_BYTES = 25  # the size of an entry's step, with its id but without fields and values
 
 
 cdef struct Id:
@@ -25,24 +28,24 @@ cdef struct Id:
     uint64_t number
 
 
-cdef struct Piece:  # names of fields, then entries in [start, stop) of its memory
+cdef struct Piece:  # `memory` has the field names, and the entries in [start, stop)
     byte* memory
     size_t room
     size_t start
     size_t stop
     size_t count
-    Id first  # no entry there has a lesser one
+    Id first  # no entry in the piece has a smaller id
 
 
-cdef struct Entry:  # one, read
+cdef struct Entry:  # a parsed entry, as read_entry() fills it in
     Id id
-    size_t count  # fields and values that lie here
-    const byte* names  # of the piece, if it has only values; else NULL
+    size_t count  # the number of items stored in the entry itself
+    const byte* names  # the piece's field names if the entry has only values; otherwise NULL
     const byte* items
     const byte* end
 
 
-cdef struct Text:  # a reply as it grows
+cdef struct Text:  # a growing buffer for a reply
     char* memory
     size_t size
     size_t room
@@ -77,7 +80,7 @@ cdef inline byte* put_item(byte* to, bytes item) noexcept:
 
 
 cdef inline size_t most_bytes(list items, Py_ssize_t at, Py_ssize_t pace) except? 0:
-    """The room that some items need, at the most."""
+    """An upper bound on the encoded size of items[at::pace]."""
     cdef size_t size = 0
     cdef bytes item
     while at < len(items):
@@ -111,7 +114,7 @@ cdef inline const byte* entries_of(Piece* piece) noexcept nogil:
 
 
 cdef inline int64_t weight_of(Entry* it) noexcept nogil:
-    """How long the step is that adds an entry."""
+    """The size in bytes of the step that adds an entry."""
     cdef int64_t weight = STEP_BYTES
     cdef const byte* at = it.items
     cdef const byte* name = it.names
@@ -126,7 +129,7 @@ cdef inline int64_t weight_of(Entry* it) noexcept nogil:
 
 
 cdef inline bint has_names(Piece* piece, list items) except -1:
-    """Whether an entry's fields are called as the piece's first entry's were."""
+    """Whether an entry has the same field names as the piece's first entry."""
     cdef uint64_t size
     cdef const byte* at = get_number(piece.memory, &size)
     cdef bytes name
@@ -188,7 +191,7 @@ cdef inline byte* _sized_item(byte* to, const byte* item, uint64_t size) noexcep
 
 
 cdef inline byte* write_step(byte* to, int kind, const Entry* it) noexcept nogil:
-    """The step that adds an entry."""
+    """Write the step that adds an entry; return where it ends."""
     cdef const byte* at = it.items
     cdef const byte* name = it.names
     cdef uint64_t size
@@ -220,7 +223,7 @@ cdef inline char* _line(char* to, char kind, uint64_t number) noexcept nogil:
 
 
 cdef inline int show_entry(Entry* it, Text* text) except -1:
-    """Write an entry: an array of its id, and of its fields and values."""
+    """Append an entry as RESP: an array of its id and an array of its fields and values."""
     cdef char id_[41]
     cdef char* digits = digits_before(id_ + 41, it.id.number) - 1
     cdef const byte* at = it.items

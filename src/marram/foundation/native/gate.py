@@ -1,11 +1,12 @@
-"""Where a thread sleeps until another wakes it, alone or with others; and a lock.
+"""Gate, where a thread sleeps until another thread wakes it, and Mutex, a plain lock.
 
-E1  a gate is opened once; whoever comes to it later does not sleep.
-E2  threads that are woken together do not crowd at the interpreter's lock: compiled, each wakes the
-    next before it asks for that. One that may wake by itself, as its time is over or a signal came,
-    is woken at once: no other depends on it.
+A gate is opened only once. A thread that arrives after that does not sleep.
 
-Threading: sleep() by one thread, open_all() by any.
+Compiled, threads that are woken together do not all compete for the GIL at once: they are woken in
+a chain, each waking the next before it asks for the GIL. A thread that may wake by itself, through
+a timeout or a signal, is woken directly instead, so that no other thread depends on it.
+
+Threading: one thread calls a gate's sleep(); open_all() from any thread.
 """
 
 from __future__ import annotations
@@ -14,26 +15,33 @@ from _thread import allocate_lock
 
 
 class Gate:
-    """Closed at first. is_steady: who sleeps there does nothing else until it is opened (E2)."""
+    """A gate, closed at first.
+
+    is_steady: the sleeping thread does nothing else until the gate is opened. It has no timeout and
+    runs no signal handlers, so it can be part of the chain.
+    """
 
     __slots__ = ("_lock",)
 
     def __init__(self, is_steady: bool) -> None:
-        del is_steady  # plain, they are woken one by one
+        del is_steady  # the fallback wakes each thread directly
         self._lock = allocate_lock()
         self._lock.acquire()
 
     def sleep(self, timeout_ns: int) -> bool:
-        """Sleep until it is opened; False if the time was over first.
+        """Sleep until the gate is opened; return False if the timeout came first.
 
-        timeout_ns: -1 for no limit, as a steady one has it.
+        timeout_ns: -1 for no limit, which a steady gate requires.
         """
         return self._lock.acquire(True, -1 if timeout_ns < 0 else timeout_ns / 1e9)
 
 
 class Mutex:
-    """A lock. Compiled, no signal handler runs while somebody waits for it: it might need what that
-    one has. Plain, whoever may be interrupted takes care of that (foundation/env/uninterrupted.py).
+    """A lock that is not reentrant.
+
+    Compiled, no signal handler runs while a thread waits for it, because the handler might need
+    something that this thread holds. With the fallback, a caller that can be interrupted has to
+    ensure that itself (foundation/env/uninterrupted.py).
     """
 
     __slots__ = ("_lock",)
@@ -42,15 +50,15 @@ class Mutex:
         self._lock = allocate_lock()
 
     def enter(self) -> None:
-        """Take it, once nobody has it."""
+        """Block until the lock is free, and take it."""
         self._lock.acquire()
 
     def leave(self) -> None:
-        """Give it back."""
+        """Release the lock."""
         self._lock.release()
 
 
 def open_all(gates: list[Gate]) -> None:
-    """Wake whoever sleeps at them, or is about to."""
+    """Open the gates, waking the threads that sleep there or are about to."""
     for gate in gates:
         gate._lock.release()

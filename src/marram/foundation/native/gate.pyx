@@ -1,9 +1,12 @@
-# gate.py as C: see there.
+# The compiled form of gate.py, which documents it.
 #
-# 16 threads that are woken at once sleep twice each, at the gate and for the interpreter's lock.
-# So each wakes the next, and first lets the one before it finish, which is often about to sleep
-# again: then it sleeps once. That yields the processor, which costs more than it gains where other
-# programs want it; so it then stops for a while.
+# If 16 threads are woken at once, each sleeps twice: at its gate, and then for the GIL. So each
+# thread wakes the next one. Before that it briefly lets the previous thread finish, which is often
+# about to sleep again; the GIL is then free, and the thread has slept only once.
+#
+# It waits by yielding the processor. That costs more than it gains when other programs want the
+# processor, so after a slow yield no thread yields for a while. This is a heuristic with tuned
+# constants: it affects only speed, never correctness.
 
 cimport cython
 from libc.stdint cimport int64_t
@@ -25,9 +28,9 @@ cdef extern from *:
 
 
 cdef enum:
-    _MOST_NS = 8_000  # that a thread waits for the one before it
-    _LONG_NS = 100_000  # other programs had the processor meanwhile, ...
-    _PAUSE = 100  # ... so no thread yields for as many times that long
+    _MOST_NS = 8_000  # the longest that a thread waits for the previous one
+    _LONG_NS = 100_000  # a wait this long means that other programs had the processor
+    _PAUSE = 100  # then no thread yields for this many times that wait
 
 cdef int64_t _busy_until_ns = 0
 
@@ -36,7 +39,7 @@ cdef int64_t _busy_until_ns = 0
 cdef class Gate:
     def __cinit__(self, bint is_steady):
         if not is_steady:
-            self._unsteady = allocate_lock()  # which knows about signals
+            self._unsteady = allocate_lock()  # Python's lock, which handles signals and timeouts
             self._unsteady.acquire()
             return
         self._lock = PyThread_allocate_lock()
@@ -62,12 +65,12 @@ cdef class Gate:
             _awake = me
             if self._next != NULL:
                 PyThread_release_lock(self._next)
-        self._following = None  # it kept that lock until here
+        self._following = None  # this reference kept the next gate's lock alive until here
         return True
 
 
 cdef void _let_finish() noexcept nogil:
-    """Wait a moment for the thread that was woken before to sleep again."""
+    """Wait briefly for the previously woken thread to go back to sleep."""
     global _busy_until_ns
     cdef int64_t began_ns = _now_ns(), took_ns = 0
     if began_ns < _busy_until_ns:

@@ -1,13 +1,13 @@
-"""The lock of a store: it knows its holder, so that nobody waits for himself.
+"""The store's lock. It is reentrant, so a thread never waits for itself.
 
-G1  one thread has it at a time; that thread may enter again, and leaves as often.
-G2  between entering and leaving no signal handler comes in by entering or leaving themselves: an
-    exception from one never leaves the lock taken. Compiled, no garbage is collected either while
-    it is held, so no finalizer runs in the middle of a change.
-G3  reset() makes a forked child's copy free, whoever had it.
-G4  whoever waits gets it, also beside threads that take it again as soon as they have left.
+* One thread holds it at a time. That thread may enter again, and must leave as often as it entered.
+* No signal handler runs inside the calls that enter and leave, so an exception from a handler never
+  leaves the lock taken.
+* Compiled, garbage collection is off while the lock is held, so no finalizer runs in the middle of
+  a change.
+* A waiting thread does not starve, even if other threads take the lock again right after leaving.
 
-Threading: that is what it is for.
+Threading: any thread.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from collections.abc import Callable
 
 
 class Guard(RLock):  # type: ignore[misc]  # final for mypy alone
-    """A lock; use it as a context, or acquire() and release() it.
+    """A reentrant lock. Use it in a `with` statement, or call acquire() and release().
 
-    Plain, it is CPython's own: entering and leaving are calls of C, which no handler interrupts.
+    The fallback is CPython's RLock: entering and leaving are C calls, which no handler interrupts.
     """
 
     enter: Callable[..., bool] = RLock.acquire  # compiled, a call of C
     leave: Callable[..., None] = RLock.release
 
     def is_mine(self) -> bool:
-        """Whether this thread has it."""
+        """Whether the calling thread holds the lock."""
         return self._is_owned()  # type: ignore[attr-defined,no-any-return]
 
     def reset(self) -> None:
-        """Be free, in a forked child (G3)."""
+        """Free the lock in a forked child, whichever thread of the parent held it."""
         self._at_fork_reinit()  # type: ignore[attr-defined]

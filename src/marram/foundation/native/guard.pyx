@@ -1,13 +1,13 @@
-# guard.py as C: see there.
+# The compiled form of guard.py, which documents it.
 #
-# The interpreter's lock is what makes entering a guard that is free one step: no system call, nor
-# anything else that other processors see. The gate is for those who find it taken. It is closed but
-# for whoever leaves while somebody waits there: he lets one through, who then looks again. By the
-# time that one has the interpreter's lock, others may have the guard: that is what makes it quick.
+# The GIL makes entering a free guard atomic, with no system call and no atomic instruction. A
+# thread that finds the guard taken sleeps at `_gate`. A thread that leaves while others wait there
+# lets one of them through, which then checks again. By the time that thread has the GIL, another
+# one may have taken the guard. Allowing this is what makes the lock fast.
 #
-# A thread that has it nearly always would so keep all others out. So who was let through in vain a
-# few times waits at a gate of his own kind, and whoever leaves gives the guard to one there: it
-# stays taken until that one comes (G4).
+# But a thread that holds the guard nearly all the time would then starve the others. So a thread
+# that was let through in vain _PATIENCE times sleeps at `_late_gate` instead. A leaving thread
+# hands the guard directly to one of these: it stays taken until that thread runs.
 
 from cpython.pythread cimport (
     NOWAIT_LOCK, WAIT_LOCK, PyThread_acquire_lock, PyThread_allocate_lock, PyThread_free_lock,
@@ -20,7 +20,7 @@ cdef extern from "Python.h":
 
 
 cdef enum:
-    _PATIENCE = 4  # times that one is let through in vain
+    _PATIENCE = 4  # how often a thread is woken in vain before the guard is handed to it
 
 
 cdef class Guard:
@@ -30,7 +30,7 @@ cdef class Guard:
 
     def __dealloc__(self):
         if self._depth and self._collects:
-            PyGC_Enable()  # whoever had it was ended
+            PyGC_Enable()  # the holder ended without leaving
         if self._gate != NULL:
             PyThread_free_lock(self._gate)
         if self._late_gate != NULL:
@@ -49,7 +49,7 @@ cdef class Guard:
         return 0
 
     cdef void _wait(self) noexcept:
-        """Return once it is free, or given; nobody comes between before the caller has it."""
+        """Wait until the guard is free or handed over. The GIL then keeps it for the caller."""
         cdef PyThread_type_lock gate = self._gate, late_gate = self._late_gate
         cdef int in_vain = 0
         self._waiting += 1
@@ -67,7 +67,7 @@ cdef class Guard:
 
     cdef int leave(self) except -1:
         if not self._depth or self._holder != PyThread_get_thread_ident():
-            raise RuntimeError("cannot release what another thread has, or nobody")
+            raise RuntimeError("cannot release a lock that this thread does not hold")
         self._depth -= 1
         if not self._depth:
             if self._collects:
@@ -101,8 +101,8 @@ cdef class Guard:
 
     def reset(self):
         if self._depth and self._collects:
-            PyGC_Enable()  # who had it is not in this process
-        self._gate = _new_gate()  # the old ones may be in use for ever: they are left
+            PyGC_Enable()  # the holder's thread does not exist in this process
+        self._gate = _new_gate()  # the old gates may stay in use forever, so they are leaked
         self._late_gate = _new_gate()
         self._depth = self._waiting = self._late = 0
         self._is_open = False

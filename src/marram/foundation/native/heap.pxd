@@ -1,11 +1,12 @@
-# The deadlines of a packed map's items: a heap of four branches, with the next one at its top.
+# The deadlines of a packed map's items, as a 4-ary min-heap.
 #
-# T7  each item with a deadline has one place here, and knows which (items.pxd).
+# Each item with a deadline has exactly one entry here, and stores that entry's index (items.pxd).
+# The children of entry n are 4n + 1 to 4n + 4.
 #
-# So what is due is found in the time that it takes to name it, and one by chance at once; and a key
-# whose deadline is the last of all stays where it is put.
+# So listing the expired items takes time proportional to their number, and picking a random item
+# takes O(1). A new item with the latest deadline of all stays at the end, where it is put.
 #
-# Threading: under the lock of the map.
+# Threading: under the map's lock.
 
 from libc.stdint cimport int64_t
 from libc.string cimport memcpy
@@ -13,7 +14,7 @@ from libc.string cimport memcpy
 from marram.foundation.native.items cimport HAS_DEADLINE, Item, deadline_of, must
 
 cdef enum:
-    _DEEPEST = 64  # places that next_due() has to remember, at most
+    _DEEPEST = 64  # the most indexes that next_due() has to remember
 
 
 cdef struct Due:
@@ -27,7 +28,7 @@ cdef struct Heap:
     Py_ssize_t room
 
 
-cdef struct DueWalk:  # places still to be looked at; at first there is one, the top
+cdef struct DueWalk:  # a stack of the indexes still to visit; at first only the root
     unsigned int places[_DEEPEST]
     int count
 
@@ -44,7 +45,7 @@ cdef inline void _set(Heap* heap, unsigned int place, Due one) noexcept nogil:
 
 
 cdef inline void _put_near(Heap* heap, Py_ssize_t place, Due one) noexcept nogil:
-    """Put an entry at a free place, or above or below it."""
+    """Put an entry into the hole at `place`, sifting it up or down as needed."""
     cdef Py_ssize_t other, least, stop
     while place and heap.entries[(place - 1) >> 2].deadline_ms > one.deadline_ms:
         _set(heap, place, heap.entries[(place - 1) >> 2])
@@ -63,7 +64,7 @@ cdef inline void _put_near(Heap* heap, Py_ssize_t place, Due one) noexcept nogil
 
 
 cdef inline void add_due(Heap* heap, Item* item) noexcept:
-    """An item with a deadline has come."""
+    """Add an item that has a deadline."""
     cdef Due one
     if heap.count == heap.room:
         heap.room += heap.room // 8 + 8
@@ -74,7 +75,7 @@ cdef inline void add_due(Heap* heap, Item* item) noexcept:
 
 
 cdef inline void take_over(Heap* heap, const Item* old, Item* item) noexcept:
-    """An item takes another one's place; either may have a deadline."""
+    """Update the heap when `item` replaces `old`. Either of them may have a deadline."""
     if not old.flags & HAS_DEADLINE:
         if item.flags & HAS_DEADLINE:
             add_due(heap, item)
@@ -86,7 +87,7 @@ cdef inline void take_over(Heap* heap, const Item* old, Item* item) noexcept:
 
 
 cdef inline void cut_due(Heap* heap, const Item* item) noexcept:
-    """An item with a deadline goes."""
+    """Remove an item that has a deadline."""
     cdef Py_ssize_t place = _place_of(item)
     heap.count -= 1
     if place != heap.count:
@@ -97,14 +98,14 @@ cdef inline void cut_due(Heap* heap, const Item* item) noexcept:
 
 
 cdef inline void change_due(Heap* heap, Item* item) noexcept:
-    """An item has a new deadline, or lies elsewhere; it kept the bytes that tell its place."""
+    """Update the entry of an item that has moved or has a new deadline, and kept its index."""
     cdef Due one
     one.deadline_ms, one.item = deadline_of(item), item
     _put_near(heap, _place_of(item), one)
 
 
 cdef inline Item* next_due(Heap* heap, DueWalk* walk, int64_t now_ms) noexcept nogil:
-    """Another item whose deadline has come, in no order; NULL: there is none left."""
+    """The walk's next expired item, in any order; NULL if there are no more."""
     cdef Py_ssize_t place, below
     while walk.count:
         walk.count -= 1

@@ -1,5 +1,10 @@
-# An Item of a packed map: a key that lies with its value in one allocation. Its fields, the room it
-# needs, and how two keys compare.
+# An Item of a packed map: a key and its value in one allocation, in this order:
+#
+#     header (4 bytes)
+#     deadline (8) and index in the heap (4)    only with HAS_DEADLINE
+#     key size (4)                              only for keys of _LONG bytes or more
+#     key
+#     value                                     with IS_APART, a Held that refers to an object
 #
 # Threading: none of its own.
 
@@ -15,43 +20,43 @@ cdef extern from *:
     #define marram_fetch(place) (__builtin_prefetch(place), __builtin_prefetch((char*)(place) + 64))
     typedef struct { unsigned short_size : 12, value_size : 10, flags : 6, type : 4; } marram_item;
     """
-    # One allocation: this, its deadline and place if any, the key, the value.
+    # The header. Its fields are bit fields.
     ctypedef struct Item "marram_item":
-        unsigned int short_size  # of the key; _LONG: see there
+        unsigned int short_size  # the key's size, capped at _LONG
         unsigned int value_size
         unsigned int flags
         unsigned int type
-    void fetch "marram_fetch"(void* place) noexcept nogil  # 128 bytes, the next one only 64
+    void fetch "marram_fetch"(void* place) noexcept nogil  # prefetches 128 bytes; fetch_line 64
     void fetch_line "marram_fetch_line"(void* place) noexcept nogil
 
 cdef extern from "Python.h":
     void Py_FatalError(const char* message)
 
 cdef enum:
-    HAS_DEADLINE = 1  # it lies before the key, with the item's place in the heap
-    _DUE_BYTES = 12  # of both
-    _LONG = 4095  # a key of so many bytes, or more: their number lies right before it
+    HAS_DEADLINE = 1  # the deadline and the item's index in the heap come before the key
+    _DUE_BYTES = 12  # the size of these two
+    _LONG = 4095  # a key of this many bytes or more has its size right before it
     _SIZE_BYTES = 4
-    IS_APART = 2  # the value is a Held: the object itself is elsewhere
-    IS_GONE = 4  # the key holds nothing
-    IS_HIDDEN = 8  # from readers of earlier states (map.pxd T5)
-    IS_KEPT = 16  # what the key held before may be kept elsewhere, for such readers
-    NOTES = IS_HIDDEN | IS_KEPT  # which say nothing of how it lies here
-    IS_FREE = 32  # no item is here; short_size: the next such place of its slab, 0: there is none
-    TYPES = 16  # less than that is a type
-    AHEAD = 8  # items that a loop asks memory for before it comes to them
+    IS_APART = 2  # the value is a Python object, and the item has only a Held for it
+    IS_GONE = 4  # a tombstone: the key has no value
+    IS_HIDDEN = 8  # invisible to readers of earlier positions (map.pxd)
+    IS_KEPT = 16  # the key's earlier value may be kept elsewhere, for such readers
+    NOTES = IS_HIDDEN | IS_KEPT  # the flags that do not affect the layout
+    IS_FREE = 32  # a free place in a slab; short_size is the next free place, or 0
+    TYPES = 16  # a type is less than this
+    AHEAD = 8  # how many items ahead a loop prefetches
 
 
 
-cdef struct Held:  # a value that lies elsewhere
+cdef struct Held:  # a reference to a value that is stored outside the item
     PyObject* value
     int64_t size
 
 
 cdef inline void* must(Py_ssize_t size, void* old=NULL) noexcept:
-    """Memory for an index of many keys, which must not be left half changed.
+    """Allocate memory for an index, or abort the process: an index must not be left half changed.
 
-    old: some that it takes the place of, with what is in it.
+    old: a block to reallocate, keeping its contents.
     """
     cdef void* made = PyMem_Realloc(old, size)
     if made == NULL:
@@ -77,7 +82,7 @@ cdef inline bytes key_bytes(const Item* item):
 
 
 cdef inline void set_key(Item* item, const char* key, unsigned int size) noexcept:
-    """Have an item's key; its flags are there already."""
+    """Write an item's key. Its flags must be set already."""
     item.short_size = min(size, <unsigned int>_LONG)
     if size >= _LONG:
         memcpy(key_of(item) - _SIZE_BYTES, &size, _SIZE_BYTES)
@@ -102,14 +107,14 @@ cdef inline Held held_of(Item* item) noexcept:
 
 
 cdef inline int64_t size_of(Item* item) noexcept:
-    """Of the value, bytes."""
+    """The size of the item's value, in bytes."""
     return held_of(item).size if item.flags & IS_APART else item.value_size
 
 
 cdef inline Py_ssize_t words(
     Py_ssize_t key_size, Py_ssize_t value_size, bint has_deadline
 ) noexcept:
-    """How much room an item needs, in units of 8 bytes; slabs are by that."""
+    """The size of an item in words of 8 bytes, which is also its size class in the slabs."""
     cdef Py_ssize_t size = sizeof(Item) + key_size + value_size + _DUE_BYTES * has_deadline
     return (size + (_SIZE_BYTES if key_size >= _LONG else 0) + 7) >> 3
 

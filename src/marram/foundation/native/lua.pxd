@@ -1,32 +1,32 @@
 from cpython.object cimport PyObject
 
 cdef enum:
-    KNOWN = 256  # texts
-    SIZES = 17  # of small blocks, by 16 bytes; 0 is none
+    KNOWN = 256  # entries in the cache of short strings
+    SIZES = 17  # size classes of small blocks, in steps of 16 bytes; class 0 is no block
 
 
 ctypedef struct Memory:
     size_t used
     size_t limit
     size_t spare
-    void* free[SIZES]  # blocks of each size, each with the next
+    void* free[SIZES]  # a linked list of free blocks for each size class
 
 
 ctypedef struct Job:
     void* me  # the interpreter
-    int function  # its place
-    int body  # run()'s, or 0
-    int finish  # run()'s
+    int function  # its index in Lua's registry
+    int body  # the script, for run(); otherwise 0
+    int finish  # only for run()
     void* given  # a list
     Py_ssize_t at
     Py_ssize_t stop
-    PyObject** known  # the state's
+    PyObject** known  # the State's cache of short strings
 
 
 cdef class State:
     cdef void* lua
     cdef Memory memory
-    cdef PyObject* known[KNOWN]  # short texts that Lua had lately, as bytes
+    cdef PyObject* known[KNOWN]  # the cache of recent short Lua strings, as bytes objects
 
 
 cdef class Function:

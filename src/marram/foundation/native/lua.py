@@ -1,27 +1,30 @@
-"""Lua 5.1 with a limit of memory: what scripts run in.
+"""Lua 5.1 with a memory limit: the interpreter that runs scripts.
 
-Owns how values go to Lua and come back; not what scripts find there (server/lua/sandbox.lua).
+Values cross between Python and Lua like this:
 
     None, bytes             nil, string
     bool, int, float        boolean, number; a whole number comes back as int
-    Function                a function of Lua's, which Python gives back
-    Ellipsis, or anything   what Lua has beside these
+    Function                a Lua function, which Python can only pass back
+    Ellipsis, or anything   any other Lua value
 
-L1  the first text gets four functions, and then what it is given: call(...) and pcall(...) ask
-    called(), and host(...) asks asked(), whose tuple is several values. is_plain(table) says
-    whether run() can return the table as it is, as a list.
-L2  called() may also give (RESP, 1), and Lua gets the reply that is written there; or (text, 2),
-    an error: call() raises {err = text}, and pcall() returns it.
-L3  an error that leaves call() is MemoryError: whoever uses this catches all others in there. The
-    interpreter may not be used any more.
-L4  the first text returns describe(error), finish(...), and then what begin() returns. run() gives
-    (text, 2, place) for an error, of which describe() made {text, place}; one text or number as it
-    is; and what finish() returns for anything else.
+The user of this module subclasses Interpreter, and calls begin() with a bootstrap chunk. That chunk
+receives four functions, followed by the arguments of begin():
 
-Plain, it is lupa's, which ends the process if Lua needs memory at the wrong moment: its user sees
-to it that there is some before Lua is given anything. Compiled, it is Lua's own API, for which lupa
-brings the library; there nothing of Lua's runs unprotected.
+    call(...), pcall(...)   run a command, by calling called()
+    host(...)               calls asked(); a tuple that it returns becomes several values
+    is_plain(table)         whether run() can return the table unchanged, as a list
 
+The chunk must return two functions, describe(error) and finish(...), followed by the values for
+begin() to return. run() uses the two on the outcome of each script.
+
+Any error that escapes Interpreter.call() is raised as MemoryError, so the Lua code must catch all
+other errors itself. After a MemoryError the interpreter must not be used again.
+
+The fallback uses lupa, which aborts the process if Lua runs out of memory at the wrong moment. So
+the user must make sure that there is free memory before it passes anything to Lua. The compiled
+form calls Lua's C API in lupa's library, and runs all Lua code in protected mode.
+
+Not here: the environment that scripts see (server/lua/sandbox.lua).
 Threading: one thread at a time.
 """
 
@@ -35,13 +38,13 @@ from marram.foundation.native.bulks import ARRAY, Bulks
 
 Function: TypeAlias = Any
 
-# What Lua does here, since it can fail for want of memory without harm: making tables.
+# Tables are built by Lua code, because running out of memory there does no harm.
 _TABLES = b"""
 local called = ...
 local error, find, sub, tonumber = error, string.find, string.sub, tonumber
 local tostring, type, xpcall = tostring, type, xpcall
 
--- The value at a place of a RESP text, and where the next one begins.
+-- Parse the RESP value at position `at`; return it, and the position of the next one.
 local function read(text, at)
   local kind = sub(text, at, at)
   local stop = find(text, '\\r\\n', at, true)
@@ -117,7 +120,7 @@ return run, ready, call, function(...) return (pcall(...)) end, function() retur
 
 
 class Interpreter:
-    """One; its user says what called() and asked() do. Raises ImportError: lupa is missing."""
+    """A Lua state. A subclass defines called() and asked(). Raises ImportError without lupa."""
 
     def __init__(self, max_bytes: int) -> None:
         from lupa import lua51
@@ -130,9 +133,9 @@ class Interpreter:
         self._run: Any = None
 
     def begin(self, text: bytes, name: bytes, *given: Any) -> Any:
-        """Run the first text (L1); what it returns beyond its first two functions (L4)."""
-        me = ref(self)  # Lua would keep it alive, and it Lua
-        own: Any = me  # which is there as long as Lua runs
+        """Run the bootstrap chunk `text`; return its results after the first two functions."""
+        me = ref(self)  # a strong reference from Lua would be a cycle that is never collected
+        own: Any = me  # never dead while Lua runs
         self._run, ready, call, pcall, is_plain = self._lua.execute(
             _TABLES, lambda *words: own().called(list(words)), name=b"=tables"
         )
@@ -143,29 +146,37 @@ class Interpreter:
     def run(
         self, start: Function, body: Function, words: Sequence[bytes], at: int, stop: int
     ) -> Any:
-        """start(body, words[at:stop], words[stop:]), both as tables; how it ended (L4)."""
+        """Call start(body, words[at:stop], words[stop:]), with both slices as tables.
+
+        A single string or number is returned as it is, and any other result as finish() returns it.
+        For an error, which describe() turns into {text, place}, the result is (text, 2, place).
+        """
         return self.call(self._run, start, body, _wire_of(words[at:stop]), _wire_of(words[stop:]))
 
     def call(self, function: Callable[..., Any], *given: Any) -> Any:
-        """function(*given); what it returns (L3)."""
+        """Return function(*given). Raises MemoryError for any error in Lua."""
         try:
             return function(*given)
         except self._errors as error:
             raise MemoryError(str(error) or "not enough memory") from None
 
     def used_bytes(self) -> int:
-        """What Lua takes now."""
+        """The memory that Lua uses now."""
         return self._lua.get_memory_used()  # type: ignore[no-any-return]
 
     def collect(self) -> None:
-        """Have Lua let go of what nothing uses."""
+        """Run Lua's garbage collector."""
         self._lua.gccollect()
 
     def called(self, words: list[Any]) -> Any:
-        """What call(*words) gives (L2); never raises. Here, nil."""
+        """The result of call(*words) in Lua; nil unless overridden. It must not raise.
+
+        Besides a value, it may return (reply, 1), and Lua gets that RESP reply decoded. Or it may
+        return (text, 2) for an error: call() then raises {err = text}, and pcall() returns that.
+        """
 
     def asked(self, given: list[Any]) -> Any:
-        """What host(*given) gives; never raises. Here, nil."""
+        """The result of host(*given) in Lua; nil unless overridden. It must not raise."""
 
 
 def _wire_of(words: Sequence[bytes]) -> bytes:

@@ -1,10 +1,10 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# lua.py as C: see there. Lua's own API, which lupa's library exports.
+# The compiled form of lua.py, which documents it. It calls the C API that lupa's library exports.
 #
-# An error of Lua's leaves C functions by a jump: whatever was to be done at their ends is not done.
-# So a function that calls what can fail, such as all that makes a string or a table, has C values
-# only; one that has Python's objects asks Lua for nothing that can fail. What is on its way from
-# the one to the other belongs to the interpreter. And all of it runs within lua_pcall().
+# A Lua error leaves C functions by longjmp, which skips their cleanup. So the functions here are of
+# two kinds. Those that make Lua calls that can fail, such as creating a string or a table, hold
+# only C values. Those that hold Python objects make no Lua call that can fail. An object that
+# passes from one kind to the other is owned by the Interpreter. All of it runs within lua_pcall().
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
 from cpython.list cimport PyList_New, PyList_SET_ITEM
@@ -18,7 +18,7 @@ cdef extern from "dlfcn.h":
     void* dlsym(void*, const char*)
     int RTLD_NOW
 
-cdef extern from "Python.h":  # as pointers: no reference is counted
+cdef extern from "Python.h":  # declared with raw pointers, so that Cython counts no references
     PyObject* none "Py_None"
     PyObject* true "Py_True"
     PyObject* false "Py_False"
@@ -41,7 +41,7 @@ cdef extern from "Python.h":  # as pointers: no reference is counted
 ctypedef int (*Body)(void*) noexcept
 ctypedef void* (*Allocator)(void*, void*, size_t, size_t) noexcept
 
-# Lua 5.1's, as lua.h and lauxlib.h declare them.
+# Lua 5.1's functions, as lua.h and lauxlib.h declare them.
 cdef:
     void* (*lua_newstate)(Allocator, void*) noexcept
     void (*lua_close)(void*) noexcept
@@ -84,22 +84,22 @@ cdef enum:
     _COLLECT = 2
     _NIL = 0
     _BOOLEAN = 1
-    _LIGHT = 2  # a pointer; here, the place of a function in the registry
+    _LIGHT = 2  # light userdata; here it carries a function's index in the registry
     _NUMBER = 3
     _STRING = 4
     _TABLE = 5
     _FUNCTION = 6
-    _DEEPEST = 8  # array within arrays; a C function of Lua's has room for 20 values
-    _KNOWN_BYTES = 64  # a text may have that is kept
-    _STEP = 16  # bytes by which small blocks differ
-    _SPARE_BYTES = 1 << 20  # in blocks that are free, and not given back
+    _DEEPEST = 8  # nesting of arrays; Lua guarantees a C function stack space for 20 values
+    _KNOWN_BYTES = 64  # the longest string that is cached
+    _STEP = 16  # the difference in bytes between size classes
+    _SPARE_BYTES = 1 << 20  # the most memory that is kept in the free lists
 
 cdef double _WHOLE = 9223372036854775808.0
 cdef bint _is_found = False
 
 
 cdef int _find() except -1:
-    """Have Lua's functions. Raises ImportError: lupa is not installed, or does not show them."""
+    """Look up Lua's functions. Raises ImportError if lupa is missing or does not export them."""
     global _is_found
     if _is_found:
         return 0
@@ -151,13 +151,13 @@ cdef int _set(void** place, void* library, const char* name) except -1:
     return 0
 
 
-# -- values: C alone ---------------------------------------------------------------------------------
+# -- values: no Python references ------------------------------------------------------------------
 
 
 cdef void* _allocate(void* place, void* block, size_t old, size_t new) noexcept:
-    """Lua's memory, up to the limit.
+    """Lua's allocator, which enforces the memory limit.
 
-    HOT: Lua says how large a block was, so small ones that are free need no more than a list each.
+    HOT: Lua passes a block's old size, so small blocks need no header, only a free list per size.
     """
     cdef Memory* memory = <Memory*>place
     cdef size_t was = (old + _STEP - 1) // _STEP, size = (new + _STEP - 1) // _STEP
@@ -192,7 +192,7 @@ cdef void* _allocate(void* place, void* block, size_t old, size_t new) noexcept:
 
 
 cdef void _give_back(Memory* memory) noexcept:
-    """Free the blocks that are in no use."""
+    """Free the blocks in the free lists."""
     cdef void* block
     cdef int size
     for size in range(SIZES):
@@ -203,7 +203,7 @@ cdef void _give_back(Memory* memory) noexcept:
 
 
 cdef void _push(void* lua, PyObject* value) noexcept:
-    """Give Lua a value of Python's; nil for what it has no use for."""
+    """Push a Python value on Lua's stack; nil if it has no Lua equivalent."""
     cdef double number
     if is_bytes(value):
         lua_pushlstring(lua, bytes_of(value), size_of(value))
@@ -223,13 +223,13 @@ cdef void _push(void* lua, PyObject* value) noexcept:
 
 
 cdef int _push_all(void* lua, PyObject* answer) noexcept:
-    """Give Lua an answer; how many values that is."""
+    """Push a value, or each value of a tuple; return how many were pushed."""
     cdef Py_ssize_t i, count
     if not is_tuple(answer):
         _push(lua, answer)
         return 1
     count = parts_of(answer)
-    if not lua_checkstack(lua, count):  # struct.unpack() can give more than a function may
+    if not lua_checkstack(lua, count):  # struct.unpack() can return more than the stack holds
         lua_pushboolean(lua, 0)
         lua_pushlstring(lua, b"stack overflow (too many results)", 33)
         return 2
@@ -239,10 +239,10 @@ cdef int _push_all(void* lua, PyObject* answer) noexcept:
 
 
 cdef inline PyObject** _place_of(PyObject** known, const char* text) noexcept:
-    """Where the bytes of a short text of Lua's are kept, or others.
+    """The cache entry for a short Lua string. It may currently hold another string.
 
-    HOT: Lua has a text once, so a command's name, or a key, comes from the same place each time. As
-    the same object it has its hash already.
+    HOT: Lua interns strings, so a command's name or a key has the same address each time. Reusing
+    the bytes object for it also reuses its hash.
     """
     return &known[(<size_t>text >> 4) % KNOWN]
 
@@ -254,7 +254,7 @@ cdef void _keep(PyObject** place, PyObject* text) noexcept:
 
 
 cdef void _push_words(void* lua, Job* job, Py_ssize_t at, Py_ssize_t stop) noexcept:
-    """Give Lua a table of the job's words[at:stop]."""
+    """Push a table of the job's words[at:stop]."""
     cdef Py_ssize_t i
     cdef PyObject* word
     lua_createtable(lua, stop - at, 0)
@@ -267,7 +267,7 @@ cdef void _push_words(void* lua, Job* job, Py_ssize_t at, Py_ssize_t stop) noexc
 
 
 cdef const char* _read(void* lua, const char* at) noexcept:
-    """Give Lua the reply that is written there in RESP; where the next one begins."""
+    """Decode the RESP reply at `at` and push it; return where the next one begins."""
     cdef char kind = at[0]
     cdef const char* line = at + 1
     cdef const char* end = line
@@ -329,7 +329,7 @@ cdef const char* _read(void* lua, const char* at) noexcept:
 
 
 cdef bint _is_plain(void* lua, int depth) noexcept:
-    """Whether the table on top has elements in their order, and nothing else."""
+    """Whether the table on top of the stack is a pure array, nested at most `depth` deep."""
     cdef int i = 0, kind
     lua_pushnil(lua)
     while lua_next(lua, -2):
@@ -345,7 +345,7 @@ cdef bint _is_plain(void* lua, int depth) noexcept:
     return True
 
 
-# -- functions that Lua calls: C alone ---------------------------------------------------------------
+# -- functions that Lua calls: no Python references ------------------------------------------------
 
 
 cdef int _on_call(void* lua) noexcept:
@@ -358,7 +358,7 @@ cdef int _on_pcall(void* lua) noexcept:
 
 
 cdef bint _command(void* lua) noexcept:
-    """Give Lua what a command gave; whether that is an error."""
+    """Run a command and push its reply; return whether that is an error."""
     cdef PyObject* answer = _ask(lua, lua_touserdata(lua, _FIRST_UPVALUE), True)
     if not is_tuple(answer):
         _push(lua, answer)
@@ -384,7 +384,7 @@ cdef int _on_is_plain(void* lua) noexcept:
 
 
 cdef void _hold_functions(void* lua, int at) noexcept:
-    """Put a place in the registry for each function from `at` on."""
+    """Replace each function on the stack from `at` on by its new index in the registry."""
     cdef size_t place
     while at <= lua_gettop(lua):
         if lua_type(lua, at) == _FUNCTION:
@@ -395,11 +395,11 @@ cdef void _hold_functions(void* lua, int at) noexcept:
         at += 1
 
 
-# -- what runs within lua_pcall(): C alone -----------------------------------------------------------
+# -- what runs within lua_pcall(): no Python references --------------------------------------------
 
 
 cdef int _work(void* lua) noexcept:
-    """Do a job: call its function, and have the results taken; without one, collect garbage."""
+    """Run a job: call its function and collect the results. Without a function, collect garbage."""
     cdef Job* job = <Job*>lua_touserdata(lua, 1)
     cdef Py_ssize_t i, count
     if job.body:
@@ -418,7 +418,7 @@ cdef int _work(void* lua) noexcept:
 
 
 cdef int _run(void* lua, Job* job, Py_ssize_t count) noexcept:
-    """HOT: every script. What most return needs nothing further."""
+    """Run a script. HOT: most scripts return one string or number, and skip finish()."""
     cdef int kind
     lua_rawgeti(lua, _REGISTRY, job.finish)
     lua_rawgeti(lua, _REGISTRY, job.function)
@@ -437,13 +437,13 @@ cdef int _run(void* lua, Job* job, Py_ssize_t count) noexcept:
 
 
 cdef int _begin(void* lua) noexcept:
-    """Compile and run the first text, which gets what calls Python, and then what is given."""
+    """Compile and run the bootstrap chunk, passing the four callbacks and the arguments."""
     cdef Job* job = <Job*>lua_touserdata(lua, 1)
     cdef PyObject* text = item_of(<PyObject*>job.given, 0)
     cdef Py_ssize_t i, count = items_of(<PyObject*>job.given)
     luaL_openlibs(lua)
     lua_pushnumber(lua, 0)
-    lua_rawseti(lua, _REGISTRY, 0)  # ends the list of free places: luaL_unref() takes no memory
+    lua_rawseti(lua, _REGISTRY, 0)  # creates the free list now, so luaL_unref() never allocates
     lua_pushcclosure(lua, _work, 0)
     job.function = luaL_ref(lua, _REGISTRY)
     if luaL_loadbuffer(lua, bytes_of(text), size_of(text), bytes_of(item_of(<PyObject*>job.given, 1))):
@@ -463,11 +463,11 @@ cdef int _begin(void* lua) noexcept:
     return 0
 
 
-# -- Python's side: nothing that can fail in Lua -------------------------------------------------------
+# -- Python's side: no Lua call that can fail ------------------------------------------------------
 
 
 cdef _value(void* lua, int at, State state):
-    """A value of Lua's; Ellipsis for what Python has no use for."""
+    """Convert the Lua value at stack index `at`; Ellipsis if it has no Python equivalent."""
     cdef int kind = lua_type(lua, at)
     cdef size_t size
     cdef const char* text
@@ -498,7 +498,7 @@ cdef _value(void* lua, int at, State state):
 
 
 cdef list _items(void* lua):
-    """The table on top, which is plain, as a reply."""
+    """Convert the table on top of the stack, which passed _is_plain(), to a reply."""
     cdef list found = []
     cdef int kind
     while True:
@@ -518,7 +518,7 @@ cdef list _items(void* lua):
 
 
 cdef void _take(void* lua, void* me) noexcept:
-    """Take what a function returned: one value, or a tuple."""
+    """Store a function's results in the Interpreter: one value, or a tuple."""
     cdef Interpreter owner = <Interpreter>me
     cdef int at, top = lua_gettop(lua)
     try:
@@ -533,7 +533,7 @@ cdef void _take(void* lua, void* me) noexcept:
 
 
 cdef tuple _failure(void* lua):
-    """The error on top, as run() gives it."""
+    """The error on top of the stack, in the form that run() returns."""
     if lua_type(lua, -1) != _TABLE:
         return b"ERR " + _value(lua, -1, None), 2
     lua_rawgeti(lua, -1, 1)
@@ -542,7 +542,7 @@ cdef tuple _failure(void* lua):
 
 
 cdef PyObject* _ask(void* lua, void* me, bint is_command) noexcept:
-    """What Python answers, which the interpreter keeps until it answers again."""
+    """Call called() or asked(). The Interpreter keeps the answer alive until the next one."""
     cdef Interpreter owner = <Interpreter>me
     cdef int at, count = lua_gettop(lua)
     cdef list given
@@ -550,15 +550,15 @@ cdef PyObject* _ask(void* lua, void* me, bint is_command) noexcept:
         given = PyList_New(count)
         for at in range(count):
             value = _value(lua, at + 1, owner._state)
-            hold(value)  # the list takes it over
+            hold(value)  # the list steals this reference
             PyList_SET_ITEM(given, at, value)
         if is_command:
             owner._answer = owner.called(given)
         else:
             with nogil:
-                pass  # other threads had to wait for all that Lua did
+                pass  # let other threads run: Lua has held the GIL until now
             owner._answer = owner.asked(given)
-    except BaseException as error:  # a signal handler's, say: it goes on once Lua is left
+    except BaseException as error:  # from a signal handler, say; raised again after Lua returns
         owner._raised = error
         owner._answer = None
     return <PyObject*>owner._answer
@@ -572,7 +572,7 @@ cdef Function _function(State state, size_t place):
 
 
 cdef class State:
-    """What belongs to Lua."""
+    """The Lua state and its memory."""
 
     def __dealloc__(self):
         cdef int at
@@ -584,7 +584,7 @@ cdef class State:
 
 
 cdef class Function:
-    """A function of Lua's."""
+    """A reference to a Lua function."""
 
     def __dealloc__(self):
         if self._state is not None:
@@ -637,7 +637,7 @@ cdef class Interpreter:
     def collect(self):
         cdef Job job
         job.function = job.body = 0
-        if self._enter(&job, 0):  # not by lua_cpcall(): that takes memory, and there may be none
+        if self._enter(&job, 0):  # not lua_cpcall(), which allocates, and memory may be exhausted
             lua_settop(self._state.lua, -2)
 
     cpdef called(self, list words):
@@ -647,7 +647,7 @@ cdef class Interpreter:
         return None
 
     cdef int _enter(self, Job* job, int handler) noexcept:
-        """Have a job done; whether that failed, and then Lua's stack has the error."""
+        """Run a job in protected mode. Nonzero if it failed; the error is then on Lua's stack."""
         cdef void* lua = self._state.lua
         job.me = <void*>self
         lua_rawgeti(lua, _REGISTRY, self._work)
@@ -655,7 +655,7 @@ cdef class Interpreter:
         return lua_pcall(lua, 1, 0, handler)
 
     cdef _end(self, int status):
-        """Lua was left: what it gave. Raises what was raised meanwhile."""
+        """Return the result after Lua has returned, or raise the exception that was held back."""
         cdef void* lua = self._state.lua
         result, self._result, self._answer = self._result, None, None
         if status:

@@ -1,6 +1,7 @@
-# Many elements: each is a piece of its own, and a hash table finds it by 8 bytes.
+# A large collection: each element has its own allocation, and an array keeps them in the order that
+# elements.py describes. An open-addressing hash table with 8-byte slots finds an element's index.
 #
-# elements.py X1 has the order in which they stay. Threading: under the store's lock.
+# Threading: under the store's lock.
 
 from cpython.bytes cimport PyBytes_GET_SIZE
 from libc.stdint cimport uint32_t
@@ -21,7 +22,7 @@ cdef enum:
 
 cdef struct Slot:  # of the hash table
     uint32_t hash
-    uint32_t place  # + 1; 0: free
+    uint32_t place  # the element's index + 1; 0 marks a free slot
 
 
 cdef struct Large:
@@ -38,7 +39,7 @@ cdef inline uint32_t _hash_of(Seen* it) noexcept:
 cdef inline Slot* slot_of(
     Large* large, uint32_t key, const char* name, size_t size, Seen* it
 ) noexcept nogil:
-    """The slot of a name, or NULL; `it` is the element then."""
+    """The slot of a name, or NULL. If it is found, `it` describes the element."""
     cdef uint32_t at = key & large.mask
     while large.slots[at].place:
         if large.slots[at].hash == key:
@@ -58,7 +59,7 @@ cdef inline void _occupy(Slot* slots, uint32_t mask, uint32_t key, uint32_t plac
 
 
 cdef inline void _vacate(Large* large, uint32_t at) noexcept nogil:
-    """Free a slot; those that were displaced by it move up, so that no search ends too early."""
+    """Free a slot, and shift back the slots that it displaced, so that no search ends too early."""
     cdef uint32_t onward = at, mask = large.mask
     while True:
         onward = (onward + 1) & mask
@@ -71,7 +72,7 @@ cdef inline void _vacate(Large* large, uint32_t at) noexcept nogil:
 
 
 cdef inline int _resize(Large* large, uint32_t count) except -1:
-    """Have as many slots as are good for `count` elements."""
+    """Rebuild the hash table with enough slots for `count` elements."""
     cdef uint32_t wanted = _SLOTS_MIN, at
     cdef Slot* slots
     while wanted // 3 * 2 < count:
@@ -90,7 +91,7 @@ cdef inline int _resize(Large* large, uint32_t count) except -1:
 
 
 cdef inline Large* new_large(const byte* piece, uint32_t count) except NULL:
-    """Have each element of a piece in one of its own."""
+    """Convert a small collection's piece: copy each element into its own allocation."""
     cdef Large* large = <Large*>calloc(1, sizeof(Large))
     cdef Seen it
     cdef uint32_t place = 0
@@ -113,7 +114,7 @@ cdef inline Large* new_large(const byte* piece, uint32_t count) except NULL:
 
 
 cdef inline Large* copied_large(Large* ours, uint32_t count) except NULL:
-    """Another one that is equal."""
+    """A deep copy."""
     cdef Large* large = <Large*>calloc(1, sizeof(Large))
     cdef size_t slots = (<size_t>ours.mask + 1) * sizeof(Slot)
     cdef uint32_t place = 0
@@ -155,7 +156,7 @@ cdef inline void free_large(Large* large, uint32_t count) noexcept:
 cdef inline int add(
     Large* large, bytes name, const void* value, size_t size, uint32_t count
 ) except -1:
-    """Add an element that is not there; `count` are."""
+    """Add an element with a new name. `count` is the number of elements before the call."""
     cdef byte* made
     if count == large.room:
         large.elements = <byte**>sized(
@@ -172,12 +173,12 @@ cdef inline int add(
 
 
 cdef inline void fetch_slot(Large* large, uint32_t key) noexcept nogil:
-    """Have the slot of a hash on its way from memory: waiting for it is most of a removal."""
+    """Prefetch the home slot of a hash. A removal spends most of its time waiting for it."""
     fetch_line(&large.slots[key & large.mask])
 
 
 cdef inline uint32_t fetch_last(Large* large, uint32_t count) noexcept:
-    """The hash of the last of `count` elements, whose slot drop() will need; 0 of none."""
+    """Prefetch the slot of the last element, which drop() needs. Returns its hash; 0 if empty."""
     cdef Seen it
     cdef uint32_t key
     if not count:
@@ -189,7 +190,7 @@ cdef inline uint32_t fetch_last(Large* large, uint32_t count) noexcept:
 
 
 cdef inline int drop(Large* large, uint32_t at, uint32_t count, uint32_t other) except -1:
-    """Remove the element of a slot; `count` were there (X1). other: fetch_last()."""
+    """Remove the element in slot `at`, one of `count`. other: the result of fetch_last()."""
     cdef uint32_t place = large.slots[at].place - 1, last = count - 1
     cdef byte* gone = large.elements[place]
     _vacate(large, at)

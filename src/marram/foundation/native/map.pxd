@@ -1,11 +1,11 @@
-# The parts of a packed map together: where its items lie, the table, the tree and the heap that
-# lead to them, and which of them are hidden.
+# The parts of a packed map together: the slabs that contain its items, and the hash table, tree and
+# heap that point to them.
 #
-# T5  a hidden item came after a snapshot that may still be read: a reader of a state before `since`
-#     does not see it. Once there is no such reader, `since` is 0 and a mark means nothing; show()
-#     takes them off, some at a time.
+# An item that is flagged IS_HIDDEN was added after a snapshot that may still be read. A reader of a
+# position before `since` does not see it. Once there is no such reader, `since` is 0 and the flags
+# mean nothing; show() then clears them, a few at a time.
 #
-# Threading: find_item() runs beside other threads that only read; all else under the map's lock.
+# Threading: find_item() may run alongside other readers. Everything else needs the map's lock.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Calloc, PyMem_Free
@@ -31,8 +31,8 @@ cdef struct Map:
     Table table
     Tree tree
     Heap heap
-    int64_t since  # T5
-    Py_ssize_t hidden  # items with a mark
+    int64_t since  # the first position at which hidden items are visible
+    Py_ssize_t hidden  # the number of items flagged IS_HIDDEN
 
 
 cdef inline Map* new_map() except NULL:
@@ -45,12 +45,12 @@ cdef inline Map* new_map() except NULL:
 
 
 cdef inline void free_map(Map* map) noexcept:
-    """Free it with its items, and let go of the objects that these lead to."""
+    """Free the map and its items, and release the objects that they refer to."""
     cdef Py_ssize_t at
     cdef Node* leaf
     cdef Item* item
     cdef PyObject* held
-    if map.slabs.apart:  # else nothing is to be done for any item
+    if map.slabs.apart:  # otherwise unmapping the slabs frees all items
         leaf = outermost(&map.tree, False)
         while leaf != NULL:
             for at in range(leaf.count):
@@ -58,7 +58,7 @@ cdef inline void free_map(Map* map) noexcept:
                     fetch(leaf.items[at + AHEAD])
                 item = <Item*>leaf.items[at]
                 held = held_of(item).value if item.flags & IS_APART else NULL
-                free_item(&map.slabs, item)  # none moves any more
+                free_item(&map.slabs, item)  # the result is ignored, so no item moves
                 if held != NULL:
                     Py_DECREF(<object>held)
             leaf = leaf.after
@@ -79,7 +79,7 @@ cdef inline Item* find_item(Map* map, bytes key) noexcept:
 
 
 cdef inline void give(Map* map, Item* item) noexcept:
-    """Free an item that nothing leads to any more. Others may move (slabs.pxd T4)."""
+    """Free an item that no index points to any more. Other items may move (slabs.pxd)."""
     cdef PyObject* held = held_of(item).value if item.flags & IS_APART else NULL
     cdef Slab* sparse = free_item(&map.slabs, item)
     if sparse != NULL:
@@ -89,7 +89,7 @@ cdef inline void give(Map* map, Item* item) noexcept:
 
 
 cdef inline void _empty(Map* map, Slab* slab) noexcept:
-    """Move what is in a slab to others that have room, and give its memory back."""
+    """Move a slab's items to other slabs, update the indexes, and give its memory back."""
     cdef Py_ssize_t at, size
     cdef Item* item
     cdef Node* leaf
@@ -112,7 +112,7 @@ cdef inline void _empty(Map* map, Slab* slab) noexcept:
 
 
 cdef inline Item* show(Map* map, const char* key, Py_ssize_t size, Py_ssize_t limit) noexcept:
-    """Take the marks off `limit` items from a key on; the next one, or NULL: there is no mark."""
+    """Unhide `limit` items from `key` on; return the next item, or NULL if no more are hidden."""
     cdef bint is_there
     cdef Node* leaf = descend(&map.tree, key, size)
     cdef Py_ssize_t at = find(leaf, key, size, &is_there)

@@ -1,13 +1,13 @@
-"""Which keys are marked, known by their hashes alone.
+"""A set of marked keys that may store only their hashes.
 
-M1  has() is true of each key that was added. It is true of another one as rarely as two hashes of
-    64 bits are the same, and nobody can send keys for which they are: whoever asks may only ever do
-    more than is needed.
+has() is true for every key that was added. For another key it is true only if two 64-bit hashes
+collide, which a client cannot provoke. Callers must use it so that a false positive costs only
+extra work.
 
-Plain, it is a set of the keys. Compiled, it is one table of their hashes: a set compares the keys'
-bytes, and keeps them.
+The compiled form is a table of hashes, because a set would keep the keys alive and compare their
+bytes. The fallback is a set of the keys.
 
-Threading: has() from any thread; all else by one at a time.
+Threading: has() from any thread; everything else from one thread at a time.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _HAS_DEADLINE = 1 << 63
 
 
 class Marks(set[bytes]):
-    """Marked keys; len() of it says how many."""
+    """The marked keys; len() is their number."""
 
     __slots__ = ()
 
@@ -29,7 +29,7 @@ class Marks(set[bytes]):
     add_all = join = set.update
 
     def add_rows(self, data: Any, places: Sequence[int], count: int) -> None:
-        """Add the keys of PUTs that still lie in a log's frames; see coding/batch.py FramedPuts."""
+        """Add the keys of PUTs that are still in a log's frames (FramedPuts in coding/batch.py)."""
         for place in places[:count]:
             at = (place & ~_HAS_DEADLINE) + _SIZES.size
             size, _ = _SIZES.unpack_from(data, at - _SIZES.size)

@@ -1,8 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# marks.py as C: see there.
+# The compiled form of marks.py, which documents it.
 #
-# An open hash table, half empty at least. The interpreter's lock is held from the beginning of a
-# call to its end: so whoever asks meanwhile sees the table before it, or after it.
+# An open-addressing hash table that is at least half empty. Each call holds the GIL throughout, so
+# has() on another thread sees the table either before a change or after it.
 
 from cpython.mem cimport PyMem_Calloc, PyMem_Free
 from libc.stdint cimport int64_t, uint64_t
@@ -11,11 +11,11 @@ from marram.foundation.coding.raw cimport u32
 from marram.foundation.native.table cimport hash_of_key, hash_of_text
 
 cdef enum:
-    _ROOM = 32  # slots at first
+    _ROOM = 32  # the initial number of slots
 
 
 cdef inline uint64_t* _slot_of(uint64_t* slots, Py_ssize_t room, uint64_t number) noexcept:
-    """The slot that has a number, or the free one that it would get."""
+    """The slot that contains `number`, or the free slot where it belongs."""
     cdef Py_ssize_t at = number & (room - 1)
     while slots[at] and slots[at] != number:
         at = (at + 1) & (room - 1)
@@ -23,7 +23,7 @@ cdef inline uint64_t* _slot_of(uint64_t* slots, Py_ssize_t room, uint64_t number
 
 
 cdef inline uint64_t _number_of(bytes key) noexcept:
-    """Its hash, which is never that of a free slot."""
+    """The key's hash, but never 0, which marks a free slot."""
     cdef uint64_t number = hash_of_key(key)
     return number if number else 1
 

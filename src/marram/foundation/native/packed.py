@@ -1,19 +1,21 @@
-"""A map from bytes to values, in order: where the memory engine keeps its keys.
+"""An ordered map from bytes to values, in which the memory engine keeps its keys.
 
-Compiled, a key and its value are packed into one allocation; a hash table, a B+ tree, and a heap of
-deadlines lead there (packed.pyx). Plain, it is a dict and two sorted lists.
+Compiled, a key and its value are packed into one allocation, which a hash table, a B+ tree and a
+heap of deadlines point to (packed.pyx). The fallback is a dict and two sorted lists.
 
-M1  a value is bytes, or a tuple (value, deadline in ms, type below 16) of the class the map was
-    given; its value may be any object with a length. What comes back is equal: the same object only
-    where that is no bytes, or long.
-M2  a key that holds None is *gone*: it keeps its place in the order, and that is all there is of
-    it. `count`, `volatile` (keys with a deadline) and `data_bytes` (keys and values) leave it out.
-M3  a key that is new may be *hidden*: who reads the map as it was before that does not see it. So
-    a checkpoint needs nothing else to leave out what came after it began.
-M4  a call runs from its beginning to its end beside other threads: who reads without a lock finds
-    the value before a change or the one after it.
+A value is bytes, or a tuple (value, deadline in ms, type below 16) of the class given to the
+constructor. The value inside a tuple may be any object with a length. What a read returns is equal
+to what was stored. It is the same object only if that is not bytes, or is long.
 
-Threading: one changes the map at a time; `get` needs no lock (M4), all else does.
+Two special states of a key serve readers of older states:
+
+* A key whose value is None is *gone*: a tombstone that only keeps its place in the order. It does
+  not count in `count`, `volatile` (keys with a deadline) or `data_bytes` (keys and values).
+* A new key may be *hidden*: a reader of an earlier position does not see it. So a checkpoint needs
+  no other bookkeeping to leave out the keys that were added after it began.
+
+Threading: one thread at a time changes the map. get() needs no lock, because it sees each change
+as atomic: it finds the value either before the change or after it. All other calls need the lock.
 """
 
 from __future__ import annotations
@@ -25,17 +27,17 @@ from itertools import pairwise
 from typing import Any, Final
 
 KEY_BYTES: Final = 160
-"""About what a key takes beyond its own bytes and its value's: slots, objects, its place in order.
+"""Roughly the memory that a key needs beyond its own bytes and its value's.
 
-Compiled 40: 35 where a million keys have 16 bytes, and their values 100."""
+Compiled it is 40; 35 were measured with a million keys of 16 bytes and values of 100."""
 
 _SIZES = struct.Struct("<II")
 _TYPES = 16
-_INLINE = 1024  # as compiled: longer values are objects of their own
+_INLINE = 1024  # as in packed.pyx, where values from this size on stay separate objects
 
 
 class Packed:
-    """One map."""
+    """The map."""
 
     __slots__ = (
         "_due", "_held", "_hidden", "_kind", "_order", "_since", "count", "data_bytes",
@@ -45,11 +47,11 @@ class Packed:
     data_bytes: int
 
     def __init__(self, kind: type[Any]) -> None:
-        """kind: the class of values that have a deadline or a type (M1)."""
+        """kind: the tuple class for values that have a deadline or a type."""
         self._kind = kind
         self._held: dict[bytes, Any] = {}
         self._order: list[bytes] = []
-        self._due: list[tuple[int, bytes]] = []  # deadlines, and whose they are
+        self._due: list[tuple[int, bytes]] = []  # (deadline, key), sorted
         self._hidden: set[bytes] = set()
         self._since = 0
         self.count = self.data_bytes = 0
@@ -59,22 +61,22 @@ class Packed:
 
     @property
     def volatile(self) -> int:
-        """Keys with a deadline."""
+        """The number of keys with a deadline."""
         return len(self._due)
 
     def __contains__(self, key: bytes) -> bool:
         return self._held.get(key) is not None
 
-    # -- points ----------------------------------------------------------------------------------
+    # -- single keys -----------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Any:
-        """What a key holds, or None."""
+        """The key's value, or None."""
         return self._held.get(key)
 
     def live(self, key: bytes, type_: int, now_ms: int) -> Any:
-        """The object that a key holds, without a tuple around it.
+        """The key's live collection, without the tuple around it.
 
-        None: it holds none of that type, or one whose deadline has come; get() tells which.
+        None if the key has no live value of that type, or has expired; get() tells which.
         """
         held: Any = self._held.get(key)
         if type(held) is not self._kind or held[2] != type_ or type(held[0]) is bytes:
@@ -82,9 +84,9 @@ class Packed:
         return None if 0 < held[1] <= now_ms else held[0]
 
     def text(self, key: bytes, now_ms: int) -> Any:
-        """The string that a key holds, or None, without a tuple around it.
+        """The key's string without the tuple around it, or None if the key is missing.
 
-        Ellipsis: it holds another type, or what it held has expired; get() tells which.
+        Ellipsis if the key has another type or has expired; get() tells which.
         """
         held: Any = self._held.get(key)
         if type(held) is not self._kind:
@@ -92,27 +94,27 @@ class Packed:
         return ... if held[2] or 0 < held[1] <= now_ms else held[0]
 
     def expect(self, requests: list[list[bytes]], at: int) -> int:
-        """Have what leads to requests[at][1], and to the next ones', on its way from memory.
+        """Prefetch the memory for looking up the key requests[at][1], and the next requests' keys.
 
-        Returns the first request it did not look at. Most of a look-up is waiting for memory, and
-        one can wait for several at once. Plain, that gives nothing.
+        Returns the index of the first request that was not covered. A lookup mostly waits for
+        memory, and the processor can wait for several at once. The fallback does nothing.
         """
         return len(requests)
 
     def deadline(self, key: bytes) -> int:
-        """Its deadline, ms, 0 for none; -1: it holds nothing."""
+        """The key's deadline in ms; 0 if it has none, -1 if the key is missing."""
         held = self._held.get(key)
         return -1 if held is None else self._parts(held)[1]
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
-        """(bytes of its value, its deadline); None: it holds nothing."""
+        """(the size of the key's value in bytes, its deadline); None if the key is missing."""
         held = self._held.get(key)
         return None if held is None else self._parts(held)
 
     def put(self, key: bytes, held: Any, deadline_ms: int = 0) -> None:
-        """Have a key hold something, or None (M2).
+        """Store a value. None makes the key a tombstone.
 
-        deadline_ms: of bytes, which need no tuple for it.
+        deadline_ms: the deadline for a bytes value, which saves the caller building a tuple.
         """
         if deadline_ms:
             held = self._kind(held, deadline_ms, 0)
@@ -125,10 +127,10 @@ class Packed:
         self._count(key, 1)
 
     def put_many(self, keys: list[bytes], values: list[Any], at: int) -> int:
-        """put() of keys[at:] up to one whose value is no bytes.
+        """put() each of keys[at:], stopping at the first value that is not bytes.
 
-        Returns its place. Hot: new keys come into the order sorted, so that neighbours come
-        together.
+        Returns the index at which it stopped. Hot: compiled, new keys are sorted before they enter
+        the tree, so that adjacent keys are inserted together.
         """
         while at < len(keys) and type(values[at]) is bytes:
             self.put(keys[at], values[at])
@@ -136,12 +138,13 @@ class Packed:
         return at
 
     def put_rows(self, data: Any, places: Sequence[int], at: int, stop: int) -> None:
-        """put() of the rows places[at:stop] out of `data`.
+        """put() the rows places[at:stop], which are still encoded in `data`.
 
-        places: where the sizes of a key and its value are, u32 each; both come right behind them,
-        or behind a deadline, u64, where a place's highest bit is set. Compiled, these are pointers,
-        no object is made of any row, and new keys come into the order by end_loading(), or when
-        somebody needs it.
+        places: the offset of each row's key size and value size, a u32 each. Key and value follow.
+        If the offset's highest bit is set, a u64 deadline comes before the key.
+
+        Compiled, the arguments are pointers and no object is created for a row. New keys enter the
+        tree at end_loading(), or earlier if a call needs the order.
         """
         for place in places[at:stop]:
             has_deadline, offset = divmod(place, 1 << 63)
@@ -153,30 +156,30 @@ class Packed:
             self.put(data[offset:value_at], data[value_at : value_at + value_size], deadline_ms)
 
     def remove(self, key: bytes) -> None:
-        """Take a key out, if it is there."""
+        """Remove a key, if it exists."""
         self._count(key, -1)
         if key in self._held:
             del self._held[key], self._order[bisect_left(self._order, key)]
             self._hidden.discard(key)
 
     def grow(self, key: bytes, size: int) -> None:
-        """The object that a key holds has become longer by `size`, or shorter; it is no bytes."""
+        """Record that the key's live collection has grown by `size` bytes, or shrunk."""
         self.data_bytes += size
 
     def overwrites(self, key: bytes, stop: int) -> bool:
-        """Whether overwrite() of bytes that end there would do it."""
+        """Whether overwrite() would succeed for a range that ends at offset `stop`."""
         return False
 
     def overwrite(self, key: bytes, offset: int, data: bytes) -> bool:
-        """Write `data` into a string from `offset` on, if it is long, and nobody else has it.
+        """Write `data` into a string in place, if the string is long and only the map refers to it.
 
-        It stays as long as it was. False: nothing changed, put() another one. Plain, that is so
-        always, for bytes do not change.
+        The string's length does not change. False means that nothing was changed, and the caller
+        must put() a new string. The fallback always returns False, because bytes are immutable.
         """
         return False
 
     def append_many(self, keys: list[bytes], values: Sequence[Any]) -> None:
-        """put() of keys that ascend beyond those held. Raises ValueError: they do not."""
+        """put() keys that ascend and follow all existing keys. Raises ValueError if they do not."""
         if len(values) != len(keys):
             raise ValueError(f"{len(values)} values of {len(keys)} keys")
         for key, value in zip(keys, values, strict=True):
@@ -187,10 +190,10 @@ class Packed:
             self._count(key, 1)
 
     def begin_loading(self, count: int) -> None:
-        """About `count` keys come, and perhaps more: all takes more room until end_loading()."""
+        """Prepare for about `count` keys or more. The map uses extra memory until end_loading()."""
 
     def end_loading(self) -> None:
-        """Do what was left for later, and take no more room than is needed."""
+        """Finish the deferred work of loading, and release the extra memory."""
 
     def append_rows(
         self,
@@ -203,11 +206,11 @@ class Packed:
         start: int,
         stop: int,
     ) -> None:
-        """append_many() of the rows [start, stop), start < stop, out of a block's columns.
+        """Like append_many(), for the rows [start, stop) of a block's columns; start < stop.
 
-        keys, values: of all rows, one after the other; key_ends, value_ends: where each ends.
-        deadlines: of all rows, if have_deadlines.
-        Compiled, these are pointers, and no object is made of any row.
+        keys, values: those of all rows, concatenated. key_ends, value_ends: where each one ends.
+        deadlines: those of all rows, if have_deadlines.
+        Compiled, the arguments are pointers and no object is created for a row.
         """
         columns: list[list[Any]] = []
         for data, ends in ((keys, key_ends), (values, value_ends)):
@@ -225,7 +228,7 @@ class Packed:
     ) -> list[bytes]:
         """Up to `limit` keys of [start, stop), the last ones first if reverse.
 
-        gone: those that hold None as well.
+        gone: include tombstones.
         """
         first = bisect_left(self._order, start)
         last = len(self._order) if stop is None else bisect_left(self._order, stop)
@@ -240,16 +243,16 @@ class Packed:
     def rows(
         self, start: bytes, stop: bytes | None, limit: int, reverse: bool
     ) -> list[tuple[bytes, Any]]:
-        """keys(), with what they hold."""
+        """Like keys(), but as (key, value) pairs."""
         return [(key, self._held[key]) for key in self.keys(start, stop, limit, reverse)]
 
     def columns(
         self, start: bytes, limit: int, position: int, gone: bool = False
     ) -> tuple[list[bytes], list[Any], bytes | None]:
-        """Keys from `start` on, what they hold, and where to go on, or None at the end.
+        """(keys from `start` on, their values, the key to continue at or None at the end).
 
-        It looks at `limit` keys, and leaves out those hidden from `position`. gone: as keys() has
-        it.
+        It examines `limit` keys, and leaves out those that are hidden from `position`.
+        gone: include tombstones.
         """
         keys = self.keys(start, None, limit, False, gone)
         onward = keys[-1] + b"\0" if len(keys) == limit else None
@@ -260,14 +263,21 @@ class Packed:
     def copies(
         self, start: bytes, limit: int, position: int, changed: Collection[bytes]
     ) -> tuple[Any, int, list[int], list[bytes], bytes | None]:
-        """Copies of rows from `start` on: (strings, how many rows, places, keys, where to go on).
+        """Copy rows from `start` on, for a checkpoint (sstable/frozen.py).
 
-        strings: a key, its value, the next key and so on, each with a number: a value's is its
-        deadline. Compiled, they are in one piece of memory, for sstable/frozen.py, and good until
-        the next call. It looks at `limit` rows, and ends before one that holds no short string, and
-        after some megabytes; with None at the end. Those hidden from `position` are left out.
-        changed: keys that may have held something else then, each told by keep() since it was
-        copied last; places and keys tell which of the rows are among them. Only those may be gone.
+        It examines up to `limit` rows, and leaves out those that are hidden from `position`. It
+        stops early before a row that is not a short string, and after a few megabytes.
+
+        changed: the keys that may have had another value at `position`. keep() must have been
+        called for each since it was last copied. Tombstones are copied only for these keys.
+
+        Returns (strings, rows, places, keys, onward):
+
+            strings       keys and values in turn, each with a number: for a value, its deadline.
+                          Compiled, they are one piece of memory, valid until the next call
+            rows          the number of rows copied
+            places, keys  the indexes and keys of the copied rows that are in `changed`
+            onward        the key to continue at, or None at the end
         """
         made: list[tuple[bytes, int]] = []
         rows, places, keys = 0, list[int](), list[bytes]()
@@ -289,9 +299,9 @@ class Packed:
         return made, rows, places, keys, None
 
     def near(self, part: float) -> bytes:
-        """A key that holds something, with about such a part of the others before it, in [0, 1).
+        """The key at roughly the fraction `part`, in [0, 1), of the order; never a tombstone.
 
-        Raises IndexError: there is none.
+        Raises IndexError if there is no key.
         """
         at = int(part * len(self._order))
         while at < len(self._order) and self._held[self._order[at]] is None:
@@ -300,44 +310,45 @@ class Packed:
         return found[0]
 
     def drawn(self, random_below: Callable[[int], int]) -> bytes:
-        """A key by chance, each about as likely. random_below(n): a number in [0, n), n < 2**31.
+        """A random key, each about equally likely. Raises IndexError if there is no key.
 
-        Raises IndexError: there is none.
+        random_below(n): returns a number in [0, n), for n < 2**31.
         """
         return self.near(random_below(1 << 30) / (1 << 30))
 
     # -- deadlines -------------------------------------------------------------------------------
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
-        """Up to `limit` keys whose deadlines have come, in no order; takes nothing out."""
+        """Up to `limit` expired keys, in any order. They are not removed."""
         return [key for _, key in self._due[: min(limit, self.due_count(now_ms))]]
 
     def due_count(self, now_ms: int) -> int:
-        """How many keys' deadlines have come."""
+        """The number of expired keys."""
         return bisect_left(self._due, (now_ms + 1, b""))
 
     def volatile_at(self, at: int) -> tuple[bytes, int]:
-        """One of the keys that have a deadline, and its deadline; at: in [0, volatile).
+        """(key, deadline) of one of the keys with a deadline; `at` is in [0, volatile).
 
-        No key at 4 * at + 1, ..., 4 * at + 4 is due before this one.
+        They are in heap order: no key at 4 * at + 1, ..., 4 * at + 4 expires before this one.
         """
         deadline_ms, key = self._due[at]
         return key, deadline_ms
 
-    # -- hidden keys (M3) ------------------------------------------------------------------------
+    # -- hidden keys -----------------------------------------------------------------------------
 
     def hide_from(self, since: int) -> None:
-        """Have put_hidden() hide keys from who reads positions before `since`.
+        """Make put_hidden() hide keys from readers of positions before `since`.
 
-        Nothing changes while keys are hidden from others.
+        This does nothing while keys are still hidden under an earlier setting.
         """
         if not self._hidden:
             self._since = since
 
     def put_hidden(self, key: bytes, held: Any, pinned: int) -> bool:
-        """put() of a key that is new, or hidden; else False, and nothing changes.
+        """put() a new or already hidden key as hidden; return False, unchanged, for any other key.
 
-        pinned: the newest position that is read. False as well if hidden keys are to be seen there.
+        pinned: the newest position that is being read. The call also returns False if hidden keys
+        are visible at that position.
         """
         if pinned >= self._since or (key in self._held and key not in self._hidden):
             return False
@@ -346,10 +357,10 @@ class Packed:
         return True
 
     def keep(self, key: bytes) -> None:
-        """What a key held before is kept elsewhere: its next copies() say so. It has a place."""
+        """Note for the next copies() that an existing key's earlier value is kept elsewhere."""
 
     def hidden_since(self, key: bytes) -> int:
-        """The first position where a hidden key is seen; 0: it is not hidden."""
+        """The first position at which a hidden key is visible; 0 if the key is not hidden."""
         return self._since if key in self._hidden else 0
 
     def hides(self, position: int) -> bool:
@@ -357,10 +368,10 @@ class Packed:
         return bool(self._hidden) and position < self._since
 
     def show(self, start: bytes, limit: int, oldest: int) -> bytes | None:
-        """Hide none of `limit` keys from `start` on any more; where to go on, or None at the end.
+        """Unhide `limit` keys from `start` on; return the key to continue at, or None at the end.
 
-        oldest: the oldest position that is still read, or -1. Nothing changes if keys are hidden
-        from it.
+        oldest: the oldest position that is still being read, or -1. If keys are hidden from that
+        position, nothing changes.
         """
         if 0 <= oldest < self._since:
             return None
@@ -372,11 +383,11 @@ class Packed:
     # -- private ---------------------------------------------------------------------------------
 
     def _parts(self, held: Any) -> tuple[int, int]:
-        """(bytes of a value, its deadline)."""
+        """(the value's size in bytes, its deadline)."""
         return (len(held[0]), held[1]) if type(held) is self._kind else (len(held), 0)
 
     def _count(self, key: bytes, sign: int) -> None:
-        """Count what a key holds, or held: -1."""
+        """Add the key's value to the counters (sign 1), or subtract it (sign -1)."""
         held = self._held.get(key)
         if held is None:
             return

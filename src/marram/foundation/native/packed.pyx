@@ -1,11 +1,12 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# packed.py as C: see there.
+# The compiled form of packed.py, which documents it.
 #
-# map.pxd has the parts: where items lie, the hash table for points, the B+ tree for order, the heap
-# for deadlines.
+# map.pxd puts the parts together: slabs for the items, a hash table for lookups, a B+ tree for
+# ranges, and a heap for deadlines.
 #
-# T3  nothing that may run Python code, or let another thread run, stands between finding an Item
-#     and the last look at it: making an object that the garbage collector tracks is such a thing.
+# A change may move or free any Item. So between finding an Item and its last use, nothing may run
+# Python code or let another thread run. Creating an object that the garbage collector tracks can
+# do both.
 
 from cpython.bytearray cimport (
     PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize,
@@ -37,7 +38,7 @@ cdef extern from *:
     """
     #pragma GCC diagnostic push
     #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
-    /* As the interpreter does with bytes that nobody has seen: a hash of them is not kept. */
+    /* Write in place, as CPython does with unshared bytes, and drop the cached hash. */
     static void marram_write_into(PyObject* held, size_t at, const char* data, size_t size) {
         memcpy(PyBytes_AS_STRING(held) + at, data, size);
         ((PyBytesObject*)held)->ob_shash = -1;
@@ -55,18 +56,18 @@ cdef extern from "Python.h":
     void PyObject_GC_UnTrack(object made)
 
 cdef enum:
-    _TURN = 64  # rows whose places in the table are asked for before they come there
-    _FEW = 4096  # keys that are in the processor's cache anyway
-    _DRAWS = 64  # places looked at before any key near a place will do
-    _COPY_ROOM = 1 << 17  # bytes at first
+    _TURN = 64  # rows whose table slots are prefetched together
+    _FEW = 4096  # this many keys fit in the processor's cache, and need no prefetch
+    _DRAWS = 64  # random slots that are tried before falling back to near()
+    _COPY_ROOM = 1 << 17  # the initial size of the buffer of copies(), in bytes
     _COPY_MOST = 1 << 22
-    _INLINE = 1024  # values from so many bytes on are not copied: reading one would copy it again
+    _INLINE = 1024  # values of this size or more stay objects, so that a read need not copy them
 
 KEY_BYTES = 40
 
-cdef uint64_t _OFFSET = 0x7FFFFFFFFFFFFFFF  # of a place in a log's frames
+cdef uint64_t _OFFSET = 0x7FFFFFFFFFFFFFFF  # masks the deadline bit of an offset in put_rows()
 
-cdef int64_t _LAST = 0x7FFFFFFFFFFFFFFF  # as a position: nothing is hidden then
+cdef int64_t _LAST = 0x7FFFFFFFFFFFFFFF  # a position from which no key is hidden
 
 
 cdef inline Item* _find(void* map, bytes key) noexcept:
@@ -88,7 +89,7 @@ cdef class Packed:
     def __contains__(self, bytes key not None):
         return self.deadline(key) >= 0
 
-    # -- points ----------------------------------------------------------------------------------
+    # -- single keys -----------------------------------------------------------------------------
 
     cpdef get(self, bytes key):
         cdef Item* item = _find(self._map, key)
@@ -150,7 +151,7 @@ cdef class Packed:
         return pinned < (<Map*>self._map).since and self._put(key, held, 0, IS_HIDDEN)
 
     cdef bint _put(self, bytes key, held, int64_t deadline_ms, int mark) except -1:
-        """mark: of a new key. False: the key is there without that mark, and nothing changed."""
+        """put() with the flag `mark` for a new key. False if the key exists without the flag."""
         cdef Map* map = <Map*>self._map
         cdef const char* where = PyBytes_AS_STRING(key)
         cdef Py_ssize_t key_size = PyBytes_GET_SIZE(key), at
@@ -403,7 +404,7 @@ cdef class Packed:
         cdef Node* leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
         cdef Item* item
         cdef bytes key, onward = None
-        if made is None:  # once: new memory costs more than copying
+        if made is None:  # reused between calls: fresh memory costs more than the copying
             made = self._copies = PyByteArray_FromStringAndSize(NULL, _COPY_ROOM)
         room = len(made)
         at = find(leaf, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start), &is_there)
@@ -449,10 +450,11 @@ cdef class Packed:
         self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone, int64_t position,
         list keys, list held,
     ):
-        """Append up to `limit` keys of [start, stop) to `keys` and what they hold to `held`.
+        """Append up to `limit` keys of [start, stop) to `keys`, and their values to `held`.
 
-        Without `keys` whole rows go to `held`; None for `held`: only keys are wanted. With both:
-        returns where to go on, or None. Those hidden at `position` count, and are left out.
+        If `keys` is None, (key, value) pairs are appended to `held`. If `held` is None, only keys
+        are collected. With both lists, it returns the key to continue at, or None. Keys that are
+        hidden at `position` count towards the limit, but are left out.
         """
         cdef Map* map = <Map*>self._map
         cdef Py_ssize_t at, end, step = -1 if reverse else 1
@@ -461,7 +463,7 @@ cdef class Packed:
         cdef bint is_there, hides = position < map.since
         cdef bytes bound = start if reverse else stop, key
         cdef tuple row
-        cdef int collects = PyGC_Disable()  # T3
+        cdef int collects = PyGC_Disable()  # a finalizer could change the map under this loop
         try:
             if not reverse:
                 leaf = descend(&map.tree, PyBytes_AS_STRING(start), PyBytes_GET_SIZE(start))
@@ -492,7 +494,7 @@ cdef class Packed:
                         value = self._held(item)
                         row = (key, value)
                         if type(value) is bytes:
-                            PyObject_GC_UnTrack(row)  # as the collector does that comes by it
+                            PyObject_GC_UnTrack(row)  # as the collector would on its first visit
                         held.append(row)
                     else:
                         keys.append(key)
@@ -510,7 +512,7 @@ cdef class Packed:
                 PyGC_Enable()
 
     cpdef bytes near(self, double part):
-        """It takes all nodes to be as full."""
+        """The estimate assumes that all nodes are equally full."""
         cdef Node* node
         cdef Node* leaf
         cdef Py_ssize_t at
@@ -525,7 +527,7 @@ cdef class Packed:
             part -= at
             node = <Node*>node.items[at]
         leaf, at = node, <Py_ssize_t>(part * node.count)
-        while leaf != NULL:  # the next one that holds something
+        while leaf != NULL:  # find the next key that is not a tombstone
             if at >= leaf.count:
                 leaf, at = leaf.after, 0
                 continue
@@ -544,7 +546,7 @@ cdef class Packed:
             at, place = random_below(1 << 30), random_below(SLOTS)
             segment = map.table.segments[at & ((<Py_ssize_t>1 << map.table.bits) - 1)]
             if not map.table.bits:
-                place %= room_in(segment)  # else one with fewer keys is drawn less often
+                place %= room_in(segment)  # with several segments, this would favour small ones
             if place < room_in(segment) and slots_in(segment)[place]:
                 item = item_of(slots_in(segment)[place])
                 if not item.flags & IS_GONE:
@@ -607,7 +609,7 @@ cdef class Packed:
     # -- private ---------------------------------------------------------------------------------
 
     cdef _held(self, Item* item):
-        """What is held, as a new object where it lies here."""
+        """The item's value. An inline value is copied into a new object."""
         cdef object value
         cdef int64_t deadline_ms = deadline_of(item)
         cdef int type_ = item.type
@@ -621,15 +623,15 @@ cdef class Packed:
             value = PyBytes_FromStringAndSize(value_of(item), item.value_size)
         if not deadline_ms and not type_:
             return value
-        return triple(self._kind, value, deadline_ms, type_)  # which runs no Python code (T3)
+        return triple(self._kind, value, deadline_ms, type_)  # runs no Python code
 
     cdef bint _add(
         self, uint64_t number, const char* key, Py_ssize_t key_size, const char* value,
         Py_ssize_t value_size, int64_t deadline_ms,
     ) except -1:
-        """Put a short string, if its key is new or holds one that needs as much room; else False.
+        """Put a short string if its key is new, or its old item has the same size; otherwise False.
 
-        A new one is not in the order before somebody asks for that (tree.pxd T6).
+        A new key enters the tree late: when a call first needs the order (tree.pxd).
         """
         cdef Map* map = <Map*>self._map
         cdef uint64_t* slot
@@ -656,7 +658,7 @@ cdef class Packed:
     cdef void _write_over(
         self, Item* item, const char* value, Py_ssize_t size, int64_t deadline_ms, int type_
     ) noexcept:
-        """Have another value in the room of one that was as large, and had a deadline or not."""
+        """Overwrite an item's value. Its allocation, and whether it has a deadline, must stay."""
         self.data_bytes += size - <int64_t>item.value_size
         item.value_size = size
         item.type = type_
@@ -666,7 +668,7 @@ cdef class Packed:
             change_due(&(<Map*>self._map).heap, item)
 
     cdef void _count(self, Item* item, int sign) noexcept:
-        """Count an item that comes, or goes: -1."""
+        """Add an item to the counters (sign 1), or subtract it (sign -1)."""
         (<Map*>self._map).hidden += sign * ((item.flags & IS_HIDDEN) != 0)
         if item.flags & IS_GONE:
             return

@@ -1,13 +1,8 @@
-"""Bytes of a file that are in memory already.
+"""The page cache: reading without blocking, prefetching, and starting write-back.
 
-G1  cached(fd, size, offset), size > 0, gives the bytes from there on if the system has all of them
-    at hand, so that nobody waits; else b"", and whoever asked reads the file.
-G2  expect(fd, size, offset) has the system get them from the disk, if it must; nobody waits.
-G3  write_back(fd, size, offset) has it begin to write them to the disk, and waits until as many
-    before them are there. Raises OSError: the disk failed, or is full.
-
-Plain, none of this is done: the interpreter's own calls let other threads run in any case, and to
-have one's turn again takes longer than the disk; what is to be there is synced in the end.
+All three are optimizations, and the fallback does nothing. The interpreter's own calls always
+release the GIL, and getting it back takes longer than the disk does. Data that must be durable is
+synced in the end anyway.
 
 Threading: any thread.
 """
@@ -16,13 +11,19 @@ from __future__ import annotations
 
 
 def cached(fd: int, size: int, offset: int) -> bytes:
-    """See G1."""
+    """The `size` > 0 bytes at `offset` if all are in the page cache; otherwise b"".
+
+    It never waits for the disk. After b"", the caller reads the file in the ordinary way.
+    """
     return b""
 
 
 def expect(fd: int, size: int, offset: int) -> None:
-    """See G2."""
+    """Ask the kernel to prefetch these bytes, without waiting for them."""
 
 
 def write_back(fd: int, size: int, offset: int) -> None:
-    """See G3."""
+    """Start writing these bytes to the disk, and wait until the `size` bytes before them are there.
+
+    Raises OSError if the disk failed or is full.
+    """

@@ -1,6 +1,7 @@
-# pages.py as C: see there. The interpreter's lock stays held: beside a thread that computes, whoever
-# gives it up waits five milliseconds to have it back, and a block is copied in three microseconds.
-# Only write_back() lets others run.
+# The compiled form of pages.py, which documents it.
+#
+# Only write_back() releases the GIL. Next to a thread that computes, getting the GIL back takes
+# five milliseconds, while copying a block takes three microseconds.
 
 import os
 
@@ -16,7 +17,7 @@ cdef extern from *:
     #include <unistd.h>
     static Py_ssize_t marram_cached(int fd, void* place, size_t size, long long offset) {
         struct iovec part = {place, size};
-        /* The offset in two halves, as the kernel has it; 8: RWF_NOWAIT. */
+        /* The kernel takes the offset in two halves. 8 is RWF_NOWAIT. */
         return syscall(SYS_preadv2, fd, &part, 1L, (long)offset, (long)(offset >> 31 >> 1), 8);
     }
     #define marram_expect(fd, size, offset) \
@@ -26,8 +27,8 @@ cdef extern from *:
     #define marram_expect(fd, size, offset) ((void)0)
     #endif
     #if defined(__LP64__) && defined(SYS_sync_file_range)
-    /* 2: begin to write; 7: and be done. The system tells of an error of the disk only once, so all
-       count but those that say that it does not do this here. */
+    /* Flags: 2 starts writing, 7 also waits for it. The kernel reports a disk error only once, so
+       every error counts, except those that mean that the call is not supported here. */
     static int marram_write_back(int fd, long long size, long long offset) {
         if (syscall(SYS_sync_file_range, fd, offset, size, 2L))
             return errno == ENOSYS || errno == EPERM || errno == EBADF || errno == EINVAL

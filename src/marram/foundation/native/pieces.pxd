@@ -1,5 +1,5 @@
-# How an element lies in memory: [size of name][size of value][name][value]; a size is a byte, or
-# 255 and 4 bytes.
+# The layout of an element in memory: [size of name][size of value][name][value]. A size below 255
+# is one byte; a larger one is the byte 255 followed by 4 bytes.
 #
 # Threading: none of its own.
 
@@ -11,7 +11,7 @@ from libc.string cimport memcpy
 ctypedef unsigned char byte
 
 
-cdef struct Seen:  # an element, read
+cdef struct Seen:  # a parsed element, as see() fills it in
     const byte* name
     size_t name_size
     const byte* value
@@ -73,7 +73,7 @@ cdef inline bytes value_of(Seen* it):
 
 
 cdef inline void* sized(void* memory, size_t size) except NULL:
-    """realloc()."""
+    """realloc() that raises MemoryError."""
     cdef void* made = realloc(memory, size)
     if made is NULL:
         raise MemoryError()

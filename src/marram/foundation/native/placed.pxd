@@ -1,5 +1,5 @@
-# New items on their way into the tree of a packed map: sorted by their keys, so that neighbours
-# come one after the other.
+# Sorting new items by key before they enter the tree of a packed map, so that adjacent keys are
+# inserted one after the other.
 #
 # Threading: none of its own.
 
@@ -11,11 +11,11 @@ from libc.string cimport memcpy, memset
 from marram.foundation.native.items cimport Item, compare, key_of, key_size_of
 
 cdef enum:
-    _FEW = 24  # so many are sorted by moving each to its place
+    _FEW = 24  # up to this many, insertion sort is used
 
 
 cdef struct Placed:
-    uint64_t word  # of its key, the 8 bytes after what all of them begin with
+    uint64_t word  # the 8 bytes of the key after the prefix that all the new keys share
     Item* item
 
 
@@ -30,7 +30,7 @@ cdef inline int _by_key(const void* left, const void* right) noexcept nogil:
 
 
 cdef inline void sort(Placed* new, Py_ssize_t count) noexcept:
-    """By their keys. Hot: many go by their words, byte by byte, without a call for each pair."""
+    """Sort by key. Hot: a radix sort on the words avoids a call for each comparison."""
     cdef Placed* other = <Placed*>PyMem_Malloc(count * sizeof(Placed)) if count > _FEW else NULL
     if other == NULL:
         qsort(new, count, sizeof(Placed), _by_key)
@@ -40,9 +40,9 @@ cdef inline void sort(Placed* new, Py_ssize_t count) noexcept:
 
 
 cdef inline void _part(Placed* new, Placed* other, Py_ssize_t count, int shift) noexcept nogil:
-    """Sort by the byte of their words at `shift`, and each part by what follows.
+    """Partition by the byte of the word at `shift`, then sort each part by the later bytes.
 
-    other: room for as many.
+    other: scratch space for `count` entries.
     """
     cdef Py_ssize_t ends[256]
     cdef Py_ssize_t at, place, before = 0

@@ -1,9 +1,8 @@
-"""Elements in order, cheap at both ends: what a list is.
+"""The storage of a list: elements in order, cheap to add and remove at both ends.
 
-Owns how they lie in memory; what a step means to a list is coding/collections.py's.
+Compiled, adjacent elements share pieces of up to 8 kB. The fallback uses a deque.
 
-Compiled, neighbours share pieces of up to 8 kB. Plain, they are in a deque.
-
+Not here: what a step means to a list (coding/collections.py).
 Threading: under the store's lock.
 """
 
@@ -21,7 +20,7 @@ _SIZE_BYTES: Final = 4
 
 
 class Queue(Collection):
-    """Indexes are of elements that are there, from 0 at the head."""
+    """A list's elements. Indexes count from 0 at the head, and must be in range."""
 
     __slots__ = ("_items", "_weight")
 
@@ -31,11 +30,11 @@ class Queue(Collection):
         self._weight = 0
 
     def __len__(self) -> int:
-        """How long the step is that adds them all, bytes; 0 for none. count() has the elements."""
+        """The size in bytes of the step that adds all elements; 0 if empty. See also count()."""
         return self.count() and _STEP_BYTES + _SIZE_BYTES * self.count() + self._weight
 
     def count(self) -> int:
-        """Elements."""
+        """The number of elements."""
         return len(self._items)
 
     def weight(self) -> int:
@@ -43,7 +42,7 @@ class Queue(Collection):
         return self._weight
 
     def get(self, index: int) -> bytes:
-        """An element."""
+        """The element at `index`."""
         return self._items[index]
 
     def slice(self, start: int, stop: int) -> list[bytes]:
@@ -68,13 +67,13 @@ class Queue(Collection):
         self._weight += len(item)
 
     def pop(self, count: int, at_head: bool) -> None:
-        """Remove so many at one end, or all there are."""
+        """Remove up to `count` elements from one end."""
         items = self._items
         for _ in range(min(count, len(items))):
             self._weight -= len(items.popleft() if at_head else items.pop())
 
     def insert(self, index: int, item: bytes) -> None:
-        """Add an element before the one with that index; count(): behind all."""
+        """Insert an element before the one at `index`; an index of count() appends it."""
         self._items.insert(index, item)
         self._weight += len(item)
 
@@ -84,7 +83,7 @@ class Queue(Collection):
         del self._items[index]
 
     def copy(self, since: int) -> Self:
-        """Another one that is equal."""
+        """See Collection."""
         made = type(self)(since)
         made._items, made._weight = self._items.copy(), self._weight
         return made

@@ -1,8 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# queue.py as C: see there.
+# The compiled form of queue.py, which documents it.
 #
-# An element is [size][its bytes][size]; the first size is a byte, or 255 and 4 bytes, and the last
-# one has these in turn, so that a piece can be read from either end.
+# An element is [size][bytes][size], so that a piece can be read from either end. The first size is
+# one byte, or the byte 255 followed by 4 bytes. The second has these two parts in reverse order.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint32_t
@@ -12,7 +12,7 @@ from libc.string cimport memcpy, memmove, memset
 from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
 from marram.foundation.native.pieces cimport byte, sized
 
-cdef uint32_t _PIECE_BYTES = 8192  # of a piece of more than one element
+cdef uint32_t _PIECE_BYTES = 8192  # the limit for a piece that has more than one element
 
 
 cdef inline size_t _needs(size_t size) noexcept nogil:
@@ -35,7 +35,7 @@ cdef inline byte* _next(byte* element) noexcept nogil:
 
 
 cdef inline byte* _before(byte* end) noexcept nogil:
-    """The element that ends there."""
+    """The start of the element that ends at `end`."""
     cdef uint32_t size = (end - 1)[0]
     if size == 255:
         memcpy(&size, end - 5, 4)
@@ -54,7 +54,7 @@ cdef inline void _write(byte* to, const char* text, uint32_t size) noexcept nogi
 
 
 cdef int _move(Piece* piece, uint32_t at, uint32_t gap) except -1:
-    """Into memory of about the right size, with a gap there; more may come on that side."""
+    """Reallocate a piece with a gap at offset `at`, and spare room on that side for more."""
     cdef uint32_t before = at - piece.start, needs = piece.stop - piece.start + gap
     cdef uint32_t room = max(needs, min(needs + needs // 4 + 8, _PIECE_BYTES))
     cdef uint32_t start = 0 if before else room - needs
@@ -139,7 +139,7 @@ cdef class Queue(Collection):
         if count:
             begin = self._find(&start, &first)
             first += self._first
-            for turn in range(2):  # in the first one, sizes are counted
+            for turn in range(2):  # the first pass only adds up the sizes
                 place, at = first, begin
                 for left in range(count):
                     if at == self._pieces[place].memory + self._pieces[place].stop:
@@ -194,7 +194,7 @@ cdef class Queue(Collection):
         elif _fits(piece, item):
             _put(piece, at, item)
         else:
-            if index:  # what is behind it comes into a piece of its own
+            if index:  # the elements from `index` on move to a piece of their own
                 place += 1
                 other = self._new_piece(place)
                 piece = other - 1
@@ -227,7 +227,7 @@ cdef class Queue(Collection):
         return made
 
     cdef Piece* _new_piece(self, size_t place) except NULL:
-        """Add an empty one before the piece of that place, counted from the first."""
+        """Insert an empty piece before the one at `place`, counted from the first piece."""
         cdef size_t count = self._end - self._first
         cdef Piece* made
         if place == 0 and count:
@@ -245,7 +245,7 @@ cdef class Queue(Collection):
         return made
 
     cdef int _spread(self, size_t first) except -1:
-        """Have room for as many pieces again: for `first` before those there are, else behind."""
+        """Make room for as many pieces again. `first` is the number of free places in front."""
         cdef size_t count = self._end - self._first
         cdef Piece* pieces = self._pieces
         if first or self._first <= count:
@@ -260,7 +260,7 @@ cdef class Queue(Collection):
         return 0
 
     cdef byte* _find(self, Py_ssize_t* index, size_t* place) noexcept:
-        """The element of an index; from then on that is within the piece of this place."""
+        """Find an element. Sets `place` to its piece, and `index` to its index in that piece."""
         cdef Piece* piece = &self._pieces[self._first]
         cdef Py_ssize_t at = index[0], behind
         cdef byte* element
@@ -288,7 +288,7 @@ cdef class Queue(Collection):
         return element
 
     cdef int _cut(self, size_t place, byte* element) except -1:
-        """Take an element out of a piece, and with the last one that."""
+        """Remove an element from a piece, and remove the piece if that leaves it empty."""
         cdef Piece* piece = &self._pieces[self._first + place]
         cdef uint32_t size, needs, at = element - piece.memory
         _text(element, &size)

@@ -1,12 +1,13 @@
-"""RESP's requests of many whole commands at once: arrays of bulk strings, and all here.
+"""The fast path of RESP parsing: many complete commands at once, each an array of bulk strings.
 
-R1  what is taken is right: a header is read, or compared, in its one canonical form, and the CRLF
-    behind a bulk string is looked at. From the first command on that is anything else, the caller
-    goes on (protocol/resp.py).
-R2  a command's name is the object that name_of() gave, where it was asked for that name before. So
-    a look-up by it finds it at once, and compares no bytes.
+It accepts only the canonical form of each header, and checks the CRLF after each bulk string. It
+stops at the first command that is incomplete or has any other form, and the general parser
+continues from there (protocol/resp.py).
 
-Plain, it takes none: the caller would only have its own way twice.
+Command names are interned: a parsed name is the object that name_of() returned for it, if that was
+called before. So looking the command up in a dict compares no bytes.
+
+The fallback parses nothing, because it would only repeat the general parser.
 
 Threading: pure functions.
 """
@@ -16,14 +17,14 @@ from __future__ import annotations
 from typing import Final
 
 MOST: Final = 1024
-"""A command with so many arguments, or more, is left."""
+"""A command with this many arguments or more is left to the general parser."""
 
 
 def name_of(name: bytes) -> bytes:
-    """The one object that stands for a command's name (R2). Plain, any does."""
+    """Intern a command's name. The fallback returns it unchanged."""
     return name
 
 
 def take_requests(data: bytes, commands: list[list[bytes]]) -> int:
-    """Append the whole commands at the start of `data`; returns where the rest begins."""
+    """Append the complete commands at the start of `data`; return where the rest begins."""
     return 0

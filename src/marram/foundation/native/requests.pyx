@@ -1,15 +1,15 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-# requests.py as C: see there. It reads byte by byte, and makes nothing but the arguments.
+# The compiled form of requests.py, which documents it. It allocates only the arguments.
 #
-# Behind the last byte of a bytes object there is a zero, which is neither a digit nor a CR: so a
-# header is read without looking where the end is.
+# A bytes object always ends with a hidden zero byte, which is neither a digit nor a CR. So a header
+# can be read without checking for the end of the data.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.object cimport PyObject
 from libc.string cimport memcmp
 
 cdef extern from "Python.h":
-    # These give, and take, a reference of their own.
+    # The first returns a new reference, and the second steals one.
     PyObject* new_bytes "PyBytes_FromStringAndSize"(const char* text, Py_ssize_t size) except NULL
     void set_item "PyList_SET_ITEM"(list items, Py_ssize_t at, PyObject* item)
     list new_list "PyList_New"(Py_ssize_t size)
@@ -17,8 +17,8 @@ cdef extern from "Python.h":
 
 cdef enum:
     _MOST = 1024
-    _LONGEST = 1 << 30  # bytes of a bulk string; what is read at once is shorter
-    _PLACES = 64  # for names that came, whoever sent them
+    _LONGEST = 1 << 30  # the limit for a bulk string, in bytes; a single read is shorter
+    _PLACES = 64  # entries in the cache of command names, which all clients share
     _NAME_BYTES = 16
 
 MOST = _MOST
@@ -61,7 +61,7 @@ cpdef Py_ssize_t take_requests(bytes data, list commands) except -1:
 
 
 cdef inline const char* _number(const char* at, Py_ssize_t limit, Py_ssize_t* found) noexcept:
-    """Read a number below the limit, and its CRLF; returns where they end, or NULL."""
+    """Read a number below `limit` and its CRLF; return where they end, or NULL if invalid."""
     cdef unsigned int digit = at[0] - 48
     cdef Py_ssize_t number = digit
     if digit > 9:
@@ -79,7 +79,7 @@ cdef inline const char* _number(const char* at, Py_ssize_t limit, Py_ssize_t* fo
 
 
 cdef inline PyObject* _name(const char* text, Py_ssize_t size) except NULL:
-    """A command's name: mostly the object of one that came before."""
+    """A command's name as bytes: usually the cached object from an earlier command."""
     cdef Py_ssize_t place = (text[0] + text[size - 1] + size) & (_PLACES - 1) if size else 0
     cdef bytes name = _names[place]
     if PyBytes_GET_SIZE(name) != size or memcmp(PyBytes_AS_STRING(name), text, size):

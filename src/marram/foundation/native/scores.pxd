@@ -1,6 +1,7 @@
-# The order of a Ranking: runs of members by their scores, and by their bytes where these are equal.
+# The order of a large Ranking: by score, and by the members' bytes where scores are equal.
 #
-# It holds pointers to elements, which are many.pxd's; 16 bytes a member.
+# It is a sorted array of runs, each a sorted array of up to _RUN_MAX members. A member takes 16
+# bytes: its score, and a pointer to its element, which many.pxd owns.
 #
 # Threading: under the store's lock.
 
@@ -19,7 +20,7 @@ cdef struct Rated:
     byte* element
 
 
-cdef struct Run:  # of neighbours; first: a copy, so that a search reads no run but its last
+cdef struct Run:  # `first` is a copy of members[0], so a search reads only the run that it ends in
     Rated first
     Rated* members
     uint32_t count
@@ -33,7 +34,7 @@ cdef struct Order:
 
 
 cdef inline double read_score(const byte* value) noexcept nogil:
-    """Of 8 bytes, the most significant first."""
+    """Decode a score from 8 big-endian bytes."""
     cdef uint64_t number = 0
     cdef double score
     cdef int at
@@ -52,7 +53,7 @@ cdef inline void write_score(byte* to, double score) noexcept nogil:
 
 
 cdef inline bint is_before(Rated* it, double score, const char* name, size_t size) noexcept nogil:
-    """Whether a member is before another one."""
+    """Whether `it` sorts before the member with this score and name."""
     cdef Seen seen
     cdef int order
     if it.score != score:
@@ -79,7 +80,7 @@ cdef inline size_t _run_of(
 cdef inline uint32_t _place_of(
     Run* run, double score, const char* name, size_t size
 ) noexcept nogil:
-    """How many of a run are before a member."""
+    """How many members of the run sort before the given one."""
     cdef uint32_t low = 0, high = run.count, middle
     while low < high:
         middle = (low + high) // 2
@@ -98,7 +99,7 @@ cdef inline Order* new_order() except NULL:
 
 
 cdef inline Run* _new_run(Order* order, size_t at) except NULL:
-    """Make room for a run there."""
+    """Insert an empty run at index `at`."""
     if order.count == order.room:
         order.runs = <Run*>sized(order.runs, (2 * order.room + 4) * sizeof(Run))
         order.room = 2 * order.room + 4
@@ -110,7 +111,7 @@ cdef inline Run* _new_run(Order* order, size_t at) except NULL:
 
 
 cdef inline int _fill(Run* run, uint32_t at, Rated* members, uint32_t count) except -1:
-    """Put members into a run, which has room for them by its limit."""
+    """Insert members into a run at index `at`. The run must stay within _RUN_MAX."""
     if run.count + count > run.room:
         run.room = run.count + count + 15 & ~15
         run.members = <Rated*>sized(run.members, run.room * sizeof(Rated))
@@ -122,7 +123,7 @@ cdef inline int _fill(Run* run, uint32_t at, Rated* members, uint32_t count) exc
 
 
 cdef inline int enter(Order* order, double score, byte* element) except -1:
-    """Bring an element into the order."""
+    """Insert an element into the order."""
     cdef Seen it
     cdef Rated rated
     cdef size_t at
@@ -139,7 +140,7 @@ cdef inline int enter(Order* order, double score, byte* element) except -1:
     if run.count == _RUN_MAX:
         _new_run(order, at + 1)
         run = &order.runs[at]
-        if place == _RUN_MAX:  # what comes in order leaves full runs behind
+        if place == _RUN_MAX:  # members that arrive in order leave full runs behind
             run, place = run + 1, 0
         else:
             _fill(run + 1, 0, &run.members[_RUN_MAX // 2], _RUN_MAX - _RUN_MAX // 2)
@@ -159,7 +160,7 @@ cdef inline void take_out(Order* order, double score, byte* element) noexcept no
     at = _run_of(order, score, <char*>it.name, it.name_size)
     run = &order.runs[at]
     place = _place_of(run, score, <char*>it.name, it.name_size)
-    if place == run.count:  # it begins the next one
+    if place == run.count:  # it is the first member of the next run
         run += 1
         at += 1
         place = 0
@@ -176,9 +177,9 @@ cdef inline void take_out(Order* order, double score, byte* element) noexcept no
 cdef inline int copy_order(
     Order* order, Order* ours, byte** elements, byte** copies, uint32_t count
 ) except -1:
-    """Have an empty order lead to the copies of the elements as ours leads to them.
+    """Fill the empty `order` with the order of `ours`, but pointing to the elements' copies.
 
-    Meanwhile each element says where its copy is, in the place of its score.
+    During the call, each element's score is overwritten with the address of its copy.
     """
     cdef uint32_t place
     cdef size_t at
@@ -214,7 +215,7 @@ cdef inline void free_order(Order* order) noexcept:
 cdef inline Py_ssize_t rank_of(
     Order* order, double score, const char* name, size_t size
 ) noexcept nogil:
-    """How many members are before one."""
+    """How many members sort before the given one."""
     cdef Py_ssize_t found = 0
     cdef size_t at, run
     if not order.count:

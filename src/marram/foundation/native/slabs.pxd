@@ -1,14 +1,21 @@
-# Where items lie: among others of their size in a slab, and the largest ones by themselves.
+# The allocator for items. An item is stored in a slab, with other items of the same size. Only the
+# largest items are allocated one by one.
 #
-# T4  a slab that is nearly empty gives its items to others of their size, and its memory back. So
-#     an Item may move whenever one is freed, and that is the last thing that a change does.
+# For example, a key of 16 bytes with a value of 100 takes 4 + 16 + 100 = 120 bytes, or 15 words.
+# A slab of 32 KiB has 272 places of that size. Slabs are aligned to their size, so masking an
+# item's address gives its slab.
 #
-# The items of a map that is not small lie in huge pages, if the kernel has them: it clears these in
-# half the time or less, and a look-up does not miss the processor's table of pages. Redis does
-# without, since it forks, and then copies 2 MiB for each byte written. Nothing forks here.
+# A slab that is less than a quarter full moves its items to other slabs, if those have enough room,
+# and gives its memory back. In the example that takes fewer than 68 items, and more than 136 free
+# places elsewhere. So any Item may move when one is freed, and a change must free its item last.
 #
-# Owns memory; not what leads to an item, nor the object that an item leads to once it is freed:
-# both are packed.pyx's. Threading: under the lock of the map.
+# Unless the map is small, its slabs use huge pages if the kernel has them. The kernel clears those
+# in half the time or less, and a lookup avoids a TLB miss. Redis does without them because it
+# forks, and would then copy 2 MiB for each byte written. marram does not fork.
+#
+# Not here: updating the pointers to a moved item, and releasing the object that a freed item
+# refers to (map.pxd).
+# Threading: under the map's lock.
 
 from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from cpython.ref cimport Py_INCREF
@@ -24,7 +31,7 @@ cdef extern from *:
     #include <stdint.h>
     #include <sys/mman.h>
     #define MARRAM_HUGE ((size_t)2 << 20)
-    // Address space at a multiple of `unit`, or NULL; memory comes with the first write to a page.
+    // Reserve address space aligned to `unit`, or return NULL. A page gets memory when written.
     static void *marram_map(size_t size, size_t unit) {
         char *found = mmap(NULL, size + unit, PROT_READ | PROT_WRITE,
                            MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
@@ -38,8 +45,8 @@ cdef extern from *:
         return found + before;
     }
     #ifdef __linux__
-    // After a while the kernel puts huge pages together again. It must not do so where memory was
-    // given back; once some of that is in use again, it may.
+    // The kernel rebuilds huge pages in the background. It must not do so where memory was given
+    // back, until some of that memory is in use again.
     #define marram_advise(place, advice) \
         ((void)madvise((char*)place - (size_t)place % MARRAM_HUGE, MARRAM_HUGE, advice))
     #define marram_give_back(place, size) \
@@ -68,43 +75,43 @@ cdef extern from *:
     void _trim "marram_trim"() noexcept nogil
 
 cdef enum:
-    _SLAB = 1 << 15  # bytes; where it lies is a multiple of that
+    _SLAB = 1 << 15  # the size and alignment of a slab, in bytes
     _HUGE = 1 << 21  # a huge page
-    _FIRST = 4 * _HUGE  # the first region, which has small pages: most maps need no other
-    _REGION = 16 * _HUGE  # address space that is reserved at once beyond that
-    _LARGEST = 256  # units of 8 bytes of an item in a slab
+    _FIRST = 4 * _HUGE  # the first region, which has small pages; most maps need no other
+    _REGION = 16 * _HUGE  # the size of each further region of address space
+    _LARGEST = 256  # the largest item in a slab, in words of 8 bytes
 
 
-cdef struct Slab:  # and items of one size behind this
-    Slab* before  # those of its size that have room
+cdef struct Slab:  # the header; places for items of one size follow it
+    Slab* before  # the list of slabs of this size that have room
     Slab* after
-    unsigned int words  # units of 8 bytes in an item
-    unsigned int room  # places
-    unsigned int count  # items
-    unsigned int fresh  # places that were ever taken
-    uint64_t free  # a place that is free again, or 0
+    unsigned int words  # the size of an item, in words of 8 bytes
+    unsigned int room  # the number of places
+    unsigned int count  # the number of items
+    unsigned int fresh  # how many places have ever been used
+    uint64_t free  # the first place in the free list, or 0
 
 
-cdef struct Size:  # what there is for items of a size
-    Slab* open  # a slab that has room
-    Py_ssize_t free  # places in all of them
+cdef struct Size:  # one size class
+    Slab* open  # the first slab that has room
+    Py_ssize_t free  # the free places in all its slabs
 
 
-cdef struct Slabs:  # zeros: there is nothing yet
+cdef struct Slabs:  # all zeros is a valid empty allocator
     Size* sizes
-    void** spare  # where slabs were whose memory was given back
+    void** spare  # the addresses of slabs whose memory was given back
     Py_ssize_t spare_count, spare_room
-    Py_ssize_t apart  # items that lie in no slab, or lead to an object
-    void** regions  # where slabs lie
+    Py_ssize_t apart  # items that must be freed one by one: outside a slab, or with an object
+    void** regions  # the address ranges that slabs are cut from
     Py_ssize_t region_count
-    size_t fresh, fresh_stop  # of the last one no slab was made of yet
+    size_t fresh, fresh_stop  # the unused part of the last region
 
 
 cdef inline Item* made(
     Slabs* slabs, const char* key, Py_ssize_t key_size, const char* value, Py_ssize_t value_size,
     int64_t deadline_ms, int flags, int type_,
 ) except NULL:
-    """A new item; an object that it leads to is held from now on."""
+    """Allocate and fill a new item. If its value is an object, the item takes a reference."""
     cdef Py_ssize_t size = words(key_size, value_size, deadline_ms != 0)
     cdef Item* item
     if size > _LARGEST:
@@ -128,7 +135,7 @@ cdef inline Item* made(
 
 
 cdef inline Slab* free_item(Slabs* slabs, Item* item) noexcept:
-    """Free an item's room. Returns a slab that had better be emptied by moved(), or NULL."""
+    """Free an item. Returns its slab if the caller should empty that with moved(), or NULL."""
     cdef Slab* slab
     cdef Py_ssize_t size = words_of(item), elsewhere
     slabs.apart -= (item.flags & IS_APART) != 0 or size > _LARGEST
@@ -145,30 +152,30 @@ cdef inline Slab* free_item(Slabs* slabs, Item* item) noexcept:
     slabs.sizes[size].free += 1
     if 4 * slab.count < slab.room:
         elsewhere = slabs.sizes[size].free - (slab.room - slab.count)
-        if elsewhere > slab.room // 2:  # so that it is not needed again at once
+        if elsewhere > slab.room // 2:  # with a margin, so the slab is not needed again at once
             return slab
     return NULL
 
 
 cdef inline void close_slab(Slabs* slabs, Slab* slab) noexcept:
-    """Begin to empty a slab: nothing comes into it any more."""
+    """Begin to empty a slab: no more items are allocated in it."""
     _close(slabs, slab)
     slabs.sizes[slab.words].free -= slab.room - slab.count
 
 
 cdef inline Item* moved(Slabs* slabs, Slab* slab, Py_ssize_t at) noexcept:
-    """A copy, in another slab, of the item at a place of a closed one; NULL: none is there."""
+    """Copy the item at place `at` of a closed slab to another slab; NULL if the place is free."""
     cdef Item* item = place_of(slab, at)
     cdef Item* copy
     if item.flags & IS_FREE:
         return NULL
-    copy = take(slabs, slab.words)  # there is room: it does not fail
+    copy = take(slabs, slab.words)  # cannot fail: free_item() checked that there is room
     memcpy(copy, item, 8 * slab.words)
     return copy
 
 
 cdef inline void give_back(Slabs* slabs, Slab* slab) noexcept:
-    """Give a closed slab's memory back, once nothing leads there."""
+    """Give a closed slab's memory back to the kernel. Nothing may point into it any more."""
     if slabs.spare_count == slabs.spare_room:
         slabs.spare_room = 2 * slabs.spare_count + 8
         slabs.spare = <void**>must(slabs.spare_room * sizeof(void*), slabs.spare)
@@ -178,7 +185,7 @@ cdef inline void give_back(Slabs* slabs, Slab* slab) noexcept:
 
 
 cdef inline void free_slabs(Slabs* slabs) noexcept:
-    """Free them all, whatever is in them."""
+    """Free all slabs, with any items that are still in them."""
     cdef Py_ssize_t at
     for at in range(slabs.region_count):
         _unmap(slabs.regions[at], _REGION if at else _FIRST)
@@ -195,7 +202,7 @@ cdef inline Item* place_of(Slab* slab, Py_ssize_t at) noexcept:
 
 
 cdef inline Item* take(Slabs* slabs, Py_ssize_t words) except NULL:
-    """Room for an item in a slab."""
+    """Allocate a place for an item of that many words."""
     cdef Slab* slab
     cdef Item* item
     if slabs.sizes == NULL:
@@ -260,7 +267,7 @@ cdef inline int _grow_regions(Slabs* slabs) except -1:
 
 
 cdef inline void _open(Slabs* slabs, Slab* slab) noexcept:
-    """Have a slab among those of its size that have room."""
+    """Add a slab to its size's list of slabs that have room."""
     cdef Size* size = slabs.sizes + slab.words
     slab.before, slab.after = NULL, size.open
     if size.open != NULL:
@@ -269,7 +276,7 @@ cdef inline void _open(Slabs* slabs, Slab* slab) noexcept:
 
 
 cdef inline void _close(Slabs* slabs, Slab* slab) noexcept:
-    """Put nothing into a slab: it is full, or about to go."""
+    """Remove a slab from that list, because it is full or about to be emptied."""
     if slab.before != NULL:
         slab.before.after = slab.after
     else:

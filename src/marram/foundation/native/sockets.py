@@ -1,14 +1,13 @@
-"""Bytes from sockets, and to them, without waiting.
+"""Non-blocking reads and writes on sockets.
 
-K1  ready(watched) gives who is ready in an epoll set, some of them where they are many: pairs of a
-    descriptor and what for.
-K2  receive(fd, size) gives what is there, up to `size` bytes; b"" at the end.
-K3  send(fd, pieces) says how many bytes the system took, the first ones.
-K4  whatever else the system says is an OSError: BlockingIOError, if it would have to wait.
-K5  pause(ns) lets so much time pass, less than 1 ms. From then on the system ends this thread's
-    waits when they are over, and not up to 50 us later.
+    ready(watched)     (descriptor, events) pairs for the ready sockets of an epoll set; if there
+                       are many, only some of them
+    receive(fd, size)  the available bytes, up to `size`; b"" at the end of the stream
+    send(fd, pieces)   writes the pieces; returns how many leading bytes the kernel accepted
+    pause(ns)          a very short sleep
 
-Plain, they are the interpreter's own, which ignores SIGPIPE.
+Any other outcome raises OSError; BlockingIOError if the call would have to wait.
+The fallback uses the interpreter's own calls, and relies on it to ignore SIGPIPE.
 
 Threading: any thread.
 """
@@ -27,10 +26,14 @@ ready: Callable[[select.epoll], list[tuple[int, int]]] = methodcaller("poll", 0)
 
 
 def pause(ns: int) -> None:
-    """K5."""
+    """Sleep for `ns` nanoseconds, less than 1 ms.
+
+    Compiled, this also turns off the thread's timer slack: from then on its waits end on time, and
+    not up to 50 us late.
+    """
     select.select((), (), (), ns / 1e9)
 
 
 def send(fd: int, pieces: list[bytes]) -> int:
-    """K3."""
+    """Write the pieces; return how many of their leading bytes the kernel accepted."""
     return write(fd, b"".join(pieces))

@@ -1,6 +1,6 @@
 # cython: boundscheck=False, wraparound=False
-# sockets.py as C: see there. But in pause(), the interpreter's lock stays held: no call waits, and
-# giving it up and taking it back costs as much as a short one.
+# The compiled form of sockets.py, which documents it. Only pause() releases the GIL: no other call
+# waits, and releasing and retaking the GIL costs as much as a short system call.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.exc cimport PyErr_SetFromErrno
@@ -31,7 +31,7 @@ cdef extern from "<sys/prctl.h>" nogil:
     int PR_SET_TIMERSLACK
     int prctl(int, unsigned long, unsigned long, unsigned long, unsigned long)
 
-cdef char _room[262144]  # bytes come through here: so nothing longer than they are is made
+cdef char _room[262144]  # all bytes pass through here, so a result is allocated at its exact size
 cdef epoll_event _events[_EVENTS]
 
 
@@ -45,7 +45,7 @@ cpdef list ready(watched):
 cpdef pause(int ns):
     cdef timespec time
     time.tv_sec, time.tv_nsec = 0, ns
-    prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0)  # else the system takes 50 us more
+    prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0)  # otherwise the kernel may add 50 us
     with nogil:
         nanosleep(&time, NULL)
 

@@ -1,12 +1,25 @@
-# The hash table of a packed map, for points: from a key to its Item.
+# The hash table of a packed map, which finds the Item of a key.
 #
-# Its segments grow and split one by one, so no pause grows with the map. A slot has 16 bits of the
-# key's hash beside the pointer, and the place where it should be follows from these: to grow a
-# segment, no key is read. It also has the next three bits that segments are split by, since an Item
-# lies at a multiple of 8: only every third split reads the keys. A segment is its slots alone: what
-# else there is to know of it is in the processor's cache, so a look-up waits for memory once less.
+# It uses extendible hashing: a directory points to segments, which grow and split one at a time, so
+# no pause grows with the map. Within a segment it uses linear probing. A hash has two parts:
 #
-# Threading: slot_of() runs beside other threads that only read; all else under the lock of the map.
+#     the top 16 bits     the tag, which gives the home slot within a segment
+#     the following bits  the index into the directory; `bits` of them are used
+#
+# A slot stores the tag next to the pointer, so a segment can be resized without reading any key.
+# Items are aligned to 8 bytes, which leaves the pointer's low three bits for the hash bits that
+# decide the next splits. So only every third split has to read the keys and hash them again.
+#
+# For example, take the hash 0x8000A..., with the tag 0x8000 followed by the bits 101. If `bits` is
+# 2, its segment is directory entry 0b10. If that has 1000 slots, the home slot is
+# 0x8000 * 1000 >> 16 = 500. If the segment has depth 1, so that only the first 1 selected it, it
+# fills entries 0b10 and 0b11. Splitting it reads the second of the slot's three bits, 0, and puts
+# the key into the new segment for 0b10.
+#
+# A segment consists of slots only. Its size and depth are in the directory, which stays in the
+# processor's cache, so a lookup has one cache miss less.
+#
+# Threading: slot_of() may run alongside other readers. Everything else needs the map's lock.
 
 from cpython.mem cimport PyMem_Free
 from libc.stdint cimport uint64_t
@@ -21,8 +34,8 @@ cdef extern from "Python.h":
     Py_hash_t bytes_hash "PyObject_Hash"(object) noexcept  # of bytes: it cannot fail
 
 cdef enum:
-    SLOTS = 1024  # of a segment, at most
-    _MOST = 1 << 15  # items that are late
+    SLOTS = 1024  # the most slots in a segment
+    _MOST = 1 << 15  # the most late items
 
 
 cdef struct Entering:
@@ -32,16 +45,17 @@ cdef struct Entering:
 
 cdef struct Table:
     PyHash_FuncDef* function
-    uint64_t* segments  # 1 << bits; one that was split less often is there several times
-    unsigned short* counts  # slots that are taken, at the first place of a segment
+    uint64_t* segments  # the directory: 1 << bits entries; a segment of lower depth fills several
+    unsigned short* counts  # the slots in use, stored at each segment's first directory entry
     unsigned int bits
-    bint is_loading  # many keys come, so segments are made larger than they need be
-    Entering* late  # items that come in together, before anybody looks for one
+    bint is_loading  # many keys are coming, so segments are made larger than needed
+    Entering* late  # items that are inserted together, before the next lookup
     Py_ssize_t late_count
 
 
-# A segment, as a number: where its slots are, how many; so many bits of the hash have led there. A
-# slot: 16 bits of the hash, 45 of the Item*, 3 of the hash; 0: free.
+# A directory entry, from the top: 11 bits for the number of slots, 5 for the depth (how many bits
+# of the hash select this segment), 48 for the address of the slots.
+# A slot, from the top: 16 bits of tag, 45 of the Item*, 3 of the hash. 0 is a free slot.
 
 
 cdef inline uint64_t* slots_in(uint64_t segment) noexcept:
@@ -57,13 +71,13 @@ cdef inline unsigned int _depth(uint64_t segment) noexcept:
 
 
 cdef inline void begin_table(Table* table) noexcept:
-    """Have an empty one."""
+    """Initialize an empty table."""
     table.function = PyHash_GetFuncDef()
     _make(table, 0, 8)
 
 
 cdef inline void free_table(Table* table) noexcept:
-    """Free its memory, not the items'."""
+    """Free the table's memory, but not the items."""
     cdef Py_ssize_t at = 0
     while at < <Py_ssize_t>1 << table.bits:
         PyMem_Free(slots_in(table.segments[at]))
@@ -75,9 +89,9 @@ cdef inline void free_table(Table* table) noexcept:
 
 
 cdef inline void begin_loading(Table* table, Py_ssize_t count) noexcept:
-    """Make room for about `count` keys, if it is empty; more may come. end_loading() is to follow.
+    """Prepare for about `count` keys or more, presizing an empty table. Call end_loading() later.
 
-    Hot: else segments are split again and again, and all keys in them hashed anew.
+    Hot: without this, segments split again and again, and their keys are rehashed.
     """
     cdef unsigned int bits = 0
     table.is_loading = True
@@ -87,11 +101,11 @@ cdef inline void begin_loading(Table* table, Py_ssize_t count) noexcept:
         bits += 1
     count >>= bits
     free_table(table)
-    _make(table, bits, count + 3 * count // 8 + 8)  # some get more than others
+    _make(table, bits, count + 3 * count // 8 + 8)  # a margin: keys don't spread evenly
 
 
 cdef inline void end_loading(Table* table) noexcept:
-    """Have segments be no larger than they need be."""
+    """Insert the late items, and shrink the segments to the size that they need."""
     cdef Py_ssize_t at = 0, room
     _enter_late(table)
     table.is_loading = False
@@ -116,22 +130,22 @@ cdef inline void _make(Table* table, unsigned int bits, Py_ssize_t room) noexcep
 
 
 cdef inline uint64_t hash_of(Table* table, const char* key, Py_ssize_t size) noexcept:
-    """The interpreter's own, which has a secret: nobody can send keys that meet."""
+    """Python's own hash of bytes. It has a secret key, so a client cannot provoke collisions."""
     return _hash_by(table.function, key, size)
 
 
 cdef inline uint64_t hash_of_text(const char* key, Py_ssize_t size) noexcept:
-    """hash_of(), where there is no table."""
+    """hash_of() for callers that have no table."""
     return _hash_by(PyHash_GetFuncDef(), key, size)
 
 
 cdef inline uint64_t _hash_by(PyHash_FuncDef* function, const char* key, Py_ssize_t size) noexcept:
     cdef Py_hash_t found = function.hash(key, size) if size else 0
-    return <uint64_t>(found - (found == -1))  # as hash_of_key() has it
+    return <uint64_t>(found - (found == -1))  # Python maps -1 to -2, so hash_of_key() does too
 
 
 cdef inline uint64_t hash_of_key(bytes key) noexcept:
-    """hash_of(), which the object remembers. Hot: a write asks three times or more."""
+    """hash_of(), cached in the bytes object. Hot: a write needs it three times or more."""
     return <uint64_t>bytes_hash(key)
 
 
@@ -140,7 +154,7 @@ cdef inline Item* item_of(uint64_t slot) noexcept:
 
 
 cdef inline uint64_t with_item(uint64_t slot, Item* item) noexcept:
-    """A slot, with another item of the same key."""
+    """The slot, changed to point to another item with the same key."""
     return slot ^ <uint64_t>item_of(slot) ^ <uint64_t>item
 
 
@@ -154,13 +168,13 @@ cdef inline uint64_t segment_of(Table* table, uint64_t number) noexcept:
 
 
 cdef inline uint64_t* home_of(Table* table, uint64_t number) noexcept:
-    """The slot where a hash belongs: it is there, or soon behind."""
+    """The home slot of a hash, where probing begins."""
     cdef uint64_t segment = segment_of(table, number)
     return slots_in(segment) + _home(number, room_in(segment))
 
 
 cdef inline Item* likely(Table* table, uint64_t number) noexcept:
-    """The first item whose slot looks like that of a hash, unread; or NULL."""
+    """The first item whose tag matches the hash, without comparing keys; or NULL."""
     cdef uint64_t segment = segment_of(table, number)
     cdef uint64_t* slots = slots_in(segment)
     cdef Py_ssize_t room = room_in(segment), at = _home(number, room)
@@ -194,7 +208,7 @@ cdef inline uint64_t* slot_of(
 
 
 cdef inline void enter(Table* table, uint64_t number, Item* item) noexcept:
-    """Have a new item in the table."""
+    """Insert an item whose key is not in the table; `number` is its hash."""
     cdef Py_ssize_t first, room
     cdef uint64_t segment
     while True:
@@ -213,10 +227,10 @@ cdef inline void enter(Table* table, uint64_t number, Item* item) noexcept:
 
 
 cdef inline void enter_soon(Table* table, uint64_t number, Item* item) noexcept:
-    """enter(), of one of many; no other has that key.
+    """Like enter(), but deferred, for bulk loads. No other item may have that key.
 
-    Hot: each slot would be waited for, as they are all over the memory. So the late ones come in by
-    the beginning of their hashes: a few segments at a time are in the processor's cache.
+    Hot: the slots are scattered, so each insert would miss the cache. The late items are sorted by
+    the directory bits of their hashes instead, and then fill a few cached segments at a time.
     """
     if table.late == NULL:
         table.late = <Entering*>must(_MOST * sizeof(Entering))
@@ -251,7 +265,7 @@ cdef inline void _enter_late(Table* table) noexcept:
 
 
 cdef inline void leave(Table* table, uint64_t number, uint64_t* slot) noexcept:
-    """Free a slot; those behind it that it pushed on move up."""
+    """Free a slot, and shift back the later slots that it had displaced."""
     cdef uint64_t segment = segment_of(table, number)
     cdef uint64_t* slots = slots_in(segment)
     cdef Py_ssize_t room = room_in(segment), free = slot - slots, at = free, home
@@ -274,22 +288,22 @@ cdef inline void leave(Table* table, uint64_t number, uint64_t* slot) noexcept:
 
 
 cdef inline Py_ssize_t _where(uint64_t number, unsigned int bits) noexcept:
-    """The place of a hash's segment; what a slot has of the hash does not count here."""
+    """The directory index of a hash: the `bits` bits that follow the tag."""
     return number << 16 >> (64 - bits) if bits else 0
 
 
 cdef inline Py_ssize_t _home(uint64_t number, Py_ssize_t room) noexcept:
-    """Where in a segment a hash belongs; a slot does as well."""
+    """The index of the home slot. `number` is a hash or a slot: both begin with the tag."""
     return (number >> 48) * room >> 16
 
 
 cdef inline Py_ssize_t _span(Table* table, uint64_t segment) noexcept:
-    """How often a segment is in the table."""
+    """How many directory entries point to a segment."""
     return <Py_ssize_t>1 << (table.bits - _depth(segment))
 
 
 cdef inline Py_ssize_t _first(Table* table, uint64_t number) noexcept:
-    """The first place of a hash's segment."""
+    """The first directory entry of a hash's segment."""
     return _where(number, table.bits) & -_span(table, segment_of(table, number))
 
 
@@ -314,7 +328,7 @@ cdef inline void _into(uint64_t segment, uint64_t slot) noexcept:
 
 
 cdef inline void _resize(Table* table, Py_ssize_t first, Py_ssize_t room) noexcept:
-    """Give a segment other room."""
+    """Replace a segment by one with `room` slots."""
     cdef uint64_t old = table.segments[first], made = _new_segment(room, _depth(old))
     cdef uint64_t* slots = slots_in(old)
     cdef Py_ssize_t at
@@ -327,7 +341,7 @@ cdef inline void _resize(Table* table, Py_ssize_t first, Py_ssize_t room) noexce
 
 
 cdef inline void _split(Table* table, Py_ssize_t first) noexcept:
-    """Have two segments where there was one."""
+    """Split a segment in two, by the next bit of the hash."""
     cdef uint64_t old = table.segments[first], whole
     cdef uint64_t* slots = slots_in(old)
     cdef unsigned int depth = _depth(old)
@@ -366,7 +380,7 @@ cdef inline void _split(Table* table, Py_ssize_t first) noexcept:
 
 
 cdef inline void _double(Table* table) noexcept:
-    """Have each segment twice as often in the table."""
+    """Double the directory. Each segment then has twice as many entries."""
     cdef Py_ssize_t at, count = <Py_ssize_t>1 << table.bits
     cdef uint64_t* segments = <uint64_t*>must(2 * count * sizeof(uint64_t))
     cdef unsigned short* counts = <unsigned short*>must(2 * count * sizeof(unsigned short))

@@ -1,13 +1,25 @@
-# The B+ tree of a packed map, for order: a node has four bytes of each key behind what all its keys
-# begin with, so a search reads one run of numbers, and nearly always one key.
+# The B+ tree that keeps the items of a packed map in key order.
 #
-# T1  keys of a node are in [low, low of the next node), and begin with the same `skip` bytes. Keys
-#     that come to a node that is open need not: then the heads are made anew.
-# T2  among the nodes below a node, the first one's `low` is never looked at.
-# T6  an item that the table has is here, too, or it is `late`: those come in together, before anybody
-#     looks for a place here.
+# Comparing keys means following pointers, which misses the cache. So a node skips the prefix that
+# all its keys share, and stores the next four bytes of each key, its "head", in an array of
+# integers. A search bisects that array, and then nearly always reads just one key. For example:
 #
-# Threading: under the lock of the map, searches included: they leave their path behind.
+#     low = "user:104", and the next node's low = "user:12"; they share "user:1", so skip = 6
+#
+#     key     user:1040   user:1099   user:1175:a   user:1175:b
+#     head    "040\0"     "099\0"     "175:"        "175:"
+#
+# A search for "user:1099" finds the head "099\0", and reads one key to confirm it. A search for
+# "user:1175:b" finds two equal heads, and compares whole keys only among those.
+#
+# * A node's keys are in [low, the next node's low), and all begin with the same `skip` bytes.
+# * The first and last node of a level lack one of these bounds, and are called open. Their `skip`
+#   comes from the keys that they have. If a key with another prefix arrives, heads are recomputed.
+# * In an inner node, a child's key is its `low`. That of the first child is never read.
+# * Every item in the hash table is either in the tree or in the `late` list. Late items are
+#   inserted together, in sorted order, before the next search of the tree.
+#
+# Threading: under the map's lock. That includes searches, because they record their path in Tree.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free
@@ -26,40 +38,40 @@ cdef extern from *:
     unsigned int _swapped "marram_swapped32"(unsigned int number) noexcept nogil
 
 cdef enum:
-    _ORDER = 120  # swept 60..250: flat
+    _ORDER = 120  # entries per node; the speed was the same from 60 to 250
     _FEW = _ORDER // 4
-    _LATE = 1 << 20  # items that are late, at most: a sort takes 32 bytes for each
+    _LATE = 1 << 20  # the most late items; sorting them takes 32 bytes each
 
 
-cdef struct Node:  # up to _ORDER items or nodes, in order
-    unsigned int skip  # bytes that all keys here begin with
+cdef struct Node:  # up to _ORDER items or child nodes, in order
+    unsigned int skip  # the length of the prefix that all its keys share
     unsigned short count
     unsigned short room
     bint is_leaf
-    bint is_open  # a key may come here that does not begin like the others
-    Item* low  # no key here is less; NULL: of the first node of its level
+    bint is_open  # first or last of its level, so a key with another prefix may arrive
+    Item* low  # the lower bound of its keys; NULL in the first node of a level
     Node* before  # the neighbours on its level
     Node* after
     void** items  # Item*, or Node*
-    unsigned int* heads  # of their keys: the four bytes after `skip`; in the room behind the items
+    unsigned int* heads  # of each key, the four bytes after `skip`; allocated with `items`
 
 
 cdef struct Tree:
     Node* root
-    Node* path[16]  # to the leaf that was found last
-    Py_ssize_t places[16]  # in each node of the path: where the next one is
+    Node* path[16]  # from the root to the leaf that was found last
+    Py_ssize_t places[16]  # for each node of the path, the index of the next one in it
     int depth  # of that leaf
-    Placed* late  # T6
+    Placed* late  # items that are not inserted yet
     Py_ssize_t late_count, late_room
 
 
 cdef inline void begin_tree(Tree* tree) noexcept:
-    """Have an empty one."""
+    """Initialize an empty tree."""
     tree.root = _new_node(True, 4)
 
 
 cdef inline Item* _item(Node* node, Py_ssize_t at) noexcept:
-    """Whose key a node goes by at a place."""
+    """The item with the key at index `at`: in an inner node, that child's lower bound."""
     return <Item*>node.items[at] if node.is_leaf else (<Node*>node.items[at]).low
 
 
@@ -91,7 +103,7 @@ cdef inline Node* _new_node(bint is_leaf, Py_ssize_t room) noexcept:
 
 
 cdef inline void _make_room(Node* node, Py_ssize_t room) noexcept:
-    """Have room for so many items, and not for many more: most nodes are never full."""
+    """Reallocate a node for `room` entries. Nodes grow in steps, because most are never full."""
     cdef void** items = <void**>must(room * (sizeof(void*) + sizeof(int)))
     cdef unsigned int* heads = <unsigned int*>(items + room)
     if node.items != NULL:
@@ -102,7 +114,7 @@ cdef inline void _make_room(Node* node, Py_ssize_t room) noexcept:
 
 
 cdef inline void _index(Node* node, bint has_heads=False) noexcept:
-    """Set up skip and heads (T1). has_heads: they are good if `skip` stays."""
+    """Recompute skip and heads. has_heads: the heads are still valid if `skip` does not change."""
     cdef Py_ssize_t at, first = not node.is_leaf, count = node.count, skip = 0
     cdef Item* item
     node.is_open = node.low == NULL or node.after == NULL
@@ -119,7 +131,7 @@ cdef inline void _index(Node* node, bint has_heads=False) noexcept:
 
 
 cdef inline Py_ssize_t find(Node* node, const char* key, Py_ssize_t size, bint* is_there) noexcept:
-    """How many keys of a node are less than `key`; is_there: whether the next one is that."""
+    """How many keys of a node are less than `key`. is_there: whether the next one equals `key`."""
     cdef Py_ssize_t low = not node.is_leaf, high = node.count, middle
     cdef unsigned int* heads = node.heads
     cdef unsigned int mine
@@ -157,7 +169,7 @@ cdef inline Py_ssize_t find(Node* node, const char* key, Py_ssize_t size, bint* 
 
 
 cdef inline Py_ssize_t count_less(Node* leaf, bytes bound) noexcept:
-    """How many keys of a leaf are less than a bound, wherever that is; None: all."""
+    """How many keys of a leaf are less than `bound`, which may be outside it. None means all."""
     cdef const char* key
     cdef Py_ssize_t size
     cdef bint is_there
@@ -175,7 +187,7 @@ cdef inline Py_ssize_t count_less(Node* leaf, bytes bound) noexcept:
 
 
 cdef inline Py_ssize_t _below(Node* node, const char* key, Py_ssize_t size) noexcept:
-    """Which of the nodes below it has the keys around `key`."""
+    """The index of the child whose range contains `key`."""
     cdef bint is_there
     cdef Py_ssize_t at = find(node, key, size, &is_there)
     return at if is_there else at - 1
@@ -189,7 +201,7 @@ cdef inline void _free_node(Node* node) noexcept:
 
 
 cdef inline void free_nodes(Node* node) noexcept:
-    """A node and those below it."""
+    """Free a node and its descendants."""
     cdef Py_ssize_t at
     if not node.is_leaf:
         for at in range(node.count):
@@ -198,7 +210,7 @@ cdef inline void free_nodes(Node* node) noexcept:
 
 
 cdef inline Item* _bound(const char* key, Py_ssize_t size) noexcept:
-    """What a node's keys are not less than: a key alone."""
+    """A new lower bound for a node: an item with only a key."""
     cdef Item* item = <Item*>must(8 * words(size, 0, False))
     memset(item, 0, sizeof(Item))
     set_key(item, key, size)
@@ -206,7 +218,7 @@ cdef inline Item* _bound(const char* key, Py_ssize_t size) noexcept:
 
 
 cdef inline Node* descend(Tree* tree, const char* key, Py_ssize_t size) noexcept:
-    """The leaf where a key is, or belongs; path and places lead there."""
+    """The leaf where a key is or belongs. Sets the tree's path and places."""
     cdef Node* node
     cdef int level = 0
     settle(tree)
@@ -222,7 +234,7 @@ cdef inline Node* descend(Tree* tree, const char* key, Py_ssize_t size) noexcept
 
 
 cdef inline Node* outermost(Tree* tree, bint last) noexcept:
-    """The last leaf, or the first; path and places lead there."""
+    """The last leaf, or the first. Sets the tree's path and places."""
     cdef Node* node
     cdef int level = 0
     settle(tree)
@@ -238,7 +250,7 @@ cdef inline Node* outermost(Tree* tree, bint last) noexcept:
 
 
 cdef inline void add_late(Tree* tree, Item* item) noexcept:
-    """Have an item in the tree, some time (T6)."""
+    """Queue an item, to be inserted before the next search."""
     if tree.late_count == _LATE:
         settle(tree)
     if tree.late_count == tree.late_room:
@@ -249,7 +261,7 @@ cdef inline void add_late(Tree* tree, Item* item) noexcept:
 
 
 cdef inline void settle(Tree* tree) noexcept:
-    """Have in the tree what is late; neighbours come one after the other."""
+    """Insert the late items. They are sorted first, so that adjacent keys go in together."""
     cdef Placed* new = tree.late
     cdef Py_ssize_t count = tree.late_count
     if not count:
@@ -289,7 +301,7 @@ cdef inline void _insert_many(Tree* tree, Placed* new, Py_ssize_t count) noexcep
         if leaf == NULL:
             leaf = descend(tree, key, size)
             place = -1
-        if place != leaf.count or leaf.after != NULL:  # else this one is the last of all, too
+        if place != leaf.count or leaf.after != NULL:  # otherwise it is appended to the last leaf
             place = find(leaf, key, size, &is_there)
         same = leaf.count
         insert(tree, tree.depth, place, new[at].item)
@@ -299,14 +311,14 @@ cdef inline void _insert_many(Tree* tree, Placed* new, Py_ssize_t count) noexcep
 
 
 cdef inline void insert(Tree* tree, int level, Py_ssize_t at, void* item) noexcept:
-    """Put an item, or a node, into the node of the path at that level."""
+    """Insert an item, or a child node, at index `at` of the path's node at `level`."""
     cdef Node* node = tree.path[level]
     cdef Py_ssize_t behind = node.count - at
     cdef Py_ssize_t first = not node.is_leaf
     cdef Item* mine
     if node.count == node.room:
         if behind == 0 and node.after == NULL and node.before != NULL:
-            _make_room(node, _ORDER + 1)  # keys come in order, or may
+            _make_room(node, _ORDER + 1)  # keys seem to arrive in order, and will fill the node
         else:
             _make_room(node, node.room + node.room // 8 + 4)
     memmove(node.items + at + 1, node.items + at, behind * sizeof(void*))
@@ -326,7 +338,7 @@ cdef inline void insert(Tree* tree, int level, Py_ssize_t at, void* item) noexce
 
 
 cdef inline void _split(Tree* tree, int level, bint is_last) noexcept:
-    """Part a node in two; is_last: keys come in order, and so leave full nodes behind."""
+    """Split a node in half. is_last: keys arrive in order, so leave the left node full instead."""
     cdef Node* node = tree.path[level]
     cdef Py_ssize_t cut = node.count - 1 if is_last else node.count // 2
     cdef Py_ssize_t moved = node.count - cut, size
@@ -334,7 +346,7 @@ cdef inline void _split(Tree* tree, int level, bint is_last) noexcept:
     cdef Node* root
     cdef Item* first = _item(node, cut)
     size = key_size_of(first)
-    if node.is_leaf:  # the shortest that parts them
+    if node.is_leaf:  # use the shortest prefix that separates the two nodes
         size = min(size, _shared(_item(node, cut - 1), first) + 1)
     right.low = _bound(key_of(first), size)
     memcpy(right.items, node.items + cut, moved * sizeof(void*))
@@ -361,7 +373,7 @@ cdef inline void _split(Tree* tree, int level, bint is_last) noexcept:
 
 
 cdef inline void take_out(Tree* tree, int level, Py_ssize_t at) noexcept:
-    """Take an item, or a node, out of the node of the path at that level."""
+    """Remove the item, or child node, at index `at` of the path's node at `level`."""
     cdef Node* node = tree.path[level]
     cdef Py_ssize_t behind, place
     cdef Node* parent
@@ -385,7 +397,7 @@ cdef inline void take_out(Tree* tree, int level, Py_ssize_t at) noexcept:
 
 
 cdef inline void _merge(Tree* tree, int level, Py_ssize_t at) noexcept:
-    """Take the second of two neighbours into the first, if it is not too full then."""
+    """Merge child `at` + 1 into child `at`, unless the result would be too full."""
     cdef Node* parent = tree.path[level - 1]
     cdef Node* left = <Node*>parent.items[at]
     cdef Node* right = <Node*>parent.items[at + 1]
@@ -400,6 +412,6 @@ cdef inline void _merge(Tree* tree, int level, Py_ssize_t at) noexcept:
     if right.after != NULL:
         right.after.before = left
     _index(left)
-    tree.path[level] = NULL  # it may be the one that goes
+    tree.path[level] = NULL  # it may be the node that is freed
     _free_node(right)
     take_out(tree, level - 1, at + 1)
