@@ -42,7 +42,15 @@ from posixpath import normpath
 from random import Random
 from typing import TypeVar
 
-from marram.foundation.env.api import Child, File, HeldDirectory, Taken, Task, Timer, Window
+from marram.foundation.env.api import (
+    Child,
+    DirectoryBusy,
+    File,
+    LockedDirectory,
+    Task,
+    Timer,
+    Window,
+)
 from marram.foundation.env.posix import posix_env
 
 T = TypeVar("T")
@@ -191,12 +199,12 @@ class MemoryEnv:
             self._find(path)
         return self.free
 
-    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> HeldDirectory:
+    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         with self._lock:
             parts = _parts(path)[:-1]
             directory = self._find_dir("/" + "/".join(parts))
             if directory.holders and (alone or directory.is_alone):
-                error = Taken(errno.EWOULDBLOCK, "locked by this process", path)
+                error = DirectoryBusy(errno.EWOULDBLOCK, "locked by this process", path)
                 error.pid = self.process_id
                 raise error
             directory.holders += 1

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TypeVar
 
-from marram.foundation.env.api import Child, Env, File, HeldDirectory, Task, Timer, Window
+from marram.foundation.env.api import Child, Env, File, LockedDirectory, Task, Timer, Window
 
 _FILE_CALLS = [
     "read", "size", "write", "write_back", "allocate", "window", "truncate", "sync_data", "sync",
@@ -141,7 +141,7 @@ class FaultyEnv:
         self._call("free_bytes", path)
         return self.inner.free_bytes(path)
 
-    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> HeldDirectory:
+    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         self._call("lock", path)
         return _FaultyHeld(self, self.inner.lock(path, write=write, alone=alone))
 
@@ -287,7 +287,7 @@ class _FaultyWindow:
 class _FaultyHeld:
     __slots__ = ("_inner", "env", "file")
 
-    def __init__(self, env: FaultyEnv, inner: HeldDirectory) -> None:
+    def __init__(self, env: FaultyEnv, inner: LockedDirectory) -> None:
         self.env = FaultyEnv(inner.env)
         self.env._lock, self.env._faults = env._lock, env._faults  # one set of rules for both
         self.file = None if inner.file is None else _FaultyFile(env, inner.file)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from marram.foundation.env import Env, PosixEnv
-from marram.foundation.env.api import Taken
+from marram.foundation.env.api import DirectoryBusy
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import FaultyEnv
 
@@ -374,7 +374,7 @@ def test_free_bytes_is_a_size(env: Env, root: str) -> None:
 def test_a_directory_is_refused_while_held_by_any_name_and_given_again(env: Env, root: str) -> None:
     held = env.lock(f"{root}/LOCK")
     for name in ("LOCK", "other", "./LOCK"):
-        with pytest.raises(Taken):
+        with pytest.raises(DirectoryBusy):
             env.lock(f"{root}/{name}")
     held.release()
     env.lock(f"{root}/LOCK").release()
@@ -383,12 +383,12 @@ def test_a_directory_is_refused_while_held_by_any_name_and_given_again(env: Env,
 def test_those_who_need_not_be_alone_bear_each_other_and_nobody_else(env: Env, root: str) -> None:
     readers = [env.lock(f"{root}/LOCK", write=False, alone=False) for _ in range(2)]
     for reader in readers:
-        with pytest.raises(Taken):
+        with pytest.raises(DirectoryBusy):
             env.lock(f"{root}/LOCK")
         reader.release()
         reader.release()
     held = env.lock(f"{root}/LOCK")
-    with pytest.raises(Taken):
+    with pytest.raises(DirectoryBusy):
         env.lock(f"{root}/LOCK", write=False, alone=False)
     held.release()
 
@@ -401,7 +401,7 @@ def test_a_directory_stays_locked_without_its_lock_file(
     env.remove(f"{root}/LOCK")
     if replaced:
         put(env, f"{root}/LOCK", b"a copy")
-    with pytest.raises(Taken):
+    with pytest.raises(DirectoryBusy):
         env.lock(f"{root}/LOCK")
     held.release()
     env.lock(f"{root}/LOCK").release()
@@ -412,7 +412,7 @@ def test_the_lock_file_can_be_written_by_its_holder_and_read_by_all(env: Env, ro
     assert held.file is not None
     held.file.write(b"owner", 0)
     assert content(env, f"{root}/LOCK") == b"owner"
-    with pytest.raises(Taken):
+    with pytest.raises(DirectoryBusy):
         env.lock(f"{root}/LOCK")
     held.release()
     assert content(env, f"{root}/LOCK") == b"owner"
@@ -422,7 +422,7 @@ def test_a_directory_can_be_locked_without_a_change_to_it(env: Env, root: str) -
     held = env.lock(f"{root}/LOCK", write=False)
     assert held.file is None
     assert env.list_dir(root) == []
-    with pytest.raises(Taken):
+    with pytest.raises(DirectoryBusy):
         env.lock(f"{root}/LOCK")
     held.release()
     env.lock(f"{root}/LOCK", write=False).release()
@@ -433,7 +433,7 @@ def test_release_twice_does_not_take_the_next_holders_lock(env: Env, root: str) 
     first.release()
     second = env.lock(f"{root}/LOCK")
     first.release()
-    with pytest.raises(Taken):
+    with pytest.raises(DirectoryBusy):
         env.lock(f"{root}/LOCK")
     second.release()
 
@@ -443,7 +443,7 @@ def test_locks_of_different_directories_do_not_meet(env: Env, root: str) -> None
     locks = [env.lock(f"{root}/{name}") for name in ("LOCK", "below/LOCK")]
     locks[0].release()
     env.lock(f"{root}/LOCK").release()
-    with pytest.raises(Taken):
+    with pytest.raises(DirectoryBusy):
         env.lock(f"{root}/below/LOCK")
     locks[1].release()
 

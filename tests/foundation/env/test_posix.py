@@ -30,7 +30,7 @@ import pytest
 import marram
 from marram.foundation.env import PosixEnv, posix_env
 from marram.foundation.env import file as file_module
-from marram.foundation.env.api import Child, Taken
+from marram.foundation.env.api import Child, DirectoryBusy
 
 ENV = PosixEnv()
 
@@ -553,10 +553,10 @@ def test_a_refusal_names_the_process_before_it_wrote_anything(tmp_path: Path) ->
     with script(TRY_LOCK, path) as process:
         assert say(process) == "locked"
         (tmp_path / "LOCK").unlink()
-        with pytest.raises(Taken) as caught:
+        with pytest.raises(DirectoryBusy) as caught:
             ENV.lock(path)
         assert caught.value.pid == process.pid
-    with holding(path), pytest.raises(Taken) as caught:
+    with holding(path), pytest.raises(DirectoryBusy) as caught:
         ENV.lock(path)
     assert caught.value.pid == os.getpid()
 
@@ -565,7 +565,7 @@ def test_a_lock_file_that_another_machine_has_locked_is_refused(tmp_path: Path) 
     """On a network file system: the directory's own lock does not come here from there."""
     with open(tmp_path / "LOCK", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        with pytest.raises(Taken):
+        with pytest.raises(DirectoryBusy):
             ENV.lock(f"{tmp_path}/LOCK")
     ENV.lock(f"{tmp_path}/LOCK").release()
 

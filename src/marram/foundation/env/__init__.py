@@ -24,7 +24,7 @@ import os
 from typing import Final
 
 from marram.errors import UnsupportedSystem
-from marram.foundation.env.api import Env, File, HeldDirectory, Task
+from marram.foundation.env.api import Env, File, LockedDirectory, Task
 
 _SYSTEMS: Final = "marram needs Linux; on Windows use WSL 2, on macOS a Linux container"
 _CALLS: Final = ("fdatasync", "posix_fallocate")  # of os; macOS lacks both
@@ -34,7 +34,7 @@ try:
 except ModuleNotFoundError as error:  # Windows has no fcntl
     raise UnsupportedSystem(f"{_SYSTEMS} ({error})") from None
 
-__all__ = ["Env", "File", "HeldDirectory", "PosixEnv", "Task", "check_system", "posix_env"]
+__all__ = ["Env", "File", "LockedDirectory", "PosixEnv", "Task", "check_system", "posix_env"]
 
 
 def check_system() -> None:

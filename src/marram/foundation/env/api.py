@@ -119,7 +119,7 @@ class File(Protocol):
         ...
 
 
-class Taken(BlockingIOError):
+class DirectoryBusy(BlockingIOError):
     """Another handle has locked the directory.
 
     pid: the id of its process, or 0 if the system does not report it.
@@ -130,7 +130,7 @@ class Taken(BlockingIOError):
     is_stopped = False
 
 
-class HeldDirectory(Protocol):
+class LockedDirectory(Protocol):
     """A lock on a directory. It lasts until release(), or until the process ends."""
 
     @property
@@ -264,7 +264,7 @@ class Env(Protocol):
         """Whether this process could allocate that much more memory now. None is kept."""
         ...
 
-    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> HeldDirectory:
+    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         """Lock the directory that contains the lock file `path`.
 
         The directory itself is locked, so the lock survives whatever happens to the file. The file
@@ -274,7 +274,7 @@ class Env(Protocol):
         write: False to leave the file untouched, as in a read-only directory.
         alone: False for a shared lock, which admits other handles that also pass False.
 
-        Never waits. Raises Taken if another handle, in this process or another, has a conflicting
+        Never waits. Raises DirectoryBusy if another handle, in this process or another, has a conflicting
         lock; or OSError.
         """
         ...

@@ -26,7 +26,7 @@ from weakref import WeakValueDictionary
 
 from marram.errors import Locked
 from marram.foundation.coding.checksum import crc32
-from marram.foundation.env.api import Env, File, HeldDirectory, Taken, Task
+from marram.foundation.env.api import DirectoryBusy, Env, File, LockedDirectory, Task
 from marram.foundation.env.layout import LOCK, OWNER_SOCKET
 
 _TEXT_MAX = 4096
@@ -43,11 +43,11 @@ class CloseNote(NamedTuple):
 class DirectoryLock:
     """The lock of one directory. All access to the directory must go through `env`."""
 
-    def __init__(self, directory: str, held: HeldDirectory) -> None:
+    def __init__(self, directory: str, locked: LockedDirectory) -> None:
         """Use acquire()."""
-        self.env: Env = held.env
+        self.env: Env = locked.env
         self._directory = directory
-        self._held = held
+        self._locked_directory = locked
         self._owner: dict[str, object] = {}
         self._leaving: Task | None = None
 
@@ -67,8 +67,8 @@ class DirectoryLock:
             try:
                 return cls(directory, env.lock(path, write=write, alone=alone))
             except BlockingIOError as error:
-                pid = error.pid if isinstance(error, Taken) else 0
-                if isinstance(error, Taken) and error.is_stopped:
+                pid = error.pid if isinstance(error, DirectoryBusy) else 0
+                if isinstance(error, DirectoryBusy) and error.is_stopped:
                     raise stopped(directory, pid) from None
                 if pid != env.pid() or lost is None or lost is before or lost._leaving is None:
                     raise _locked(env, directory, pid) from None
@@ -106,7 +106,7 @@ class DirectoryLock:
 
     def release(self) -> None:
         """Unlock the directory; idempotent."""
-        self._held.release()
+        self._locked_directory.release()
 
     def leave(self, close: Callable[[], None]) -> None:
         """Run close(), which must end with release(), in the background. This is for finalizers.
@@ -118,7 +118,7 @@ class DirectoryLock:
             _lost[self._directory] = self
 
     def _write(self, fields: dict[str, object]) -> File:
-        file = self._held.file
+        file = self._locked_directory.file
         assert file is not None, "locked without LOCK"
         text = json.dumps(fields).encode() + b"\n"
         file.write(text, 0)

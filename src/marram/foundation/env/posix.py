@@ -47,11 +47,11 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 from marram import compiled
 from marram.foundation.env.api import (
     Child,
+    DirectoryBusy,
     Env,
     File,
-    HeldDirectory,
+    LockedDirectory,
     ParentChannel,
-    Taken,
     Task,
     Timer,
 )
@@ -102,7 +102,7 @@ class _Directory:
             os.close(fd)
 
 
-class _PosixHeld:
+class _PosixLock:
     __slots__ = ("_directory", "_key", "env", "file", "is_alone")
 
     def __init__(
@@ -120,14 +120,14 @@ class _PosixHeld:
         self._key = key
 
     def release(self) -> None:
-        with _held_guard:
+        with _locks_guard:
             # Not listed if it was released already, or if this is a forked child's copy.
-            holders = _held.get(self._key, [])
+            holders = _locks.get(self._key, [])
             if self not in holders:
                 return
             holders.remove(self)
             if not holders:
-                del _held[self._key]
+                del _locks[self._key]
             try:
                 # Closing is not enough: a child between fork and exec has copies of both.
                 fcntl.flock(self._directory.fd, fcntl.LOCK_UN)
@@ -143,30 +143,30 @@ class _PosixHeld:
             self.file.close()
 
 
-_held_guard = threading.Lock()
-_held: dict[tuple[int, int], list[_PosixHeld]] = {}  # (st_dev, st_ino); guarded by _held_guard
+_locks_guard = threading.Lock()
+_locks: dict[tuple[int, int], list[_PosixLock]] = {}  # (st_dev, st_ino); guarded by _locks_guard
 
 
 def _forget_locks_in_child() -> None:
     # The child shares the parent's flock through its copies of the descriptors. Closing them does
     # not release the lock, but keeps it from outliving the parent.
-    for holders in _held.values():
-        for held in holders:
-            held.close()
-    _held.clear()
-    _held_guard.release()
+    for holders in _locks.values():
+        for holder in holders:
+            holder.close()
+    _locks.clear()
+    _locks_guard.release()
 
 
 # The guard is held across fork() so that no other thread is half-way through lock() or release().
 os.register_at_fork(
-    before=_held_guard.acquire,
-    after_in_parent=_held_guard.release,
+    before=_locks_guard.acquire,
+    after_in_parent=_locks_guard.release,
     after_in_child=_forget_locks_in_child,
 )
 
 
 def _flock(fd: int, path: str, is_alone: bool = True) -> None:
-    """Lock an open file or directory, without waiting. Raises Taken, OSError."""
+    """Lock an open file or directory, without waiting. Raises DirectoryBusy, OSError."""
     kind = fcntl.LOCK_EX if is_alone else fcntl.LOCK_SH
     pid = 0
     for _ in range(_LOCK_TRIES):
@@ -177,7 +177,7 @@ def _flock(fd: int, path: str, is_alone: bool = True) -> None:
             pid = _holder(os.fstat(fd))
             if pid:  # otherwise the lock may have been released meanwhile
                 break
-    raise _taken("another process", pid, path)
+    raise _busy_error("another process", pid, path)
 
 
 def _holder(status: os.stat_result) -> int:
@@ -214,8 +214,8 @@ def stopped_owner(directory: str) -> int:
     return pid if _is_stopped(pid) else 0
 
 
-def _taken(who: str, pid: int, path: str) -> Taken:
-    error = Taken(errno.EWOULDBLOCK, f"locked by {who}", path)
+def _busy_error(who: str, pid: int, path: str) -> DirectoryBusy:
+    error = DirectoryBusy(errno.EWOULDBLOCK, f"locked by {who}", path)
     error.pid = pid
     error.is_stopped = _is_stopped(pid)
     return error
@@ -258,10 +258,10 @@ class PosixEnv:
     directories: a path at or below one of these is resolved from that directory's descriptor.
     """
 
-    __slots__ = ("_held",)
+    __slots__ = ("_directories",)
 
-    def __init__(self, held: tuple[_Directory, ...] = ()) -> None:
-        self._held = held
+    def __init__(self, directories: tuple[_Directory, ...] = ()) -> None:
+        self._directories = directories
 
     # -- files ---------------------------------------------------------------------------------
 
@@ -309,9 +309,9 @@ class PosixEnv:
         self._at_both(os.link, source, target)
 
     def sync_dir(self, path: str) -> None:
-        name, held_fd = self._place(path)
-        if held_fd is not None and name == ".":
-            os.fsync(held_fd)  # works even if the process is out of descriptors
+        name, directory_fd = self._place(path)
+        if directory_fd is not None and name == ".":
+            os.fsync(directory_fd)  # works even if the process is out of descriptors
             return
         fd = self._at(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
@@ -327,9 +327,9 @@ class PosixEnv:
         return True
 
     def free_bytes(self, path: str) -> int:
-        name, held_fd = self._place(path)
-        if held_fd is not None and name == ".":
-            space = os.fstatvfs(held_fd)  # works even if the process is out of descriptors
+        name, directory_fd = self._place(path)
+        if directory_fd is not None and name == ".":
+            space = os.fstatvfs(directory_fd)  # works even if the process is out of descriptors
         else:
             fd = self._at(os.open, path, os.O_PATH | os.O_CLOEXEC)
             try:
@@ -338,26 +338,26 @@ class PosixEnv:
                 os.close(fd)
         return space.f_bavail * space.f_frsize
 
-    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> HeldDirectory:
+    def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         parent = path[: path.rfind("/") + 1] or "."
         fd = self._at(os.open, parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         directory = _Directory(parent.rstrip("/"), fd)
-        env = PosixEnv((directory, *self._held))
+        env = PosixEnv((directory, *self._directories))
         file: PosixFile | None = None
         try:
             status = os.fstat(fd)
             key = (status.st_dev, status.st_ino)
-            with _held_guard:
-                holders = _held.get(key, [])
-                if any(alone or held.is_alone for held in holders):
-                    raise _taken("this process", os.getpid(), path)
+            with _locks_guard:
+                holders = _locks.get(key, [])
+                if any(alone or holder.is_alone for holder in holders):
+                    raise _busy_error("this process", os.getpid(), path)
                 _flock(fd, path, alone)
                 if write:
                     file = env._open(path, write=True, create=True)
                     _flock(file.fd, path)
-                held = _PosixHeld(env, directory, file, key, alone)
-                _held[key] = [*holders, held]
-            return held
+                holder = _PosixLock(env, directory, file, key, alone)
+                _locks[key] = [*holders, holder]
+            return holder
         except BaseException:
             if file is not None:
                 file.close()
@@ -384,7 +384,7 @@ class PosixEnv:
 
     def _place(self, path: str) -> tuple[str, int | None]:
         """(relative name, descriptor) for a path in a locked directory; otherwise (path, None)."""
-        for directory in self._held:
+        for directory in self._directories:
             if path.startswith(directory.path):
                 rest = path[len(directory.path) :]
                 if not rest or rest[0] == "/":
@@ -458,8 +458,8 @@ class PosixEnv:
         if not is_python(sys.executable) or getattr(sys, "frozen", False):
             return None
         path, fd = "", NO_FD
-        if self._held:
-            path = self._held[0].path
+        if self._directories:
+            path = self._directories[0].path
             # A new descriptor: a copy of the locked one would keep the lock alive in the child.
             fd = self._at(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         # -I isolates the child from the user's variables and files. -S skips the site module,
