@@ -220,14 +220,14 @@ def events_of(
             if any(map(int.__and__, slots, taken)):
                 raise LogGone(f"slots came at {epoch}-{sequence}")
         if moves and where == OWN_KEYSPACE and key in _MOVES:
-            told = _move_of(key, value or b"")
+            event = _move_of(key, value or b"")
         elif where != keyspace or kind == SWAP:
             continue
         elif kind == DELETE_RANGE:
             key, value = prefix_range(prefix, key, value)
             if value is not None and value <= key:
                 continue
-            told = Event("delete_range", key, value, 0, "", _within(changes))
+            event = Event("delete_range", key, value, 0, "", _within(changes))
         elif not key.startswith(prefix) or (slots is not None and not slots[slot_of(key)]):
             continue
         else:
@@ -240,10 +240,10 @@ def events_of(
             type_ = TYPE_NAMES[flag] if kind in (PUT, EDIT) else "string"
             if kind in (PUT, EDIT):
                 value = by_clock(flag, value or b"", -ahead_ms)
-            told = Event(KINDS[kind], key, value, number, "", type_)
+            event = Event(KINDS[kind], key, value, number, "", type_)
         if before is not None:
             yield before._replace(position=f"{epoch}-{sequence}.{behind}")
-        before, behind = told, at + 1
+        before, behind = event, at + 1
     if before is not None:
         yield before._replace(position=f"{epoch}-{sequence}")
 

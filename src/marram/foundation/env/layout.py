@@ -231,7 +231,7 @@ def copy_file(
     source: str,
     target: str,
     stop: int | None = None,
-    told: Callable[[int], None] = lambda size: None,
+    on_progress: Callable[[int], None] = lambda size: None,
 ) -> None:
     """Copy the first `stop` bytes of a file (None: all) to a new file. Raises OSError.
 
@@ -246,7 +246,7 @@ def copy_file(
             while piece := reader.read(min(_COPY_SIZE, end - at), at):
                 writer.write(piece, at)
                 at += len(piece)
-                told(len(piece))
+                on_progress(len(piece))
             writer.sync()
         finally:
             writer.close()

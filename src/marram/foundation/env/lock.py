@@ -152,15 +152,15 @@ def _locked(env: Env, directory: str, pid: int) -> Locked:
     fields: dict[str, object] = {}
     with suppress(OSError):
         fields = _read_text(env, directory)
-    told = fields.get("pid")
-    if not pid and isinstance(told, int):
-        pid = told  # on another machine, or in another container
+    recorded_pid = fields.get("pid")
+    if not pid and isinstance(recorded_pid, int):
+        pid = recorded_pid  # on another machine, or in another container
     if not pid:
         return Locked(f"{directory} is in use by another handle; {_SHARE}")
     where, share = f"pid {pid}", _SHARE
     if pid == env.pid():
         where, share = f"this process, pid {pid}", "use the handle that has it, or close that first"
-    if pid != told:  # an earlier owner's text: the present one has not written its own yet
+    if pid != recorded_pid:  # an earlier owner's text: the present one has not written its own yet
         return Locked(f"{directory} is in use by {where}; {share}", pid)
     host, address = fields.get("host"), fields.get("address")
     if host != env.hostname():

@@ -58,7 +58,7 @@ from marram.foundation.env.api import (
 from marram.foundation.env.file import NO_FD, PosixFile
 from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
-from marram.foundation.env.uninterrupted import run as run_apart
+from marram.foundation.env.uninterrupted import run as run_uninterrupted
 
 if TYPE_CHECKING:
     import subprocess
@@ -229,7 +229,7 @@ class _Thread:
         # is lost: acknowledged writes are synced, and recovery redoes the work that was in flight.
         self._thread = threading.Thread(target=work, name=name, daemon=True)
         # A signal handler that raised inside start() would leave the thread half started.
-        run_apart(self._thread.start)
+        run_uninterrupted(self._thread.start)
 
     def join(self, timeout_s: float | None = None) -> bool:
         self._thread.join(timeout_s)
@@ -446,7 +446,9 @@ class PosixEnv:
 
         def apart(self, work: Callable[[], T]) -> T: ...
     else:
-        apart = staticmethod(run_apart)  # a method would be one more frame of the interpreter
+        apart = staticmethod(
+            run_uninterrupted
+        )  # a method would be one more frame of the interpreter
 
     def pause(self) -> None:
         time.sleep(0)  # drops the GIL, for 60 us; a waiting thread takes it

@@ -35,7 +35,7 @@ _READ_BYTES: Final = 1 << 16
 _STANDARD_MAX: Final = 2
 
 # The fork happens in a fresh process with one thread. That process exits, and orphans its child.
-_BESIDE: Final = """
+_DETACH: Final = """
 import os, sys
 if os.fork():
     os._exit(0)
@@ -244,7 +244,7 @@ def start_beside(module: str, argument: str, inherited: Sequence[int], log: str)
     """
     import subprocess  # takes 10 ms and much memory, so it is imported only when needed
 
-    command = [_python(), "-I", "-S", "-c", _BESIDE, module, argument, *module_paths()]
+    command = [_python(), "-I", "-S", "-c", _DETACH, module, argument, *module_paths()]
     flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
     log_fd = open_file(log, flags)
     try:

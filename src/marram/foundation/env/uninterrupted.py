@@ -55,7 +55,7 @@ class _Call:
             self.error = error
 
 
-class _Hand:
+class _Worker:
     """A thread that runs one call after another. `call` is None while it is idle."""
 
     __slots__ = ("call", "gate")
@@ -78,7 +78,7 @@ class _Hand:
             del call
 
 
-_hands: list[_Hand] = []  # used only by the main thread
+_workers: list[_Worker] = []  # used only by the main thread
 
 
 def run(work: Callable[[], T]) -> T:
@@ -86,17 +86,17 @@ def run(work: Callable[[], T]) -> T:
     if get_ident() != main_thread().ident or is_finalizing():  # at exit, no other thread runs
         return work()
     call = _Call(work)
-    for hand in _hands:
-        if hand.call is None:
+    for worker in _workers:
+        if worker.call is None:
             break
     else:
-        hand = _Hand()
-        _hands.append(hand)
+        worker = _Worker()
+        _workers.append(worker)
     interrupt: BaseException | None = None
     try:
         # Handlers run only after calls, so none runs between assigning the call and the release.
-        release = hand.gate.release
-        hand.call = call
+        release = worker.gate.release
+        worker.call = call
         release()
     except BaseException as error:
         interrupt = error
@@ -118,7 +118,7 @@ def run(work: Callable[[], T]) -> T:
     return value
 
 
-os.register_at_fork(after_in_child=_hands.clear)
+os.register_at_fork(after_in_child=_workers.clear)
 
 
 class _HasEnv(Protocol):
