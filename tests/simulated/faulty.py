@@ -143,7 +143,7 @@ class FaultyEnv:
 
     def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:
         self._call("lock", path)
-        return _FaultyHeld(self, self.inner.lock(path, write=write, alone=alone))
+        return _FaultyLock(self, self.inner.lock(path, write=write, alone=alone))
 
     # -- the rest does not fail ------------------------------------------------------------------
 
@@ -284,7 +284,7 @@ class _FaultyWindow:
         self._inner.release()
 
 
-class _FaultyHeld:
+class _FaultyLock:
     __slots__ = ("_inner", "env", "file")
 
     def __init__(self, env: FaultyEnv, inner: LockedDirectory) -> None:

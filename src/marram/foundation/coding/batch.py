@@ -14,8 +14,9 @@ because Python builds and unpacks tuples fastest:
     DELETE_RANGE  deletes the keys in [key, value), or from key to the end if value is None
     SWAP          number is another keyspace; the two exchange all their keys
     EDIT          value is the steps that change a collection's elements (collections.py); a missing
-                  key counts as empty; the deadline stays; number is 1 if the steps only remove.
-                  An EDIT never empties a collection: the key is deleted instead
+                  key counts as empty; the deadline stays; number is 1 if the steps only remove
+                  elements or set deadlines. An EDIT never empties a collection: the key is deleted
+                  instead
 
 For speed, the common batches have classes that need no tuples:
 
@@ -405,8 +406,8 @@ def changes_of(batch: Batch) -> list[Change]:
     if type(batch) is Puts:
         puts: Puts = batch
         return [
-            (PUT, puts.keyspace, key, *entry_of(held))
-            for key, held in zip(puts.keys, puts.values, strict=True)
+            (PUT, puts.keyspace, key, *entry_of(entry))
+            for key, entry in zip(puts.keys, puts.values, strict=True)
         ]
     return batch.changes
 
@@ -533,10 +534,10 @@ def _encode_one(
 def _encode_puts(puts: Puts) -> bytes | None:
     """Encode Puts; None if a value is an Entry or the batch is too long. Only used compiled."""
     size = _BATCH_SIZE
-    for held in puts.values:
-        if type(held) is not bytes:
+    for entry in puts.values:
+        if type(entry) is not bytes:
             return None
-        value = held
+        value = entry
         size += _CHANGE_SIZE + len(value)
     for key in puts.keys:
         size += len(key)

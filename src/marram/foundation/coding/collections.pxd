@@ -62,10 +62,10 @@ cdef class Remaining(Hash):
     cpdef int64_t deadline(self, bytes field) except? -1
 
 
-cpdef Hash remaining(Hash held, int64_t now_ms)
+cpdef Hash remaining(Hash value, int64_t now_ms)
 
 @cython.locals(found=Hash)
-cpdef int64_t first_due_of(held, int type_) except? -1
+cpdef int64_t first_due_of(value, int type_) except? -1
 
 
 cdef class Set(Names):

@@ -293,11 +293,11 @@ class Remaining(Hash):
         return self._whole.deadline(field) if self.has(field) else 0
 
 
-def remaining(held: Hash, now_ms: int) -> Hash:
+def remaining(value: Hash, now_ms: int) -> Hash:
     """The hash without the fields that have expired at `now_ms`; the hash itself if none has."""
-    if held.deadlines is None or held.first_due() > now_ms:  # HOT
-        return held
-    return Remaining(held, now_ms)
+    if value.deadlines is None or value.first_due() > now_ms:  # HOT
+        return value
+    return Remaining(value, now_ms)
 
 
 def by_clock(type_: int, steps: bytes, ahead_ms: int) -> bytes:
@@ -313,14 +313,14 @@ def by_clock(type_: int, steps: bytes, ahead_ms: int) -> bytes:
     return b"".join(parts)
 
 
-def first_due_of(held: Any, type_: int) -> int:
+def first_due_of(value: Any, type_: int) -> int:
     """The earliest field deadline of a value, live or encoded, in ms; 0 if there is none."""
     if type_ != _HASH:
         return 0
-    if type(held) is not bytes:
-        found: Hash = held
+    if type(value) is not bytes:
+        found: Hash = value
         return found.first_due()
-    return u64(held, _HEAD_BYTES + _SIZE_BYTES) if held[:1] == _STARTS_DUE else 0
+    return u64(value, _HEAD_BYTES + _SIZE_BYTES) if value[:1] == _STARTS_DUE else 0
 
 
 class Set(Names):

@@ -29,8 +29,7 @@ MAX_MS: Final = 2**63 - 1
 NEVER_MS: Final = 2**64
 """Later than any deadline."""
 TYPE_STRING = 0
-"""The value type of byte strings. collections.py and streams.py number the others; none is reused.
-"""
+"""The type of byte strings. collections.py and streams.py have the others. No number is reused."""
 
 _ZEROS = bytes(64 * 1024)
 
@@ -67,16 +66,16 @@ def stored(value: bytes, deadline_ms: int, type_: int) -> Stored:
     return value
 
 
-def entry_of(held: Stored) -> Entry:
+def entry_of(entry: Stored) -> Entry:
     """A stored value as an Entry, whichever form it has."""
-    if isinstance(held, bytes):
-        return triple(Entry, held, 0, TYPE_STRING)  # type: ignore[no-any-return]
-    return held
+    if isinstance(entry, bytes):
+        return triple(Entry, entry, 0, TYPE_STRING)  # type: ignore[no-any-return]
+    return entry
 
 
-def deadline_of(held: Stored) -> int:
+def deadline_of(entry: Stored) -> int:
     """A stored value's deadline in ms, or 0 for none."""
-    return 0 if type(held) is bytes else held.deadline_ms  # type: ignore[union-attr]
+    return 0 if type(entry) is bytes else entry.deadline_ms  # type: ignore[union-attr]
 
 
 def flat(entry: Entry) -> Entry:
@@ -89,41 +88,41 @@ def by_other_clock(deadline_ms: int, ahead_ms: int) -> int:
     return min(max(1, deadline_ms + ahead_ms), MAX_MS) if deadline_ms else 0
 
 
-def is_expired(held: Stored, now_ms: int) -> bool:
+def is_expired(entry: Stored, now_ms: int) -> bool:
     """Whether the value's deadline has passed."""
-    return type(held) is not bytes and 0 < held.deadline_ms <= now_ms  # type: ignore[union-attr]
+    return type(entry) is not bytes and 0 < entry.deadline_ms <= now_ms  # type: ignore[union-attr]
 
 
-def lasts_until(until_ms: int, held: Stored) -> int:
+def lasts_until(until_ms: int, entry: Stored) -> int:
     """The earlier of `until_ms` and the value's deadline, where 0 means none.
 
     A reader calls this for each value that it reads, to learn how long its reads stay valid if
     there is no write. Code that writes based on these reads must check that time separately,
     because a deadline can pass without any write.
     """
-    deadline_ms = deadline_of(held)
+    deadline_ms = deadline_of(entry)
     return min(until_ms, deadline_ms) if until_ms and deadline_ms else until_ms or deadline_ms
 
 
-def is_string(held: Stored) -> bool:
+def is_string(entry: Stored) -> bool:
     """Whether the value is a string, and not a collection."""
-    return isinstance(held, bytes) or held.type == TYPE_STRING
+    return isinstance(entry, bytes) or entry.type == TYPE_STRING
 
 
-def string_of(held: Stored) -> bytes:
+def string_of(entry: Stored) -> bytes:
     """The bytes of a string value. Raises WrongType for a collection."""
-    if isinstance(held, bytes):
-        return held
-    if held.type != TYPE_STRING:
+    if isinstance(entry, bytes):
+        return entry
+    if entry.type != TYPE_STRING:
         raise WrongType("the key holds no string")
-    return held.value
+    return entry.value
 
 
-def patched(held: Stored | None, offset: int, data: bytes) -> Stored:
+def patched(entry: Stored | None, offset: int, data: bytes) -> Stored:
     """The string with `data` written at `offset`. A gap is filled with zeros; a deadline stays."""
     value, deadline_ms = b"", 0
-    if held is not None:
-        value, deadline_ms = entry_of(held)[:2]
+    if entry is not None:
+        value, deadline_ms = entry_of(entry)[:2]
     before = memoryview(value)  # slices of bytes would copy a large string twice
     zeros, rest = divmod(max(0, offset - len(value)), len(_ZEROS))
     gap = [_ZEROS] * zeros  # so that a long gap takes no memory beyond that of the result

@@ -116,8 +116,8 @@ class Event(NamedTuple):
             copy[self.key] = string_of(patched(copy.get(self.key), self.number, self.value or b""))
         elif self.kind == "edit":
             type_ = TYPE_NUMBERS[self.type]
-            held = Entry(copy.get(self.key, b""), 0, type_)
-            copy[self.key] = bytes(edited(held, type_, self.value or b"", 0).value)
+            entry = Entry(copy.get(self.key, b""), 0, type_)
+            copy[self.key] = bytes(edited(entry, type_, self.value or b"", 0).value)
         elif self.kind == "delete_range":
             stop, slots = self.value, Slots.read(self.type)
             for key in [key for key in copy if self.key <= key and (stop is None or key < stop)]:
@@ -133,8 +133,8 @@ def change_of(event: Event, keyspace: int, ahead_ms: int) -> Change:
     kind, key, value, number, _, type_ = event
     deadline_ms = by_other_clock(number, ahead_ms) if kind in ("put", "expire") else 0
     if kind == "put":
-        held = by_clock(TYPE_NUMBERS[type_], value or b"", ahead_ms)
-        return (PUT, keyspace, key, held, deadline_ms, TYPE_NUMBERS[type_])
+        steps = by_clock(TYPE_NUMBERS[type_], value or b"", ahead_ms)
+        return (PUT, keyspace, key, steps, deadline_ms, TYPE_NUMBERS[type_])
     if kind == "expire":
         return expire(keyspace, key, deadline_ms)
     if kind == "patch":

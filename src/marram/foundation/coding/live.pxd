@@ -4,7 +4,7 @@ from libc.stdint cimport int64_t
 
 from marram.foundation.native.elements cimport Collection, read_steps
 
-cpdef bint is_gone(object held, object now_ms) except -1
+cpdef bint is_gone(object entry, object now_ms) except -1
 
 @cython.locals(count=Py_ssize_t, full=Py_ssize_t, then=Py_ssize_t)
 cpdef int64_t edit_bytes(Collection live, Py_ssize_t steps_bytes, int64_t pinned) except -1

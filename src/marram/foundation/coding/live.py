@@ -59,18 +59,18 @@ def made_by(type_: int, steps: bytes) -> bytes:
     return bytes(made)
 
 
-def live_in(held: Stored | None, type_: int) -> Collection | None:
+def live_in(entry: Stored | None, type_: int) -> Collection | None:
     """The live collection in a stored value; None if it is not live or has another type."""
-    value: object = held.value if type(held) is Entry and held.type == type_ else None
+    value: object = entry.value if type(entry) is Entry and entry.type == type_ else None
     return value if isinstance(value, Collection) else None
 
 
-def decoded(held: Stored | None, type_: int, since: int) -> Collection:
+def decoded(entry: Stored | None, type_: int, since: int) -> Collection:
     """A new live collection with the stored value's elements; empty if that has another type.
 
     The result is not shared with the map. Raises ValueError if the stored bytes are damaged.
     """
-    value: Any = held.value if type(held) is Entry and held.type == type_ else b""
+    value: Any = entry.value if type(entry) is Entry and entry.type == type_ else b""
     if isinstance(value, Collection):
         return value.copy(since)
     made = _CLASSES[type_](since)
@@ -78,36 +78,36 @@ def decoded(held: Stored | None, type_: int, since: int) -> Collection:
     return made
 
 
-def is_gone(held: Stored, now_ms: int) -> bool:
+def is_gone(entry: Stored, now_ms: int) -> bool:
     """Whether the key has expired, or is a hash whose fields have all expired."""
-    if type(held) is not Entry:
+    if type(entry) is not Entry:
         return False
-    entry: Entry = held
-    if 0 < entry.deadline_ms <= now_ms:
+    wrapped: Entry = entry
+    if 0 < wrapped.deadline_ms <= now_ms:
         return True
-    if entry.type != Hash.type or not 0 < first_due_of(entry.value, Hash.type) <= now_ms:
+    if wrapped.type != Hash.type or not 0 < first_due_of(wrapped.value, Hash.type) <= now_ms:
         return False
-    live = live_in(held, Hash.type)
-    fields = decoded(held, Hash.type, 0) if live is None else live
+    live = live_in(entry, Hash.type)
+    fields = decoded(entry, Hash.type, 0) if live is None else live
     assert isinstance(fields, Hash)
     return not remaining(fields, now_ms).count()
 
 
-def next_due(held: Stored, now_ms: int) -> int:
+def next_due(entry: Stored, now_ms: int) -> int:
     """When the next field of a hash expires, in ms; 0 if none does, or if it is not a hash."""
-    if type(held) is not Entry or not first_due_of(held.value, held.type):
+    if type(entry) is not Entry or not first_due_of(entry.value, entry.type):
         return 0
-    live = live_in(held, Hash.type)
-    fields = decoded(held, Hash.type, 0) if live is None else live
+    live = live_in(entry, Hash.type)
+    fields = decoded(entry, Hash.type, 0) if live is None else live
     assert isinstance(fields, Hash)
     return fields.first_due(now_ms)
 
 
-def edited(held: Stored | None, type_: int, steps: bytes, sequence: int) -> Entry:
+def edited(entry: Stored | None, type_: int, steps: bytes, sequence: int) -> Entry:
     """Apply an EDIT to a copy of the value, and return it as a new entry with the same deadline."""
-    live = decoded(held, type_, sequence)
+    live = decoded(entry, type_, sequence)
     live.apply(steps)
-    deadline_ms = held.deadline_ms if type(held) is Entry and held.type == type_ else 0
+    deadline_ms = entry.deadline_ms if type(entry) is Entry and entry.type == type_ else 0
     return Entry(live, deadline_ms, type_)  # type: ignore[arg-type]
 
 

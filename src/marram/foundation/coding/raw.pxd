@@ -164,8 +164,8 @@ cdef inline list u64_list(const u64* numbers, Py_ssize_t start, Py_ssize_t stop)
         found.append(numbers[at])
     return found
 
-cdef inline unsigned long long address(object held) noexcept:
-    return <size_t><PyObject*>held
+cdef inline unsigned long long address(object item) noexcept:
+    return <size_t><PyObject*>item
 
 cdef inline bytes text_at(unsigned long long place):
     return PyBytes_FromStringAndSize(<const char*>bytes_at(place), size_at(place))

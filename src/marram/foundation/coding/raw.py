@@ -144,9 +144,9 @@ def order(left: bytes, left_size: int, right: bytes, right_size: int) -> int:
     return (left > right) - (left < right)
 
 
-def address(held: Any) -> Any:
+def address(item: Any) -> Any:
     """An object's address as an 8-byte number. Interpreted: the object itself."""
-    return held
+    return item
 
 
 def text_at(place: Any) -> bytes:

@@ -274,8 +274,8 @@ class Env(Protocol):
         write: False to leave the file untouched, as in a read-only directory.
         alone: False for a shared lock, which admits other handles that also pass False.
 
-        Never waits. Raises DirectoryBusy if another handle, in this process or another, has a conflicting
-        lock; or OSError.
+        Never waits. Raises DirectoryBusy if another handle, in this process or another, has a
+        conflicting lock; or OSError.
         """
         ...
 

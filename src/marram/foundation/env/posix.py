@@ -1,8 +1,6 @@
 """PosixEnv: the implementation of Env for Linux.
 
-marram's direct calls of os, fcntl and time are here, except for the monotonic clock (ticks.py), an
-open file (file.py), and the calls that shared directories need (processes.py). Beyond the promises
-in api.py, this implementation guarantees the following.
+Beyond the promises in api.py, this implementation guarantees the following.
 
 Locks:
 
@@ -25,6 +23,8 @@ Only regular files can be opened. Files are created with mode 0600, directories 
 creates belongs to the owner of its directory (ownership.py). When a file is created or opened for
 writing, a symbolic link as the last component of its path is not followed.
 
+Not here: an open file (file.py), the monotonic clock (ticks.py), and the system calls that shared
+directories need (processes.py).
 Threading: calls may overlap freely, except for two methods of a file (see file.py).
 """
 

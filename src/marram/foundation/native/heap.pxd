@@ -11,7 +11,7 @@
 from libc.stdint cimport int64_t
 from libc.string cimport memcpy
 
-from marram.foundation.native.items cimport HAS_DEADLINE, Item, deadline_of, must
+from marram.foundation.native.items cimport HAS_DEADLINE, Item, deadline_of, must_allocate
 
 cdef enum:
     _DEEPEST = 64  # the most indexes that next_due() has to remember
@@ -68,7 +68,7 @@ cdef inline void add_due(Heap* heap, Item* item) noexcept:
     cdef Due one
     if heap.count == heap.room:
         heap.room += heap.room // 8 + 8
-        heap.entries = <Due*>must(heap.room * sizeof(Due), heap.entries)
+        heap.entries = <Due*>must_allocate(heap.room * sizeof(Due), heap.entries)
     one.deadline_ms, one.item = deadline_of(item), item
     heap.count += 1
     _put_near(heap, heap.count - 1, one)
@@ -94,7 +94,7 @@ cdef inline void cut_due(Heap* heap, const Item* item) noexcept:
         _put_near(heap, place, heap.entries[heap.count])
     if heap.count < heap.room // 4:
         heap.room = heap.count + heap.count // 8 + 8
-        heap.entries = <Due*>must(heap.room * sizeof(Due), heap.entries)
+        heap.entries = <Due*>must_allocate(heap.room * sizeof(Due), heap.entries)
 
 
 cdef inline void change_due(Heap* heap, Item* item) noexcept:

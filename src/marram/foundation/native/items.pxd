@@ -4,7 +4,7 @@
 #     deadline (8) and index in the heap (4)    only with HAS_DEADLINE
 #     key size (4)                              only for keys of _LONG bytes or more
 #     key
-#     value                                     with IS_APART, a Held that refers to an object
+#     value                                     with IS_EXTERNAL, a reference to an object
 #
 # Threading: none of its own.
 
@@ -37,7 +37,7 @@ cdef enum:
     _DUE_BYTES = 12  # the size of these two
     _LONG = 4095  # a key of this many bytes or more has its size right before it
     _SIZE_BYTES = 4
-    IS_APART = 2  # the value is a Python object, and the item has only a Held for it
+    IS_EXTERNAL = 2  # the value is a Python object, and the item has only a reference
     IS_GONE = 4  # a tombstone: the key has no value
     IS_HIDDEN = 8  # invisible to readers of earlier positions (map.pxd)
     IS_KEPT = 16  # the key's earlier value may be kept elsewhere, for such readers
@@ -48,12 +48,12 @@ cdef enum:
 
 
 
-cdef struct Held:  # a reference to a value that is stored outside the item
+cdef struct External:  # a reference to a value that is stored outside the item
     PyObject* value
     int64_t size
 
 
-cdef inline void* must(Py_ssize_t size, void* old=NULL) noexcept:
+cdef inline void* must_allocate(Py_ssize_t size, void* old=NULL) noexcept:
     """Allocate memory for an index, or abort the process: an index must not be left half changed.
 
     old: a block to reallocate, keeping its contents.
@@ -100,15 +100,15 @@ cdef inline int64_t deadline_of(const Item* item) noexcept:
     return found
 
 
-cdef inline Held held_of(Item* item) noexcept:
-    cdef Held found
-    memcpy(&found, value_of(item), sizeof(Held))
+cdef inline External external_of(Item* item) noexcept:
+    cdef External found
+    memcpy(&found, value_of(item), sizeof(External))
     return found
 
 
 cdef inline int64_t size_of(Item* item) noexcept:
     """The size of the item's value, in bytes."""
-    return held_of(item).size if item.flags & IS_APART else item.value_size
+    return external_of(item).size if item.flags & IS_EXTERNAL else item.value_size
 
 
 cdef inline Py_ssize_t words(

@@ -15,7 +15,8 @@ from libc.stdint cimport int64_t, uint64_t
 
 from marram.foundation.native.heap cimport Heap, change_due
 from marram.foundation.native.items cimport (
-    AHEAD, HAS_DEADLINE, IS_APART, IS_HIDDEN, Item, fetch, fetch_line, held_of, key_of, key_size_of,
+    AHEAD, HAS_DEADLINE, IS_EXTERNAL, IS_HIDDEN, Item, external_of, fetch, fetch_line, key_of,
+    key_size_of,
 )
 from marram.foundation.native.slabs cimport (
     Slab, Slabs, close_slab, free_item, free_slabs, give_back, moved,
@@ -23,7 +24,9 @@ from marram.foundation.native.slabs cimport (
 from marram.foundation.native.table cimport (
     Table, begin_table, free_table, hash_of, hash_of_key, item_of, slot_of, with_item,
 )
-from marram.foundation.native.tree cimport Node, Tree, begin_tree, descend, find, free_nodes, outermost
+from marram.foundation.native.tree cimport (
+    Node, Tree, begin_tree, descend, find, free_nodes, outermost,
+)
 
 
 cdef struct Map:
@@ -49,18 +52,18 @@ cdef inline void free_map(Map* map) noexcept:
     cdef Py_ssize_t at
     cdef Node* leaf
     cdef Item* item
-    cdef PyObject* held
-    if map.slabs.apart:  # otherwise unmapping the slabs frees all items
+    cdef PyObject* stored
+    if map.slabs.external:  # otherwise unmapping the slabs frees all items
         leaf = outermost(&map.tree, False)
         while leaf != NULL:
             for at in range(leaf.count):
                 if at + AHEAD < leaf.count:
                     fetch(leaf.items[at + AHEAD])
                 item = <Item*>leaf.items[at]
-                held = held_of(item).value if item.flags & IS_APART else NULL
+                stored = external_of(item).value if item.flags & IS_EXTERNAL else NULL
                 free_item(&map.slabs, item)  # the result is ignored, so no item moves
-                if held != NULL:
-                    Py_DECREF(<object>held)
+                if stored != NULL:
+                    Py_DECREF(<object>stored)
             leaf = leaf.after
     free_nodes(map.tree.root)
     PyMem_Free(map.tree.late)
@@ -80,12 +83,12 @@ cdef inline Item* find_item(Map* map, bytes key) noexcept:
 
 cdef inline void give(Map* map, Item* item) noexcept:
     """Free an item that no index points to any more. Other items may move (slabs.pxd)."""
-    cdef PyObject* held = held_of(item).value if item.flags & IS_APART else NULL
+    cdef PyObject* stored = external_of(item).value if item.flags & IS_EXTERNAL else NULL
     cdef Slab* sparse = free_item(&map.slabs, item)
     if sparse != NULL:
         _empty(map, sparse)
-    if held != NULL:
-        Py_DECREF(<object>held)
+    if stored != NULL:
+        Py_DECREF(<object>stored)
 
 
 cdef inline void _empty(Map* map, Slab* slab) noexcept:

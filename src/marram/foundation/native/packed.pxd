@@ -16,7 +16,7 @@ cdef class Packed:
     cpdef Py_ssize_t expect(self, list requests, Py_ssize_t at) noexcept
     cpdef int64_t deadline(self, bytes key) noexcept
     cpdef tuple weigh(self, bytes key)
-    cpdef put(self, bytes key, held, int64_t deadline_ms=*)
+    cpdef put(self, bytes key, stored, int64_t deadline_ms=*)
     cpdef Py_ssize_t put_many(self, list keys, list values, Py_ssize_t at) except -1
     cdef int put_rows(
         self, const unsigned char* data, const unsigned long long* places, Py_ssize_t at,
@@ -43,9 +43,9 @@ cdef class Packed:
 
     cdef _walk(
         self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone, int64_t position,
-        list keys, list held,
+        list keys, list stored,
     )
-    cdef _held(self, Item* item)
+    cdef _stored(self, Item* item)
     cdef void _count(self, Item* item, int sign) noexcept
     cdef bint _add(
         self, uint64_t number, const char* key, Py_ssize_t key_size, const char* value,
@@ -54,13 +54,13 @@ cdef class Packed:
     cdef void _write_over(
         self, Item* item, const char* value, Py_ssize_t size, int64_t deadline_ms, int type_
     ) noexcept
-    cdef bint _put(self, bytes key, held, int64_t deadline_ms, int mark) except -1
+    cdef bint _put(self, bytes key, stored, int64_t deadline_ms, int mark) except -1
 
     cpdef list due(self, int64_t now_ms, Py_ssize_t limit)
     cpdef Py_ssize_t due_count(self, int64_t now_ms) noexcept
     cpdef tuple volatile_at(self, Py_ssize_t at)
 
-    cpdef bint put_hidden(self, bytes key, held, int64_t pinned) except -1
+    cpdef bint put_hidden(self, bytes key, stored, int64_t pinned) except -1
     cpdef hide_from(self, int64_t since)
     cpdef void keep(self, bytes key) noexcept
     cpdef int64_t hidden_since(self, bytes key) noexcept

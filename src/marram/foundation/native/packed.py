@@ -40,7 +40,14 @@ class Packed:
     """The map."""
 
     __slots__ = (
-        "_due", "_held", "_hidden", "_kind", "_order", "_since", "count", "data_bytes",
+        "_due",
+        "_hidden",
+        "_kind",
+        "_order",
+        "_since",
+        "_stored",
+        "count",
+        "data_bytes",
     )  # fmt: skip
 
     count: int
@@ -49,7 +56,7 @@ class Packed:
     def __init__(self, kind: type[Any]) -> None:
         """kind: the tuple class for values that have a deadline or a type."""
         self._kind = kind
-        self._held: dict[bytes, Any] = {}
+        self._stored: dict[bytes, Any] = {}
         self._order: list[bytes] = []
         self._due: list[tuple[int, bytes]] = []  # (deadline, key), sorted
         self._hidden: set[bytes] = set()
@@ -65,33 +72,33 @@ class Packed:
         return len(self._due)
 
     def __contains__(self, key: bytes) -> bool:
-        return self._held.get(key) is not None
+        return self._stored.get(key) is not None
 
     # -- single keys -----------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Any:
         """The key's value, or None."""
-        return self._held.get(key)
+        return self._stored.get(key)
 
     def live(self, key: bytes, type_: int, now_ms: int) -> Any:
         """The key's live collection, without the tuple around it.
 
         None if the key has no live value of that type, or has expired; get() tells which.
         """
-        held: Any = self._held.get(key)
-        if type(held) is not self._kind or held[2] != type_ or type(held[0]) is bytes:
+        stored: Any = self._stored.get(key)
+        if type(stored) is not self._kind or stored[2] != type_ or type(stored[0]) is bytes:
             return None
-        return None if 0 < held[1] <= now_ms else held[0]
+        return None if 0 < stored[1] <= now_ms else stored[0]
 
     def text(self, key: bytes, now_ms: int) -> Any:
         """The key's string without the tuple around it, or None if the key is missing.
 
         Ellipsis if the key has another type or has expired; get() tells which.
         """
-        held: Any = self._held.get(key)
-        if type(held) is not self._kind:
-            return held
-        return ... if held[2] or 0 < held[1] <= now_ms else held[0]
+        stored: Any = self._stored.get(key)
+        if type(stored) is not self._kind:
+            return stored
+        return ... if stored[2] or 0 < stored[1] <= now_ms else stored[0]
 
     def expect(self, requests: list[list[bytes]], at: int) -> int:
         """Prefetch the memory for looking up the key requests[at][1], and the next requests' keys.
@@ -103,27 +110,27 @@ class Packed:
 
     def deadline(self, key: bytes) -> int:
         """The key's deadline in ms; 0 if it has none, -1 if the key is missing."""
-        held = self._held.get(key)
-        return -1 if held is None else self._parts(held)[1]
+        stored = self._stored.get(key)
+        return -1 if stored is None else self._parts(stored)[1]
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
         """(the size of the key's value in bytes, its deadline); None if the key is missing."""
-        held = self._held.get(key)
-        return None if held is None else self._parts(held)
+        stored = self._stored.get(key)
+        return None if stored is None else self._parts(stored)
 
-    def put(self, key: bytes, held: Any, deadline_ms: int = 0) -> None:
+    def put(self, key: bytes, stored: Any, deadline_ms: int = 0) -> None:
         """Store a value. None makes the key a tombstone.
 
         deadline_ms: the deadline for a bytes value, which saves the caller building a tuple.
         """
         if deadline_ms:
-            held = self._kind(held, deadline_ms, 0)
-        if type(held) is self._kind and not 0 <= held[2] < _TYPES:
-            raise ValueError(f"unknown value type {held[2]}")
-        if key not in self._held:
+            stored = self._kind(stored, deadline_ms, 0)
+        if type(stored) is self._kind and not 0 <= stored[2] < _TYPES:
+            raise ValueError(f"unknown value type {stored[2]}")
+        if key not in self._stored:
             insort(self._order, key)
         self._count(key, -1)
-        self._held[key] = held
+        self._stored[key] = stored
         self._count(key, 1)
 
     def put_many(self, keys: list[bytes], values: list[Any], at: int) -> int:
@@ -158,8 +165,8 @@ class Packed:
     def remove(self, key: bytes) -> None:
         """Remove a key, if it exists."""
         self._count(key, -1)
-        if key in self._held:
-            del self._held[key], self._order[bisect_left(self._order, key)]
+        if key in self._stored:
+            del self._stored[key], self._order[bisect_left(self._order, key)]
             self._hidden.discard(key)
 
     def grow(self, key: bytes, size: int) -> None:
@@ -186,7 +193,7 @@ class Packed:
             if self._order and key <= self._order[-1]:
                 raise ValueError("keys do not ascend")
             self._order.append(key)
-            self._held[key] = value
+            self._stored[key] = value
             self._count(key, 1)
 
     def begin_loading(self, count: int) -> None:
@@ -236,7 +243,7 @@ class Packed:
         for at in range(last - 1, first - 1, -1) if reverse else range(first, last):
             if len(found) >= limit:
                 break
-            if gone or self._held[self._order[at]] is not None:
+            if gone or self._stored[self._order[at]] is not None:
                 found.append(self._order[at])
         return found
 
@@ -244,7 +251,7 @@ class Packed:
         self, start: bytes, stop: bytes | None, limit: int, reverse: bool
     ) -> list[tuple[bytes, Any]]:
         """Like keys(), but as (key, value) pairs."""
-        return [(key, self._held[key]) for key in self.keys(start, stop, limit, reverse)]
+        return [(key, self._stored[key]) for key in self.keys(start, stop, limit, reverse)]
 
     def columns(
         self, start: bytes, limit: int, position: int, gone: bool = False
@@ -258,7 +265,7 @@ class Packed:
         onward = keys[-1] + b"\0" if len(keys) == limit else None
         if self.hides(position):
             keys = [key for key in keys if key not in self._hidden]
-        return keys, [self._held[key] for key in keys], onward
+        return keys, [self._stored[key] for key in keys], onward
 
     def copies(
         self, start: bytes, limit: int, position: int, changed: Collection[bytes]
@@ -282,8 +289,10 @@ class Packed:
         made: list[tuple[bytes, int]] = []
         rows, places, keys = 0, list[int](), list[bytes]()
         for key in self._order[bisect_left(self._order, start) :]:
-            held = self._held[key]
-            value, deadline_ms, type_ = held if type(held) is self._kind else (held or b"", 0, 0)
+            stored = self._stored[key]
+            value, deadline_ms, type_ = (
+                stored if type(stored) is self._kind else (stored or b"", 0, 0)
+            )
             if limit <= 0 or type_ or len(value) >= _INLINE:
                 return made, rows, places, keys, key
             limit -= 1
@@ -292,7 +301,7 @@ class Packed:
             if key in changed:
                 places.append(rows)
                 keys.append(key)
-            elif held is None:
+            elif stored is None:
                 continue
             made += (key, 0), (value, deadline_ms)
             rows += 1
@@ -304,7 +313,7 @@ class Packed:
         Raises IndexError if there is no key.
         """
         at = int(part * len(self._order))
-        while at < len(self._order) and self._held[self._order[at]] is None:
+        while at < len(self._order) and self._stored[self._order[at]] is None:
             at += 1
         found = self._order[at : at + 1] or self.keys(b"", None, 1, True)
         return found[0]
@@ -344,16 +353,16 @@ class Packed:
         if not self._hidden:
             self._since = since
 
-    def put_hidden(self, key: bytes, held: Any, pinned: int) -> bool:
+    def put_hidden(self, key: bytes, stored: Any, pinned: int) -> bool:
         """put() a new or already hidden key as hidden; return False, unchanged, for any other key.
 
         pinned: the newest position that is being read. The call also returns False if hidden keys
         are visible at that position.
         """
-        if pinned >= self._since or (key in self._held and key not in self._hidden):
+        if pinned >= self._since or (key in self._stored and key not in self._hidden):
             return False
         self._hidden.add(key)
-        self.put(key, held)
+        self.put(key, stored)
         return True
 
     def keep(self, key: bytes) -> None:
@@ -382,16 +391,16 @@ class Packed:
 
     # -- private ---------------------------------------------------------------------------------
 
-    def _parts(self, held: Any) -> tuple[int, int]:
+    def _parts(self, stored: Any) -> tuple[int, int]:
         """(the value's size in bytes, its deadline)."""
-        return (len(held[0]), held[1]) if type(held) is self._kind else (len(held), 0)
+        return (len(stored[0]), stored[1]) if type(stored) is self._kind else (len(stored), 0)
 
     def _count(self, key: bytes, sign: int) -> None:
         """Add the key's value to the counters (sign 1), or subtract it (sign -1)."""
-        held = self._held.get(key)
-        if held is None:
+        stored = self._stored.get(key)
+        if stored is None:
             return
-        size, deadline_ms = self._parts(held)
+        size, deadline_ms = self._parts(stored)
         self.count += sign
         self.data_bytes += sign * (len(key) + size)
         if deadline_ms and sign > 0:

@@ -18,11 +18,13 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memcpy
 
 from marram.foundation.coding.raw cimport copy_out, room_of, triple, u32, u64
-from marram.foundation.native.heap cimport DueWalk, add_due, change_due, cut_due, next_due, take_over
+from marram.foundation.native.heap cimport (
+    DueWalk, add_due, change_due, cut_due, next_due, take_over,
+)
 from marram.foundation.native.items cimport (
-    AHEAD, HAS_DEADLINE, IS_APART, IS_GONE, IS_HIDDEN, IS_KEPT, NOTES, TYPES, Held, Item, compare,
-    deadline_of, fetch, fetch_line, held_of, key_bytes, key_of, key_size_of, size_of, value_of,
-    words, words_of,
+    AHEAD, HAS_DEADLINE, IS_EXTERNAL, IS_GONE, IS_HIDDEN, IS_KEPT, NOTES, TYPES, External, Item,
+    compare, deadline_of, external_of, fetch, fetch_line, key_bytes, key_of, key_size_of, size_of,
+    value_of, words, words_of,
 )
 from marram.foundation.native.map cimport Map, find_item, free_map, give, new_map, show
 from marram.foundation.native.slabs cimport made
@@ -31,7 +33,7 @@ from marram.foundation.native.table cimport (
     item_of, leave, likely, room_in, slot_of, slots_in, with_item,
 )
 from marram.foundation.native.tree cimport (
-    Node, add_late, count_less, descend, find, insert, outermost, settle, take_out,
+    Node, add_late, count_less, descend, find, insert, outermost, insert_late, take_out,
 )
 
 cdef extern from *:
@@ -39,16 +41,16 @@ cdef extern from *:
     #pragma GCC diagnostic push
     #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
     /* Write in place, as CPython does with unshared bytes, and drop the cached hash. */
-    static void marram_write_into(PyObject* held, size_t at, const char* data, size_t size) {
-        memcpy(PyBytes_AS_STRING(held) + at, data, size);
-        ((PyBytesObject*)held)->ob_shash = -1;
+    static void marram_write_into(PyObject* stored, size_t at, const char* data, size_t size) {
+        memcpy(PyBytes_AS_STRING(stored) + at, data, size);
+        ((PyBytesObject*)stored)->ob_shash = -1;
     }
     #pragma GCC diagnostic pop
     """
     void write_into "marram_write_into"(
-        PyObject* held, size_t at, const char* data, size_t size
+        PyObject* stored, size_t at, const char* data, size_t size
     ) noexcept
-    Py_ssize_t Py_REFCNT(PyObject* held) noexcept
+    Py_ssize_t Py_REFCNT(PyObject* stored) noexcept
 
 cdef extern from "Python.h":
     int PyGC_Disable()
@@ -93,16 +95,16 @@ cdef class Packed:
 
     cpdef get(self, bytes key):
         cdef Item* item = _find(self._map, key)
-        return None if item == NULL else self._held(item)
+        return None if item == NULL else self._stored(item)
 
     cpdef live(self, bytes key, int type_, int64_t now_ms):
         cdef Item* item = _find(self._map, key)
         cdef object value
-        if item == NULL or item.type != type_ or not item.flags & IS_APART:
+        if item == NULL or item.type != type_ or not item.flags & IS_EXTERNAL:
             return None
         if item.flags & HAS_DEADLINE and deadline_of(item) <= now_ms:
             return None
-        value = <object>held_of(item).value
+        value = <object>external_of(item).value
         return None if type(value) is bytes else value
 
     cpdef text(self, bytes key, int64_t now_ms):
@@ -111,8 +113,8 @@ cdef class Packed:
             return None
         if item.type or (item.flags & HAS_DEADLINE and deadline_of(item) <= now_ms):
             return ...
-        if item.flags & IS_APART:
-            return <object>held_of(item).value
+        if item.flags & IS_EXTERNAL:
+            return <object>external_of(item).value
         return PyBytes_FromStringAndSize(value_of(item), item.value_size)
 
     cpdef Py_ssize_t expect(self, list requests, Py_ssize_t at) noexcept:
@@ -144,13 +146,13 @@ cdef class Packed:
         size, deadline_ms = size_of(item), deadline_of(item)
         return size, deadline_ms
 
-    cpdef put(self, bytes key, held, int64_t deadline_ms=0):
-        self._put(key, held, deadline_ms, 0)
+    cpdef put(self, bytes key, stored, int64_t deadline_ms=0):
+        self._put(key, stored, deadline_ms, 0)
 
-    cpdef bint put_hidden(self, bytes key, held, int64_t pinned) except -1:
-        return pinned < (<Map*>self._map).since and self._put(key, held, 0, IS_HIDDEN)
+    cpdef bint put_hidden(self, bytes key, stored, int64_t pinned) except -1:
+        return pinned < (<Map*>self._map).since and self._put(key, stored, 0, IS_HIDDEN)
 
-    cdef bint _put(self, bytes key, held, int64_t deadline_ms, int mark) except -1:
+    cdef bint _put(self, bytes key, stored, int64_t deadline_ms, int mark) except -1:
         """put() with the flag `mark` for a new key. False if the key exists without the flag."""
         cdef Map* map = <Map*>self._map
         cdef const char* where = PyBytes_AS_STRING(key)
@@ -158,16 +160,16 @@ cdef class Packed:
         cdef uint64_t number = hash_of_key(key)
         cdef uint64_t* slot
         cdef int flags = 0, type_ = 0
-        cdef object value = held
+        cdef object value = stored
         cdef const char* data
         cdef Py_ssize_t size
-        cdef Held apart
+        cdef External external
         cdef Item* item
         cdef Item* old
         cdef Node* leaf
         cdef bint is_there
-        if type(held) is self._kind:
-            value, deadline_ms, type_ = <tuple>held
+        if type(stored) is self._kind:
+            value, deadline_ms, type_ = <tuple>stored
             if not 0 <= type_ < TYPES:
                 raise ValueError(f"unknown value type {type_}")
         if type(value) is bytes and PyBytes_GET_SIZE(value) < _INLINE:
@@ -175,8 +177,8 @@ cdef class Packed:
         elif value is None:
             data, size, flags = NULL, 0, IS_GONE
         else:
-            apart.value, apart.size = <PyObject*>value, len(value)
-            data, size, flags = <const char*>&apart, sizeof(Held), IS_APART
+            external.value, external.size = <PyObject*>value, len(value)
+            data, size, flags = <const char*>&external, sizeof(External), IS_EXTERNAL
         slot = slot_of(&map.table, where, key_size, number)
         if slot == NULL:
             flags |= mark
@@ -192,7 +194,7 @@ cdef class Packed:
         old = item_of(slot[0])
         if mark & ~old.flags:
             return False
-        if (flags | old.flags) & (IS_APART | IS_GONE) == 0 and (
+        if (flags | old.flags) & (IS_EXTERNAL | IS_GONE) == 0 and (
             (deadline_ms != 0) == (old.flags & HAS_DEADLINE)
             and words_of(old) == words(key_size, size, deadline_ms != 0)
         ):
@@ -232,7 +234,7 @@ cdef class Packed:
                         self.put(key, value)
                     at += 1
         finally:
-            settle(&map.tree)
+            insert_late(&map.tree)
         return at
 
     cdef int put_rows(
@@ -267,7 +269,7 @@ cdef class Packed:
         return 0
 
     cpdef end_loading(self):
-        settle(&(<Map*>self._map).tree)
+        insert_late(&(<Map*>self._map).tree)
         end_loading(&(<Map*>self._map).table)
 
     cpdef remove(self, bytes key):
@@ -292,32 +294,32 @@ cdef class Packed:
 
     cpdef grow(self, bytes key, int64_t size):
         cdef Item* item = _find(self._map, key)
-        cdef Held held = held_of(item)
-        held.size += size
-        memcpy(value_of(item), &held, sizeof(Held))
+        cdef External stored = external_of(item)
+        stored.size += size
+        memcpy(value_of(item), &stored, sizeof(External))
         self.data_bytes += size
 
     cpdef bint overwrites(self, bytes key, Py_ssize_t stop) noexcept:
         cdef Item* item = _find(self._map, key)
-        if item == NULL or item.type or not item.flags & IS_APART:
+        if item == NULL or item.type or not item.flags & IS_EXTERNAL:
             return False
-        return Py_REFCNT(held_of(item).value) == 1 and stop <= held_of(item).size
+        return Py_REFCNT(external_of(item).value) == 1 and stop <= external_of(item).size
 
     cpdef bint overwrite(self, bytes key, Py_ssize_t offset, bytes data) except -1:
         if not self.overwrites(key, offset + PyBytes_GET_SIZE(data)):
             return False
         write_into(
-            held_of(_find(self._map, key)).value, offset, PyBytes_AS_STRING(data),
+            external_of(_find(self._map, key)).value, offset, PyBytes_AS_STRING(data),
             PyBytes_GET_SIZE(data),
         )
         return True
 
     cpdef append_many(self, list keys, values):
         cdef Py_ssize_t at, count = len(keys)
-        cdef list held = values if type(values) is list else list(values)
+        cdef list stored = values if type(values) is list else list(values)
         cdef bytes key, before
-        if len(held) != count:
-            raise ValueError(f"{len(held)} values of {count} keys")
+        if len(stored) != count:
+            raise ValueError(f"{len(stored)} values of {count} keys")
         before = None
         if outermost(&(<Map*>self._map).tree, True).count:
             before = self.keys(b"", None, 1, True, True)[0]
@@ -329,10 +331,10 @@ cdef class Packed:
             ) >= 0:
                 raise ValueError("keys do not ascend")
             before = key
-        at = self.put_many(keys, held, 0)
+        at = self.put_many(keys, stored, 0)
         while at < count:
-            self.put(keys[at], held[at])
-            at = self.put_many(keys, held, at + 1)
+            self.put(keys[at], stored[at])
+            at = self.put_many(keys, stored, at + 1)
 
     cpdef begin_loading(self, Py_ssize_t count):
         begin_loading(&(<Map*>self._map).table, count)
@@ -391,9 +393,9 @@ cdef class Packed:
         return found
 
     cpdef tuple columns(self, bytes start, Py_ssize_t limit, int64_t position, bint gone=False):
-        cdef list keys = [], held = []
-        cdef bytes onward = self._walk(start, None, limit, False, gone, position, keys, held)
-        return keys, held, onward
+        cdef list keys = [], stored = []
+        cdef bytes onward = self._walk(start, None, limit, False, gone, position, keys, stored)
+        return keys, stored, onward
 
     cpdef tuple copies(self, bytes start, Py_ssize_t limit, int64_t position, dict changed):
         cdef Map* map = <Map*>self._map
@@ -414,7 +416,7 @@ cdef class Packed:
                     fetch(leaf.items[at + AHEAD])
                     fetch_line(<char*>leaf.items[at + AHEAD] + 128)
                 item = <Item*>leaf.items[at]
-                if limit <= 0 or used >= _COPY_MOST or item.flags & IS_APART or item.type:
+                if limit <= 0 or used >= _COPY_MOST or item.flags & IS_EXTERNAL or item.type:
                     onward = key_bytes(item)
                     break
                 at += 1
@@ -448,13 +450,13 @@ cdef class Packed:
 
     cdef _walk(
         self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone, int64_t position,
-        list keys, list held,
+        list keys, list stored,
     ):
-        """Append up to `limit` keys of [start, stop) to `keys`, and their values to `held`.
+        """Append up to `limit` keys of [start, stop) to `keys`, and their values to `stored`.
 
-        If `keys` is None, (key, value) pairs are appended to `held`. If `held` is None, only keys
-        are collected. With both lists, it returns the key to continue at, or None. Keys that are
-        hidden at `position` count towards the limit, but are left out.
+        If `keys` is None, (key, value) pairs are appended to `stored`. If `stored` is None, only
+        keys are collected. With both lists, it returns the key to continue at, or None. Keys that
+        are hidden at `position` count towards the limit, but are left out.
         """
         cdef Map* map = <Map*>self._map
         cdef Py_ssize_t at, end, step = -1 if reverse else 1
@@ -488,23 +490,23 @@ cdef class Packed:
                     if hides and item.flags & IS_HIDDEN:
                         continue
                     key = key_bytes(item)
-                    if held is None:
+                    if stored is None:
                         keys.append(key)
                     elif keys is None:
-                        value = self._held(item)
+                        value = self._stored(item)
                         row = (key, value)
                         if type(value) is bytes:
                             PyObject_GC_UnTrack(row)  # as the collector would on its first visit
-                        held.append(row)
+                        stored.append(row)
                     else:
                         keys.append(key)
-                        held.append(self._held(item))
+                        stored.append(self._stored(item))
                 if end != (-1 if reverse else leaf.count):
                     break
                 leaf = leaf.before if reverse else leaf.after
                 if leaf != NULL:
                     at = leaf.count - 1 if reverse else 0
-            if keys is None or held is None or limit or item == NULL:
+            if keys is None or stored is None or limit or item == NULL:
                 return None
             return key_bytes(item) + b"\0"
         finally:
@@ -519,7 +521,7 @@ cdef class Packed:
         cdef Item* item
         if not self.count:
             raise IndexError("no key is there")
-        settle(&(<Map*>self._map).tree)
+        insert_late(&(<Map*>self._map).tree)
         node = (<Map*>self._map).tree.root
         while not node.is_leaf:
             part *= node.count
@@ -608,15 +610,15 @@ cdef class Packed:
 
     # -- private ---------------------------------------------------------------------------------
 
-    cdef _held(self, Item* item):
+    cdef _stored(self, Item* item):
         """The item's value. An inline value is copied into a new object."""
         cdef object value
         cdef int64_t deadline_ms = deadline_of(item)
         cdef int type_ = item.type
         if not item.flags & ~NOTES and not item.type:  # nearly always
             return PyBytes_FromStringAndSize(value_of(item), item.value_size)
-        if item.flags & IS_APART:
-            value = <object>held_of(item).value
+        if item.flags & IS_EXTERNAL:
+            value = <object>external_of(item).value
         elif item.flags & IS_GONE:
             return None
         else:

@@ -23,7 +23,8 @@ from libc.stdint cimport int64_t, uint64_t
 from libc.string cimport memcpy, memset
 
 from marram.foundation.native.items cimport (
-    HAS_DEADLINE, IS_APART, IS_FREE, Item, held_of, must, set_key, value_of, words, words_of,
+    HAS_DEADLINE, IS_EXTERNAL, IS_FREE, Item, external_of, must_allocate, set_key, value_of, words,
+    words_of,
 )
 
 cdef extern from *:
@@ -101,7 +102,7 @@ cdef struct Slabs:  # all zeros is a valid empty allocator
     Size* sizes
     void** spare  # the addresses of slabs whose memory was given back
     Py_ssize_t spare_count, spare_room
-    Py_ssize_t apart  # items that must be freed one by one: outside a slab, or with an object
+    Py_ssize_t external  # items that must be freed one by one: outside a slab, or with an object
     void** regions  # the address ranges that slabs are cut from
     Py_ssize_t region_count
     size_t fresh, fresh_stop  # the unused part of the last region
@@ -128,9 +129,9 @@ cdef inline Item* made(
     set_key(item, key, key_size)
     if value_size:
         memcpy(value_of(item), value, value_size)
-    if flags & IS_APART:
-        Py_INCREF(<object>held_of(item).value)
-    slabs.apart += (flags & IS_APART) != 0 or size > _LARGEST
+    if flags & IS_EXTERNAL:
+        Py_INCREF(<object>external_of(item).value)
+    slabs.external += (flags & IS_EXTERNAL) != 0 or size > _LARGEST
     return item
 
 
@@ -138,7 +139,7 @@ cdef inline Slab* free_item(Slabs* slabs, Item* item) noexcept:
     """Free an item. Returns its slab if the caller should empty that with moved(), or NULL."""
     cdef Slab* slab
     cdef Py_ssize_t size = words_of(item), elsewhere
-    slabs.apart -= (item.flags & IS_APART) != 0 or size > _LARGEST
+    slabs.external -= (item.flags & IS_EXTERNAL) != 0 or size > _LARGEST
     if size > _LARGEST:
         PyMem_Free(item)
         return NULL
@@ -178,7 +179,7 @@ cdef inline void give_back(Slabs* slabs, Slab* slab) noexcept:
     """Give a closed slab's memory back to the kernel. Nothing may point into it any more."""
     if slabs.spare_count == slabs.spare_room:
         slabs.spare_room = 2 * slabs.spare_count + 8
-        slabs.spare = <void**>must(slabs.spare_room * sizeof(void*), slabs.spare)
+        slabs.spare = <void**>must_allocate(slabs.spare_room * sizeof(void*), slabs.spare)
     slabs.spare[slabs.spare_count] = slab
     slabs.spare_count += 1
     _give_back(slab, _SLAB)

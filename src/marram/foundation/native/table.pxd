@@ -25,7 +25,9 @@ from cpython.mem cimport PyMem_Free
 from libc.stdint cimport uint64_t
 from libc.string cimport memcmp, memset
 
-from marram.foundation.native.items cimport AHEAD, Item, fetch, fetch_line, key_of, key_size_of, must
+from marram.foundation.native.items cimport (
+    AHEAD, Item, fetch, fetch_line, key_of, key_size_of, must_allocate,
+)
 
 cdef extern from "Python.h":
     ctypedef struct PyHash_FuncDef:
@@ -122,8 +124,8 @@ cdef inline void _make(Table* table, unsigned int bits, Py_ssize_t room) noexcep
     """Make empty segments."""
     cdef Py_ssize_t at, count = <Py_ssize_t>1 << bits
     table.bits = bits
-    table.segments = <uint64_t*>must(count * sizeof(uint64_t))
-    table.counts = <unsigned short*>must(count * sizeof(unsigned short))
+    table.segments = <uint64_t*>must_allocate(count * sizeof(uint64_t))
+    table.counts = <unsigned short*>must_allocate(count * sizeof(unsigned short))
     for at in range(count):
         table.segments[at] = _new_segment(room, bits)
         table.counts[at] = 0
@@ -233,7 +235,7 @@ cdef inline void enter_soon(Table* table, uint64_t number, Item* item) noexcept:
     the directory bits of their hashes instead, and then fill a few cached segments at a time.
     """
     if table.late == NULL:
-        table.late = <Entering*>must(_MOST * sizeof(Entering))
+        table.late = <Entering*>must_allocate(_MOST * sizeof(Entering))
     elif table.late_count == _MOST:
         _enter_late(table)
     table.late[table.late_count].number = number
@@ -244,7 +246,7 @@ cdef inline void enter_soon(Table* table, uint64_t number, Item* item) noexcept:
 cdef inline void _enter_late(Table* table) noexcept:
     cdef Py_ssize_t places[256]
     cdef Py_ssize_t at, count = table.late_count, before = 0
-    cdef Entering* sorted = <Entering*>must(count * sizeof(Entering))
+    cdef Entering* sorted = <Entering*>must_allocate(count * sizeof(Entering))
     cdef uint64_t part
     table.late_count = 0
     memset(places, 0, sizeof(places))
@@ -312,7 +314,7 @@ cdef inline Py_ssize_t _room_for(Py_ssize_t count) noexcept:
 
 
 cdef inline uint64_t _new_segment(Py_ssize_t room, unsigned int depth) noexcept:
-    cdef void* slots = must(room * sizeof(uint64_t))
+    cdef void* slots = must_allocate(room * sizeof(uint64_t))
     memset(slots, 0, room * sizeof(uint64_t))
     return <uint64_t>slots | <uint64_t>depth << 48 | <uint64_t>room << 53
 
@@ -382,8 +384,8 @@ cdef inline void _split(Table* table, Py_ssize_t first) noexcept:
 cdef inline void _double(Table* table) noexcept:
     """Double the directory. Each segment then has twice as many entries."""
     cdef Py_ssize_t at, count = <Py_ssize_t>1 << table.bits
-    cdef uint64_t* segments = <uint64_t*>must(2 * count * sizeof(uint64_t))
-    cdef unsigned short* counts = <unsigned short*>must(2 * count * sizeof(unsigned short))
+    cdef uint64_t* segments = <uint64_t*>must_allocate(2 * count * sizeof(uint64_t))
+    cdef unsigned short* counts = <unsigned short*>must_allocate(2 * count * sizeof(unsigned short))
     for at in range(count):
         segments[2 * at] = segments[2 * at + 1] = table.segments[at]
         counts[2 * at], counts[2 * at + 1] = table.counts[at], 0

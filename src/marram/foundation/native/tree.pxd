@@ -27,7 +27,7 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memcpy, memmove, memset
 
 from marram.foundation.native.items cimport (
-    AHEAD, Item, compare, fetch_line, key_of, key_size_of, must, set_key, words,
+    AHEAD, Item, compare, fetch_line, key_of, key_size_of, must_allocate, set_key, words,
 )
 from marram.foundation.native.placed cimport Placed, sort
 
@@ -94,7 +94,7 @@ cdef inline Py_ssize_t _shared(Item* left, Item* right) noexcept:
 
 
 cdef inline Node* _new_node(bint is_leaf, Py_ssize_t room) noexcept:
-    cdef Node* node = <Node*>must(sizeof(Node))
+    cdef Node* node = <Node*>must_allocate(sizeof(Node))
     memset(node, 0, sizeof(Node))
     node.is_leaf = is_leaf
     node.is_open = True
@@ -104,7 +104,7 @@ cdef inline Node* _new_node(bint is_leaf, Py_ssize_t room) noexcept:
 
 cdef inline void _make_room(Node* node, Py_ssize_t room) noexcept:
     """Reallocate a node for `room` entries. Nodes grow in steps, because most are never full."""
-    cdef void** items = <void**>must(room * (sizeof(void*) + sizeof(int)))
+    cdef void** items = <void**>must_allocate(room * (sizeof(void*) + sizeof(int)))
     cdef unsigned int* heads = <unsigned int*>(items + room)
     if node.items != NULL:
         memcpy(items, node.items, node.count * sizeof(void*))
@@ -211,7 +211,7 @@ cdef inline void free_nodes(Node* node) noexcept:
 
 cdef inline Item* _bound(const char* key, Py_ssize_t size) noexcept:
     """A new lower bound for a node: an item with only a key."""
-    cdef Item* item = <Item*>must(8 * words(size, 0, False))
+    cdef Item* item = <Item*>must_allocate(8 * words(size, 0, False))
     memset(item, 0, sizeof(Item))
     set_key(item, key, size)
     return item
@@ -221,7 +221,7 @@ cdef inline Node* descend(Tree* tree, const char* key, Py_ssize_t size) noexcept
     """The leaf where a key is or belongs. Sets the tree's path and places."""
     cdef Node* node
     cdef int level = 0
-    settle(tree)
+    insert_late(tree)
     node = tree.root
     tree.path[0] = node
     while not node.is_leaf:
@@ -237,7 +237,7 @@ cdef inline Node* outermost(Tree* tree, bint last) noexcept:
     """The last leaf, or the first. Sets the tree's path and places."""
     cdef Node* node
     cdef int level = 0
-    settle(tree)
+    insert_late(tree)
     node = tree.root
     tree.path[0] = node
     while not node.is_leaf:
@@ -252,15 +252,15 @@ cdef inline Node* outermost(Tree* tree, bint last) noexcept:
 cdef inline void add_late(Tree* tree, Item* item) noexcept:
     """Queue an item, to be inserted before the next search."""
     if tree.late_count == _LATE:
-        settle(tree)
+        insert_late(tree)
     if tree.late_count == tree.late_room:
         tree.late_room = 2 * tree.late_count + 64
-        tree.late = <Placed*>must(tree.late_room * sizeof(Placed), tree.late)
+        tree.late = <Placed*>must_allocate(tree.late_room * sizeof(Placed), tree.late)
     tree.late[tree.late_count].item = item
     tree.late_count += 1
 
 
-cdef inline void settle(Tree* tree) noexcept:
+cdef inline void insert_late(Tree* tree) noexcept:
     """Insert the late items. They are sorted first, so that adjacent keys go in together."""
     cdef Placed* new = tree.late
     cdef Py_ssize_t count = tree.late_count
