@@ -16,8 +16,8 @@ from marram.foundation.env.key_versions import KeyVersions, KeyVersionWriter
 
 OWNER = """
 import sys
-from marram.foundation.env.key_versions import Touching
-touching = KeyVersionWriter(sys.argv[1])
+from marram.foundation.env.key_versions import KeyVersionWriter
+writer = KeyVersionWriter(sys.argv[1])
 print(flush=True)
 sys.stdin.read()
 """
@@ -43,16 +43,16 @@ def test_an_owner_that_ends_touches_all_keys(
     monkeypatch.setattr(
         "marram.foundation.env.key_versions.writes_in_place", lambda device: in_place
     )
-    touching = KeyVersionWriter(str(tmp_path))
+    writer = KeyVersionWriter(str(tmp_path))
     versions = KeyVersions(str(tmp_path))
     counts = [versions.count_of(b"k")]
-    touching.invalidate(b"k")
+    writer.invalidate(b"k")
     counts.append(versions.count_of(b"k"))
-    assert touching.is_in_place()
+    assert writer.is_in_place()
     (tmp_path / "owner.touches").unlink()
-    assert not touching.is_in_place()
-    touching.close()
-    touching.close()
+    assert not writer.is_in_place()
+    writer.close()
+    writer.close()
     counts.append(versions.count_of(b"k"))
     assert counts == [counts[0], counts[0] + 1, counts[0] + 2]
 
@@ -60,7 +60,7 @@ def test_an_owner_that_ends_touches_all_keys(
 def test_a_watch_wakes_for_a_file_and_the_directories_above_it(tmp_path: Path) -> None:
     above, path = tmp_path / "above", tmp_path / "above" / "data" / "file"
     path.parent.mkdir(parents=True)
-    path.invalidate()
+    path.touch()
     watch = FileWatch(str(path))
 
     def woke() -> bool:
