@@ -211,7 +211,7 @@ class MemoryEnv:
             directory.is_alone = alone
         env = _held_type(type(self))(self, parts, directory)  # type: ignore[arg-type]
         try:
-            return _MemoryHeld(env, env._open(path, True, True) if write else None)
+            return _MemoryLock(env, env._open(path, True, True) if write else None)
         except BaseException:
             directory.holders -= 1
             raise
@@ -434,7 +434,7 @@ class MemoryEnv:
         self._unsynced = kept[::-1]
 
 
-class _HeldEnv(MemoryEnv):
+class _LockedEnv(MemoryEnv):
     """The same machine, but a locked directory and its files are found without its path."""
 
     __slots__ = ("_directory", "_outer", "_parts")
@@ -455,11 +455,11 @@ class _HeldEnv(MemoryEnv):
 
 
 @lru_cache(maxsize=64)
-def _held_type(kind: type[MemoryEnv]) -> type[_HeldEnv]:
-    """_HeldEnv for a machine of that class: what a test overrides is overridden there, too."""
-    if issubclass(kind, _HeldEnv):
+def _held_type(kind: type[MemoryEnv]) -> type[_LockedEnv]:
+    """_LockedEnv for a machine of that class: what a test overrides is overridden there, too."""
+    if issubclass(kind, _LockedEnv):
         return kind
-    return type("HeldEnv", (_HeldEnv, kind), {"__slots__": ()})
+    return type("HeldEnv", (_LockedEnv, kind), {"__slots__": ()})
 
 
 _numbers = count(1)
@@ -659,10 +659,10 @@ class _MemoryWindow:
         self._size = 0
 
 
-class _MemoryHeld:
+class _MemoryLock:
     __slots__ = ("env", "file")
 
-    def __init__(self, env: _HeldEnv, file: _MemoryFile | None) -> None:
+    def __init__(self, env: _LockedEnv, file: _MemoryFile | None) -> None:
         self.env = env
         self.file = file
 
