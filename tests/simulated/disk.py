@@ -542,7 +542,7 @@ class _Directory:
 
 
 _Node = _Inode | _Directory
-_NameEdit = tuple[_Directory, str, _Node | None]  # None: the name goes
+_NameEdit = tuple[_Directory, str, _Node | None]  # None: the name is removed
 _NameChange = tuple[_NameEdit, ...]
 
 

@@ -11,7 +11,7 @@ from libc.string cimport memcmp, memcpy, memmove
 cdef extern from *:
     """
     #if !defined(__BYTE_ORDER__) || __BYTE_ORDER__ != __ORDER_LITTLE_ENDIAN__
-    #error "compiled leaves read little-endian numbers in place; run them interpreted here"
+    #error "compiled modules read little-endian numbers in place; run them interpreted here"
     #endif
     typedef unsigned int __attribute__((aligned(1), may_alias)) marram_u32;
     typedef unsigned long long __attribute__((aligned(1), may_alias)) marram_u64;

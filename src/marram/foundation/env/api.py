@@ -261,7 +261,7 @@ class Env(Protocol):
         ...
 
     def has_memory(self, size_bytes: int) -> bool:
-        """Whether this process could allocate that much more memory now. None is kept."""
+        """Whether this process could allocate that much more memory now. It is freed at once."""
         ...
 
     def lock(self, path: str, *, write: bool = True, alone: bool = True) -> LockedDirectory:

@@ -214,8 +214,8 @@ def stopped_owner(directory: str) -> int:
     return pid if _is_stopped(pid) else 0
 
 
-def _busy_error(who: str, pid: int, path: str) -> DirectoryBusy:
-    error = DirectoryBusy(errno.EWOULDBLOCK, f"locked by {who}", path)
+def _busy_error(holder: str, pid: int, path: str) -> DirectoryBusy:
+    error = DirectoryBusy(errno.EWOULDBLOCK, f"locked by {holder}", path)
     error.pid = pid
     error.is_stopped = _is_stopped(pid)
     return error
