@@ -83,7 +83,7 @@ def test_a_restricted_user_is_checked_from_the_next_command_on() -> None:
 
 
 GUARDED_FIELDS = {"authenticated", "user", "queue", "protocol", "reply_mode", "acks"}
-STILL_ASSIGN = {"backends.py", "calls.py", "shard_requests.py", "waits.py"}
+STILL_ASSIGN = {"backends.py", "calls.py"}
 
 
 def test_only_the_session_assigns_the_inputs_of_its_flag() -> None:

@@ -77,19 +77,19 @@ def _changes(context: Context, args: Args) -> Reply:
         newest = context.newest_position()
         context.depend_on(newest)
         return [b"%d-%d" % tuple(context.position(newest)), []]
-    place = None
+    position = None
     try:
-        place = read_feed_position(after.decode("ascii", "replace"))
+        position = read_feed_position(after.decode("ascii", "replace"))
     except ValueError as error:
         if not may_copy:
             raise CommandError(f"ERR {error}") from None
     cluster = context.node.replication.cluster
-    if cluster is not None and slots is not None and place is None:
+    if cluster is not None and slots is not None and position is None:
         cluster.shard.check_whole(slots)
     flags = None if slots is None else slots.flags
     scope = Scope(context.session.keyspace, prefix, flags, moves)
-    wanted = ChangesRequest(scope, after, place, may_copy, count, wait_ms)
-    return context.node.feeds.read(context.session, wanted)
+    request = ChangesRequest(scope, after, position, may_copy, count, wait_ms)
+    return context.node.feeds.read(context.session, request)
 
 
 def _ranges(args: Args) -> list[KeyRange]:

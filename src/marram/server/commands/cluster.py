@@ -455,7 +455,7 @@ ROWS: Final[tuple[Command, ...]] = (
             _item("give", _give, 4, "Internal: gives slots to the shard that copied them.",
                   support=_OWN, args=(Arg("slots", "string"), Arg("group-id", "string"))),
             _item("hear", _hear, 4, "Internal: passes on another shard's slot map.",
-                  support=_OWN, args=(Arg("group-id", "string"), Arg("atlas", "string"))),
+                  support=_OWN, args=(Arg("group-id", "string"), Arg("slot-map", "string"))),
             *(
                 _row(f"cluster|{name}", _refused, arity, words, "cluster", _NO_MOVES,
                      since="3.0.0", args=_arguments(arity), support=Support.PARTIAL, note=_NO_MOVES,

@@ -338,7 +338,7 @@ ROWS: Final[tuple[Command, ...]] = (
                  categories="read"),
             _row("snapshot|scan", _scan, -5,
                  summary="Gives a cursor, and keys and values of a range, in key order.",
-                 complexity="O(log(N)+M) for N keys held and M given",
+                 complexity="O(log(N)+M) for N stored keys and M returned",
                  find_ranges=lambda args: [(args[3], args[4] or None)],
                  args=(_ID, _START, _STOP, Arg("limit", "integer", "LIMIT", True),
                        optional(word("REV")), optional(word("DEADLINES"))), categories="read"),

@@ -46,7 +46,7 @@ class ChangesRequest(NamedTuple):
 
     scope: which keys.
     after: the cursor from the last reply, or where to begin.
-    place: `after` as a position; None if it is not one.
+    position: `after` as a position; None if it is not one.
     may_copy: begin with a copy of all keys if the log does not continue from there.
     limit: the maximum number of events.
     wait_ms: how long to wait for the first event; 0 for no limit, None for not at all.
@@ -54,7 +54,7 @@ class ChangesRequest(NamedTuple):
 
     scope: Scope
     after: bytes
-    place: FeedPosition | None
+    position: FeedPosition | None
     may_copy: bool
     limit: int
     wait_ms: int | None
@@ -64,8 +64,8 @@ class _Reader:
     """The state of one session's feed.
 
     feed: reads the log while the reader is behind; None while it is following.
-    place: while it is following, the position up to which it has got all events.
-    cursor: the cursor that the last reply gave, and that the next request should bring.
+    position: while it is following, the position up to which it has got all events.
+    cursor: what the last reply gave, and what the next request should bring.
     deferred: the pending reply, or None.
     is_reading: a background thread is reading `feed` right now.
     must_reply: reply as soon as possible, even without events.
@@ -79,19 +79,19 @@ class _Reader:
         "is_reading",
         "must_reply",
         "number",
-        "place",
-        "wanted",
-    )  # fmt: skip
+        "position",
+        "request",
+    )
 
     must_reply: bool
     is_reading: bool
 
-    def __init__(self, number: int, wanted: ChangesRequest, now_ms: int) -> None:
+    def __init__(self, number: int, request: ChangesRequest, now_ms: int) -> None:
         self.feed: Feed | None = None
-        self.place: FeedPosition = wanted.place or FeedPosition(0, 0)
+        self.position: FeedPosition = request.position or FeedPosition(0, 0)
         self.number: int = number
-        self.wanted: ChangesRequest = wanted
-        self.cursor: bytes = wanted.after
+        self.request: ChangesRequest = request
+        self.cursor: bytes = request.after
         self.began_ms: int = now_ms
         self.deferred: Deferred | None = None
         self.is_reading = self.must_reply = False
@@ -123,25 +123,29 @@ class Feeds:
         """Whether advanced() has anything to do."""
         return self._recent.is_on or bool(self._behind)
 
-    def read(self, session: Session, wanted: ChangesRequest) -> Any:
+    def read(self, session: Session, request: ChangesRequest) -> Any:
         """Return the next changes, or a Deferred that resolves when there are some or on timeout.
 
         The reply is [cursor, [position, kind, key, value, number, type, ...]]. Raises LogGone.
         """
         reader = self._readers.get(session)
-        if reader is None or reader.cursor != wanted.after or reader.wanted.scope != wanted.scope:
+        if (
+            reader is None
+            or reader.cursor != request.after
+            or reader.request.scope != request.scope
+        ):
             self.drop(session)
-            if wanted.place is not None and not self._has_reached(wanted.place):
-                return self._await(session, wanted)
-            reader = _Reader(next(self._numbers), wanted, self._node.now_ms)
-            if wanted.place is None or not self._recent.covers(wanted.place):
-                self._fall_behind(reader, wanted.place)
+            if request.position is not None and not self._has_reached(request.position):
+                return self._await(session, request)
+            reader = _Reader(next(self._numbers), request, self._node.now_ms)
+            if request.position is None or not self._recent.covers(request.position):
+                self._fall_behind(reader, request.position)
             self._readers[session] = reader
             self._node.replication.look_for_audience()
-        reader.wanted = wanted
-        reader.must_reply = wanted.wait_ms is None or self.is_stopping
+        reader.request = request
+        reader.must_reply = request.wait_ms is None or self.is_stopping
         deferred = reader.deferred = Deferred()
-        if wanted.wait_ms is not None:
+        if request.wait_ms is not None:
             self._set_timeout(session, reader, deferred)
         self._try_reply(reader)
         return deferred.reply if deferred.done else deferred
@@ -184,7 +188,7 @@ class Feeds:
             self._recent.stop()
             concerned = list(self._following)
         for reader in concerned:
-            reader.place = before
+            reader.position = before
             self._try_reply(reader)
 
     def tick(self) -> None:
@@ -198,27 +202,27 @@ class Feeds:
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _has_reached(self, place: FeedPosition) -> bool:
+    def _has_reached(self, position: FeedPosition) -> bool:
         """Whether there is no point in waiting for a position.
 
         Either it is committed here, or it never will be: this server is a standalone primary, and
         has not written that far.
         """
         store, replication = self._node.store, self._node.replication
-        if place.epoch <= store.epoch and place.sequence <= store.committed:
+        if position.epoch <= store.epoch and position.sequence <= store.committed:
             return True
         follows = replication.is_replica or replication.membership is not None
-        return not follows and (place.epoch > store.epoch or place.sequence > store.last)
+        return not follows and (position.epoch > store.epoch or position.sequence > store.last)
 
-    def _await(self, session: Session, wanted: ChangesRequest) -> Any:
+    def _await(self, session: Session, request: ChangesRequest) -> Any:
         """read() of a position that this server does not have yet."""
-        place = wanted.place
-        assert place is not None
-        wait_ms = 1 if wanted.wait_ms is None else wanted.wait_ms
+        position = request.position
+        assert position is not None
+        wait_ms = 1 if request.wait_ms is None else request.wait_ms
         return self._node.upkeep.wait_until(
-            lambda: self._has_reached(place),
+            lambda: self._has_reached(position),
             wait_ms,
-            lambda has_reached: self.read(session, wanted) if has_reached else [wanted.after, []],
+            lambda has_reached: self.read(session, request) if has_reached else [request.after, []],
         )
 
     def _set_timeout(self, session: Session, reader: _Reader, deferred: Deferred) -> None:
@@ -236,15 +240,15 @@ class Feeds:
                 over()
 
         deferred.on_cancel = cancel
-        if reader.wanted.wait_ms:
-            timer = self._node.loop.call_later(reader.wanted.wait_ms / 1000, over)
+        if reader.request.wait_ms:
+            timer = self._node.loop.call_later(reader.request.wait_ms / 1000, over)
             deferred.on_done(lambda _: timer.cancel())
 
     def _hurry(self, reader: _Reader) -> None:
         """Reply now with the events there are, or with only a cursor if there are none."""
         reader.must_reply = True
         if reader.feed is None:
-            reader.place = self._recent.end  # it still waits, so no event up to here was for it
+            reader.position = self._recent.end  # it still waits, so no event up to here was for it
         self._try_reply(reader)
 
     def _try_reply(self, reader: _Reader) -> None:
@@ -254,7 +258,7 @@ class Feeds:
         if reader.feed is None:
             self._try_reply_following(reader)
             return
-        feed, limit = reader.feed, reader.wanted.limit
+        feed, limit = reader.feed, reader.request.limit
         self._behind[reader] = None
         if feed.position and self._node.replication.behind_bytes(feed.sequence) <= _INLINE_BYTES:
             self._on_read(reader, _outcome(lambda: feed.read(limit)))
@@ -279,44 +283,44 @@ class Feeds:
         elif feed.position:
             self._catch_up(reader, read_feed_position(feed.position))
 
-    def _catch_up(self, reader: _Reader, place: FeedPosition) -> None:
+    def _catch_up(self, reader: _Reader, position: FeedPosition) -> None:
         """Switch a reader that has caught up from its own Feed to the shared end of the log."""
         if not self._recent.is_on:
-            outcome = _outcome(lambda: self._recent.begin(place))
+            outcome = _outcome(lambda: self._recent.begin(position))
             if isinstance(outcome, Exception):
                 return  # the next read of its own Feed reports the error
-        if self._recent.covers(place):
+        if self._recent.covers(position):
             del self._behind[reader]
-            feed, reader.feed, reader.place = reader.feed, None, place
+            feed, reader.feed, reader.position = reader.feed, None, position
             assert feed is not None
             feed.close()
             self._try_reply_following(reader)
 
     def _try_reply_following(self, reader: _Reader) -> None:
         """_try_reply() for a reader that is following."""
-        live, (scope, limit) = self._recent, (reader.wanted.scope, reader.wanted.limit)
-        if not live.covers(reader.place):  # it has fallen too far behind
-            self._fall_behind(reader, reader.place)
+        live, (scope, limit) = self._recent, (reader.request.scope, reader.request.limit)
+        if not live.covers(reader.position):  # it has fallen too far behind
+            self._fall_behind(reader, reader.position)
             self._try_reply(reader)
             return
         try:
-            events = live.since(reader.place, scope, limit)
+            events = live.since(reader.position, scope, limit)
         except LogGone:  # its own Feed will report that, or begin an initial copy
-            self._fall_behind(reader, reader.place)
+            self._fall_behind(reader, reader.position)
             self._try_reply(reader)
             return
         is_cut = len(events) == limit
-        reader.place = read_feed_position(events[-1].position) if is_cut else live.end
+        reader.position = read_feed_position(events[-1].position) if is_cut else live.end
         if events or reader.must_reply:
-            self._answer(reader, events, str(reader.place).encode())
+            self._answer(reader, events, str(reader.position).encode())
         else:
             self._following.add(scope, reader)
 
-    def _fall_behind(self, reader: _Reader, place: FeedPosition | None) -> None:
-        """Give a reader a Feed of its own. place: None to begin with a copy of all keys."""
+    def _fall_behind(self, reader: _Reader, position: FeedPosition | None) -> None:
+        """Give a reader a Feed of its own. position: None to begin with a copy of all keys."""
         self._stop_waiting(reader)
-        wanted = reader.wanted
-        reader.feed = Feed(self._node.store, wanted.scope, place, may_copy=wanted.may_copy)
+        request = reader.request
+        reader.feed = Feed(self._node.store, request.scope, position, may_copy=request.may_copy)
 
     def _answer(self, reader: _Reader, outcome: list[Event] | Exception, cursor: bytes) -> None:
         """Resolve the pending reply with a cursor and the events, or with the error."""
@@ -334,7 +338,7 @@ class Feeds:
     def _stop_waiting(self, reader: _Reader) -> None:
         """Take a reader off the lists of pending requests."""
         self._behind.pop(reader, None)
-        self._following.remove(reader.wanted.scope, reader)
+        self._following.remove(reader.request.scope, reader)
 
 
 def _outcome(read: Callable[[], T]) -> T | Exception:
