@@ -189,6 +189,6 @@ def _plain(info: ShardInfo) -> list[Any]:
     return [info.stamp, info.members, [old.hex() for old in info.before]]
 
 
-# The names that benchmarks/hearsay.py imports.
+# The names that benchmarks/gossip.py imports.
 Atlas = SlotMap
 Neighbour = ShardInfo

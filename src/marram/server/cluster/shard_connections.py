@@ -221,4 +221,4 @@ def _ignore_push(message: Any, position: int) -> None:
     """Ignore a push message: shards subscribe to nothing."""
 
 
-Neighbours = ShardConnections  # the name that benchmarks/hearsay.py imports
+Neighbours = ShardConnections  # the name that benchmarks/gossip.py imports
