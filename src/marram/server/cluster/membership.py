@@ -57,7 +57,6 @@ from marram.cluster.replication.member_messages import (
 )
 from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
 from marram.commands.context import GroupMember, ShardMembers, Standing
-from marram.commands.keys import GROUP_HANDLERS
 from marram.commands.spec import CommandError
 from marram.errors import Error, InvalidArgument, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, put
@@ -195,10 +194,7 @@ class Membership:
             )
         if self.is_new or is_founder:
             write_ballot(env, store.directory, self._ballot)
-        for name, run in GROUP_HANDLERS.items():
-            row = self.replication.node.rows.find(name)
-            assert row is not None
-            row.run = run
+        self.replication.node.rows.use_cluster_handlers()
         self.replication.node.channels.tell_others = self.broadcast.publish
         self.replication.node.shard_channels.tell_others = self.broadcast.publish_here
         self._step_down()
