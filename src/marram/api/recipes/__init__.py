@@ -1,17 +1,35 @@
-"""What programs build on a store again and again, over the methods that every handle has.
+"""Recipes: locks, job queues, memoization and typed views, built on the methods of any handle.
 
-    methods.py      what asynchronous handles get of it
-    blocking.py     the same for threads, with its locks, queues and jobs: made from the others
-    handles.py      how a step is written once, and runs on both
+A recipe uses only keys, TTLs, transactions and the change feed, so it works in the same way on an
+embedded store, a server and a cluster. Locks, queues and memoization are written once, as
+coroutines, and steps.py lets threads run them without an event loop.
+
+How handles offer them
+    methods.py      the recipe methods of asynchronous handles
+    blocking.py     the same for threads, with Lock, Queue and Job; mostly generated
+
+Building blocks
+    steps.py        runs one coroutine on both blocking and asynchronous handles
+    running.py      run(): a transaction that is retried after a conflict
+    leases.py       keeps a key with a TTL alive while its owner lives
+
+Locks, queues and memoization
+    lock.py         lock(): a fair lock with fencing tokens
+    queue_keys.py   the keys of a queue
+    queue.py        queue(): adds jobs and hands them to workers
+    jobs.py         completes or retries a job that was taken
+    memo.py         memoize(): caches the results of functions
+
+Typed views
+    typed.py        typed(): a mapping with typed keys and values
+    keys.py         order-preserving encodings of keys
+    codecs.py       encodings of values
+    shapes.py       converts dataclasses to and from JSON
+
+Used by the handles themselves
     counting.py     the integers of increment()
-    running.py      run(): a transaction, tried again on Conflict
-    lock.py         lock(): one holder at a time; leases.py: keys that stay while their owner lives
-    queue.py        queue(): who gets which job; jobs.py: how one ends; places.py: where they are
-    memo.py         memoize(): functions' results, computed once
-    typed.py        typed(): views with typed keys and values
-    keys.py         their keys, in order; codecs.py: their values; shapes.py: dataclasses as JSON
-    pairs.py        items() and values() of stores and typed views
+    pairs.py        items() and values()
 
-Opening a store imports the first four at most, and the last one; the others are imported when they
-are used.
+Opening a store imports at most methods.py, blocking.py, steps.py, counting.py and pairs.py. The
+other modules are imported on first use.
 """

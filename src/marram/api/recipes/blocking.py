@@ -160,7 +160,7 @@ class Recipes(Generic[Tx]):
 
 
 class Lock:
-    """A lock; `with` takes it and gives it back. It cannot be taken twice."""
+    """A fair lock; `with` acquires and releases it. It is not reentrant."""
 
     __slots__ = ("_waited",)
 
@@ -170,29 +170,32 @@ class Lock:
 
     @property
     def key(self) -> bytes:
-        """Its place in the queue: there as long as it is held; b"" while it is not."""
+        """The holder's key, which exists for as long as the lock is held; b"" after release."""
         return self._waited.key
 
     @property
     def name(self) -> str:
-        """What it is called."""
+        """The lock's name."""
         return self._waited.name
 
     @property
     def token(self) -> int:
-        """Greater than that of every holder before; 0 while it is not held."""
+        """The fencing token: higher than that of every earlier holder; 0 while not held."""
         return self._waited.token
 
     def acquire(self, timeout_s: float | None = None) -> bool:
-        """Take it; False if it was not free in time. timeout_s: None to wait for ever."""
+        """Wait for the lock; return True once it is held, or False after `timeout_s` seconds.
+
+        timeout_s: None waits without a limit. Raises InvalidArgument if this object already has it.
+        """
         return finished(self._waited.acquire(timeout_s))
 
     def renew(self) -> None:
-        """Make sure that it is held yet, for a whole ttl from now on. Raises LockLost."""
+        """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
         finished(self._waited.renew())
 
     def release(self) -> None:
-        """Give it back. Raises LockLost: it was not held to the end."""
+        """Release the lock. Raises LockLost if it had expired, or was not held."""
         finished(self._waited.release())
 
     def __enter__(self) -> Self:
@@ -204,7 +207,7 @@ class Lock:
 
 
 class Queue(Generic[V]):
-    """Jobs with values of one type; `for job in queue` takes one after the other."""
+    """A durable queue of jobs of one type; `for job in queue` takes them one by one."""
 
     __slots__ = ("_waited",)
 
@@ -214,13 +217,16 @@ class Queue(Generic[V]):
 
     @property
     def name(self) -> str:
-        """What it is called."""
+        """The queue's name."""
         return self._waited.name
 
     def put(self, value: V, delay: float = 0, on: Any = None) -> str:
-        """Add a job; returns its id. delay: seconds until it may be taken.
+        """Add a job, and return its id.
 
-        on: a transaction or batch, with which it is there or not. Raises InvalidType.
+        delay: the seconds until the job can be taken.
+        on: a transaction or batch; the job is added if and only if that commits.
+
+        Raises InvalidType if `value` is not of the queue's type.
         """
         return finished(self._waited.put(value, delay, on))
 
@@ -231,9 +237,10 @@ class Queue(Generic[V]):
     def take(self, timeout_s: float | None) -> Job[V] | None: ...
 
     def take(self, timeout_s: float | None = None) -> Job[V] | None:
-        """The next job, as soon as there is one; None if none came in time.
+        """Wait for the next job and return it, or return None after `timeout_s` seconds.
 
-        Raises WrongType: it is not of this queue's type; then it is given back.
+        Raises WrongType if the job's value is not of the queue's type. That counts as a failed
+        attempt, and the job is returned to the queue as by retry().
         """
         found = finished(self._waited.take(timeout_s))
         return None if found is None else Job(found)
@@ -245,21 +252,25 @@ class Queue(Generic[V]):
         return Job(finished(self._waited.__anext__()))
 
     def counts(self) -> Counts:
-        """How many jobs there are, by their state."""
+        """Return the number of jobs in each state."""
         return finished(self._waited.counts())
 
     def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
-        """Jobs to look at, the oldest first; state: only these. Raises WrongType."""
+        """List up to `limit` jobs without taking them: by state, and in each the oldest first.
+
+        state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
+        order in which they are due. Raises WrongType if a value is not of the queue's type.
+        """
         return finished(self._waited.entries(state, limit))
 
     def revive(self, job_id: str) -> bool:
-        """Have a dead job be given once more; False if there is none with this id."""
+        """Give a dead job one more attempt. Return False if no dead job has this id."""
         return finished(self._waited.revive(job_id))
 
     def drop(self, job_id: str) -> bool:
-        """Take a job away, whatever its state; False if there is none with this id.
+        """Delete a job in any state. Return False if no job has this id.
 
-        Whoever is at it is told at its end: JobLost.
+        A worker that has the job gets JobLost when it tries to complete it.
         """
         return finished(self._waited.drop(job_id))
 
@@ -268,7 +279,7 @@ class Queue(Generic[V]):
 
 
 class Job(Generic[V]):
-    """`with job`: it is done at the end, or given again if there was an error."""
+    """A taken job. `with job` calls done() at the end, or retry() after an exception."""
 
     __slots__ = ("_waited",)
 
@@ -278,33 +289,41 @@ class Job(Generic[V]):
 
     @property
     def value(self) -> V:
-        """What was put."""
+        """The value that was passed to put()."""
         return self._waited.value
 
     @property
     def attempt(self) -> int:
-        """1 for its first holder, and greater for each later one: a fencing token."""
+        """1 for the first delivery, and higher for each later one; usable as a fencing token."""
         return self._waited.attempt
 
     @property
     def id(self) -> str:
-        """What put() returned."""
+        """The id that put() returned."""
         return self._waited.id
 
     def done(self, on: Any = None) -> None:
-        """It is over. on: a transaction, with which that commits. Raises JobLost."""
+        """Complete the job, which deletes it from the queue.
+
+        on: a transaction; the job is completed if and only if that commits. A batch won't do.
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        """
         finished(self._waited.done(on))
 
     def retry(self, delay: float | None = None, reason: str = "") -> None:
-        """Give it back: it will be given again, or is dead if it was taken too often.
+        """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
 
-        delay: seconds until then; None for 1, 2, 4, ... after each holder, an hour at most.
-        reason: is shown in the queue's entries(). Raises JobLost.
+        delay: the seconds until it can be taken again. None doubles the delay with each attempt:
+            1, 2, 4, ... seconds, up to an hour.
+        reason: why it failed, as shown by the queue's entries().
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
         finished(self._waited.retry(delay, reason))
 
     def renew(self) -> None:
-        """Make sure that it is held yet, for a whole lease from now on. Raises JobLost."""
+        """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
         finished(self._waited.renew())
 
     def __enter__(self) -> Self:

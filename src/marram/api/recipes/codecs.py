@@ -1,14 +1,15 @@
-"""Codecs: how a typed view has its values in bytes. None of them can run code; pickle is not here.
+"""Codecs: how typed views, queues and memoize() convert values to bytes and back.
 
-    "bytes" "str"           as they are; text in UTF-8
-    "json"                  whatever JSON has; read as json.loads() does: a tuple comes back a list
-    "msgpack"               the same and bytes, shorter; by the package msgspec
-    a class of pydantic     JSON, checked by pydantic; also list[...] of it and the like
-    a class of msgspec      likewise
-    any other type          JSON by shapes.py: dataclasses, numbers, lists, dicts, X | None
-    Codec(encode, decode)   one's own, by two functions
+    "bytes" "str"           unchanged; text in UTF-8
+    "json"                  any JSON value; decoded by json.loads(), so a tuple comes back as a list
+    "msgpack"               the same plus bytes, and more compact; needs the package msgspec
+    a pydantic class        JSON, validated by pydantic; also list[...] of one, and similar types
+    a msgspec class         JSON, validated by msgspec
+    any other type          JSON through shapes.py: dataclasses, numbers, lists, dicts, X | None
+    Codec(encode, decode)   the user's own pair of functions
 
-C1  what a codec reads is of its type, or it raises: a view never shows anything else.
+Decoding returns a value of the codec's type or raises, so a view never returns another type. No
+built-in codec can run code from the data, which is why pickle is not offered.
 
 Threading: pure functions; codecs hold no state.
 """
@@ -30,7 +31,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)  # no slots: CPython 3.11 fails on Codec[int](...) of a generic class then
 class Codec(Generic[T]):
-    """Two functions: to bytes, and back. They refuse by ValueError, TypeError, ArithmeticError."""
+    """A pair of functions that convert a value to bytes and back.
+
+    To reject their input, they raise ValueError, TypeError or ArithmeticError.
+    """
 
     encode: Callable[[T], bytes]
     decode: Callable[[bytes], T]
@@ -38,7 +42,7 @@ class Codec(Generic[T]):
 
 @dataclass(frozen=True)
 class KindCodec(Codec[T]):
-    """The codec of a name or a type, as which it is pickled."""
+    """The codec for a name or a type. It is pickled as that name or type."""
 
     kind: Any
 
@@ -47,7 +51,7 @@ class KindCodec(Codec[T]):
 
 
 def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
-    """A value's bytes; what: it is called in the error. Raises InvalidType."""
+    """Encode a value. what: its role ("key", "job"), for the error. Raises InvalidType."""
     try:
         return codec.encode(value)
     except Error:
@@ -57,7 +61,7 @@ def encoded(codec: Codec[Any], value: Any, what: str) -> bytes:
 
 
 def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
-    """The value of bytes; key: where they are. Raises WrongType (C1)."""
+    """Decode a value. key: where it is stored, for the error. Raises WrongType."""
     try:
         return codec.decode(data)
     except (ValueError, TypeError, LookupError, ArithmeticError) as error:
@@ -65,9 +69,9 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
 
 
 def to_json(value: Any, errors: str = "strict") -> bytes:
-    """JSON without spaces, in UTF-8; errors: as str.encode() has it.
+    """Return compact JSON in UTF-8. errors: as for str.encode().
 
-    Raises TypeError, ValueError: NaN has no JSON.
+    Raises TypeError, or ValueError, for example for NaN.
     """
     return _dumps(value).encode(errors=errors)
 
@@ -77,7 +81,10 @@ _dumps: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allo
 
 
 def value_codec(kind: Any) -> Codec[Any]:
-    """The codec of a name or a type. Raises InvalidType, Unsupported: a package is missing."""
+    """Return the codec for a name or a type.
+
+    Raises InvalidType if there is none, and Unsupported if a package is missing or too old.
+    """
     if isinstance(kind, Codec):
         return kind
     codec = _made(kind)
@@ -99,7 +106,7 @@ def _made(kind: Any) -> Codec[Any]:
             raise Unsupported(f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
                               "it has to be 2.11 or newer")  # fmt: skip
         adapter = pydantic.TypeAdapter(kind)
-        # By the fields' own names: a model may have other aliases to be read by than to be shown.
+        # Write the fields' own names: a model may use other aliases for input than for output.
         return Codec(
             partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
             partial(adapter.validate_json, by_alias=True, by_name=True),
@@ -119,12 +126,12 @@ def _made(kind: Any) -> Codec[Any]:
 
 
 def _names(kind: Any, mark: str) -> bool:
-    """Whether a type is, or has within it, a class with this attribute."""
+    """Return whether a type, or one of its type arguments, has the attribute `mark`."""
     return hasattr(kind, mark) or any(_names(part, mark) for part in get_args(kind))
 
 
 def _only(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """An encoder that takes instances of one class."""
+    """Wrap an encoder so that it accepts only instances of `kind`."""
 
     def checked(value: Any) -> bytes:
         if not isinstance(value, kind):
@@ -157,4 +164,4 @@ def _msgpack() -> Codec[Any]:
 CODECS: Final[dict[str, Callable[[], Codec[Any]]]] = {
     "bytes": _bytes, "str": _str, "json": _json, "msgpack": _msgpack,
 }  # fmt: skip
-"""By name."""
+"""For each codec name, the function that creates the codec."""

@@ -1,4 +1,4 @@
-"""The integers of increment(): decimal text of 64 bits, as Redis's INCR keeps them.
+"""The integers of increment(): signed 64-bit numbers in decimal, as Redis's INCR stores them.
 
 Threading: pure functions.
 """
@@ -14,7 +14,7 @@ _INTEGER: Final = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 
 
 def added(held: bytes | None, by: int) -> int:
-    """The sum of what a key holds, 0 if nothing, and `by`. Raises InvalidArgument.
+    """Return a stored value plus `by`; a missing value counts as 0. Raises InvalidArgument.
 
     >>> added(None, 1), added(b"41", 1), added(b"0", -3)
     (1, 42, -3)
@@ -30,7 +30,7 @@ def added(held: bytes | None, by: int) -> int:
 
 
 def check_step(by: int) -> int:
-    """What is to be added: an int of 64 bits. Raises InvalidType, InvalidArgument."""
+    """Return `by` if it is a signed 64-bit int. Raises InvalidType, InvalidArgument."""
     if type(by) is not int:
         raise InvalidType(f"by is of type {type(by).__name__}; give an int")
     if not -(2**63) <= by < 2**63:

@@ -1,13 +1,13 @@
-"""A job that was taken from a queue: what its holder can do with it.
+"""A job that a worker has taken from a queue, and the ways to end it.
 
-Owns how a job ends; which one is given to whom is queue.py's.
+* A job is complete once done() has committed, and is never delivered after that. Until then it is
+  delivered again if its worker fails, as long as it has attempts left.
+* Only the worker that took the job last can end it. An earlier worker gets JobLost, and so does
+  its transaction. `attempt`, which grows with each delivery, tells the workers apart.
+* The worker keeps the job for as long as it lives, because the lease is renewed (leases.py).
 
-J1  a job is over when done() has committed, and is never given again. Until then it will be.
-J2  only its last holder can end it: the others raise JobLost, and so does a transaction of theirs
-    in which they tried. `attempt` is greater for each holder.
-J3  its holder has it as long as it lives: its lease is renewed (leases.py).
-
-Threading: one thread, or task, at a time for each object.
+Not here: which worker gets which job (queue.py).
+Threading: one thread or task at a time for each object.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ _PAUSE_MAX_S: Final = 3600.0
 
 
 class AsyncJob(Generic[V]):
-    """`async with job`: it is done at the end, or given again if there was an error."""
+    """A taken job. `async with job` calls done() at the end, or retry() after an exception."""
 
     def __init__(self, db: Any, places: Places, id_: bytes, tries: Tries, limit: int) -> None:
-        """Use take() of a queue. limit: how often it may be taken."""
+        """Use take() of a queue. limit: the queue's `attempts`."""
         self._db = db
         self._places = places
         self._id = id_
@@ -42,35 +42,43 @@ class AsyncJob(Generic[V]):
         self._lease: Lease | None = None
         self._is_over = False
         self.value: V
-        """What was put."""
+        """The value that was passed to put()."""
         self.attempt: int = tries.times
-        """1 for its first holder, and greater for each later one: a fencing token."""
+        """1 for the first delivery, and higher for each later one; usable as a fencing token."""
 
     @property
     def id(self) -> str:
-        """What put() returned."""
+        """The id that put() returned."""
         return self._id.decode()
 
     def keep(self, lease_s: float) -> None:
-        """Hold it from now on (J3); take() does this."""
+        """Start renewing the lease. take() calls this."""
         self._lease = Lease(self._db, lease_s)
         self._lease.keep(self._held)
 
     async def done(self, on: Any = None) -> None:
-        """It is over. on: a transaction, with which that commits. Raises JobLost."""
+        """Complete the job, which deletes it from the queue.
+
+        on: a transaction; the job is completed if and only if that commits. A batch won't do.
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
+        """
         if on is None:
             await self._end(self._leave)
         elif hasattr(on, "get"):
             await self._leave(on)
             self._is_over = True
         else:
-            raise InvalidArgument("a job is done in a transaction: a batch cannot look whose it is")
+            raise InvalidArgument("done(on=...) needs a transaction: a batch cannot read the job")
 
     async def retry(self, delay: float | None = None, reason: str = "") -> None:
-        """Give it back: it will be given again, or is dead if it was taken too often.
+        """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
 
-        delay: seconds until then; None for 1, 2, 4, ... after each holder, an hour at most.
-        reason: is shown in the queue's entries(). Raises JobLost.
+        delay: the seconds until it can be taken again. None doubles the delay with each attempt:
+            1, 2, 4, ... seconds, up to an hour.
+        reason: why it failed, as shown by the queue's entries().
+
+        Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
         if delay is None:
             delay = min(2.0 ** min(self.attempt - 1, 20), _PAUSE_MAX_S)
@@ -92,7 +100,7 @@ class AsyncJob(Generic[V]):
         await self._end(give_back)
 
     async def renew(self) -> None:
-        """Make sure that it is held yet, for a whole lease from now on. Raises JobLost."""
+        """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
         assert self._lease is not None
         if not await self._lease.renew(self._held):
             raise self._lost()
@@ -109,23 +117,23 @@ class AsyncJob(Generic[V]):
             return
         try:
             if kind is not None:
-                # Also if it is over: the transaction in which it was may have failed.
+                # Also after done(on=...), because that transaction may have failed.
                 with suppress(Error):
                     await self.retry(None if issubclass(kind, Exception) else 0, _said(kind, error))
             elif not self._is_over:
                 await self.done()
         finally:
-            await self._let_go()  # also if nobody answered: then it is given again, a lease later
+            await self._let_go()  # if the store was unreachable, the expiring lease frees the job
 
     # -- private -----------------------------------------------------------------------------------
 
     async def _check(self, transaction: Any) -> None:
-        """Raises JobLost: it is not this holder's any more (J2)."""
+        """Raise JobLost unless the job is still taken, and by this worker."""
         if await done(transaction.get(self._places.taken + self._id)) != self._row:
             raise self._lost()
 
     async def _leave(self, transaction: Any) -> None:
-        """Take all of it away (J1)."""
+        """Delete all keys of the job. Raises JobLost."""
         await self._check(transaction)
         for key in (self._places.taken + self._id, self._held, self._places.job + self._id):
             transaction.delete(key)
@@ -153,7 +161,7 @@ class AsyncJob(Generic[V]):
 
 
 def delay_ms(delay: float) -> int:
-    """Seconds as milliseconds. Raises InvalidType, InvalidArgument."""
+    """Convert a delay from seconds to milliseconds. Raises InvalidType, InvalidArgument."""
     if isinstance(delay, bool) or not isinstance(delay, int | float):
         raise InvalidType(f"delay is of type {type(delay).__name__}; give seconds")
     if not 0 <= delay < 10**9:

@@ -1,13 +1,13 @@
-"""Keys of a typed view: bytes that sort as the keys do.
+"""Order-preserving encodings for the keys of a typed view.
 
-    str, bytes    as they are, text in UTF-8: redis-cli shows them
-    int           its length, then big-endian: b"\\x81\\x05" is 5; of any size, negative ones first
-    tuple[...]    its items one after another; str and bytes end with 00 01, and a 00 within them is
-                  00 FF. The last item does not end: b"ada\\x00\\x01\\x81\\x05" is ("ada", 5)
+    str, bytes    unchanged, text in UTF-8, so redis-cli shows them readably
+    int           a byte for sign and length, then big-endian: b"\\x81\\x05" is 5. Up to 100 bytes
+    tuple[...]    the items in a row. A str or bytes item ends with 00 01, and a 00 in it becomes
+                  00 FF. The last item needs neither: b"ada\\x00\\x01\\x81\\x05" is ("ada", 5)
 
-B1  two keys have the order of their bytes, and different keys have different bytes.
-B2  the bytes of a tuple's first items are a prefix of the bytes of every tuple that begins so.
-B3  a key of another type than the view's is refused: True is no int here, though 1 == True.
+* Encoded keys sort like the keys themselves, and different keys have different encodings.
+* The encoding of a tuple's first items is a prefix of every encoded tuple that starts with them.
+* A key must have exactly the view's type: True is refused as an int, although 1 == True.
 
 Threading: pure functions.
 """
@@ -28,9 +28,10 @@ _ESCAPED: Final = b"\0\xff"
 
 @dataclass(frozen=True)
 class KeyCodec(Codec[T]):
-    """A codec whose bytes keep the order. begin: the prefix of all keys that begin so.
+    """An order-preserving codec.
 
-    kind: the type of the keys, as which it is pickled.
+    begin: encodes the start of a key as the prefix of all keys that start with it.
+    kind: the type of the keys. The codec is pickled as this type.
     """
 
     begin: Callable[[Any], bytes]
@@ -41,7 +42,7 @@ class KeyCodec(Codec[T]):
 
 
 def key_codec(kind: Any) -> Codec[Any]:
-    """The codec of a type of keys. Raises InvalidType."""
+    """Return the codec for a key type. Raises InvalidType."""
     if isinstance(kind, Codec):
         return kind
     kind = _NAMED.get(kind, kind) if isinstance(kind, str) else kind
@@ -56,7 +57,7 @@ def key_codec(kind: Any) -> Codec[Any]:
 
 
 def encode_int(number: int) -> bytes:
-    """The bytes of an int key.
+    """Encode an int key.
 
     >>> sorted([5, -1, 0, 300, -300, 2**70], key=encode_int)
     [-300, -1, 0, 5, 300, 1180591620717411303424]
@@ -70,7 +71,7 @@ def encode_int(number: int) -> bytes:
 
 
 def _int_at(data: bytes, at: int) -> tuple[int, int]:
-    """An int, and where it ends. Raises ValueError."""
+    """Decode the int at offset `at`; return it and the offset after it. Raises ValueError."""
     size = data[at] - 0x80
     end = at + 1 + abs(size)
     if end > len(data):
@@ -82,13 +83,13 @@ def _int_at(data: bytes, at: int) -> tuple[int, int]:
 def _decode_int(data: bytes) -> int:
     number, end = _int_at(data, 0)
     if end != len(data):
-        raise ValueError("an int key goes on behind its end")
+        raise ValueError("an int key has trailing bytes")
     return number
 
 
 def _strict(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     def checked(key: Any) -> bytes:
-        if type(key) is not kind:  # B3
+        if type(key) is not kind:  # not isinstance(): a bool is not an int key
             name = type(key).__name__
             raise InvalidType(f"the key {key!r} is of type {name}; this view has {kind.__name__}")
         return encode(key)
@@ -97,7 +98,7 @@ def _strict(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes
 
 
 def _no_beginning(key: Any) -> bytes:
-    raise InvalidArgument("an int key has no beginning; give start= and stop=")
+    raise InvalidArgument("an int key has no prefix; give start= and stop=")
 
 
 _encode_str = _strict(str, str.encode)

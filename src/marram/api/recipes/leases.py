@@ -1,11 +1,15 @@
-"""Leases: keys that stay as long as whoever put them lives.
+"""Leases: keys with a TTL that is renewed for as long as their owner lives.
 
-N1  a lease is renewed three times a ttl: by a thread of its own for a blocking handle, so a long
-    computation loses nothing; by a task for an asynchronous one, which a busy loop holds up.
-N2  a lease whose owner was dropped ends by itself: nothing that renews it holds the owner.
-N3  a `with` ends in the process where it began: a child that is forked within gives nothing back.
+A lease is renewed three times per TTL. For a blocking handle a background thread does that, so a
+long computation does not lose the lease. For an asynchronous handle a task does it, which a busy
+event loop can delay.
 
-Threading: as whoever owns the lease.
+* A lease ends when its owner (a lock, a job) is garbage collected: the thread or task that renews
+  it has no reference to the owner.
+* A `with` block ends only in the process that entered it. A child that is forked inside the block
+  releases nothing.
+
+Threading: as the lease's owner.
 """
 
 from __future__ import annotations
@@ -23,10 +27,10 @@ if TYPE_CHECKING:
 
 
 class Lease:
-    """The ttl of one key at a time, renewed until end()."""
+    """Renews the TTL of one key at a time, until end()."""
 
     def __init__(self, db: Any, ttl: float) -> None:
-        """ttl: seconds that the key stays if its owner dies. Raises InvalidArgument."""
+        """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
         self._db = db
         self.ttl: float = checked_ttl(ttl)
         self._kept = threading.Lock()
@@ -34,16 +38,16 @@ class Lease:
         self._task: asyncio.Task[None] | None = None
 
     def enter(self) -> None:
-        """The owner's `with` begins."""
+        """Record which process enters the owner's `with` block."""
         self._entered_by = posix_env().pid()
 
     @property
     def is_parents(self) -> bool:
-        """Whether the `with` began in the process that has forked this one (N3)."""
+        """Whether this process is a child that was forked inside the `with` block."""
         return self._entered_by not in (0, posix_env().pid())
 
     def keep(self, key: bytes) -> None:
-        """Renew a key from now on, which was put with this ttl."""
+        """Start renewing `key`, which the caller has written with this TTL."""
         if is_async(self._db):
             import asyncio
 
@@ -55,11 +59,11 @@ class Lease:
         posix_env().start("marram-lease", lambda: _renew(db, key, ttl, kept))
 
     async def renew(self, key: bytes) -> bool:
-        """Have the key stay a whole ttl from now on; False if it is gone."""
+        """Extend `key` to a full TTL from now; return False if it no longer exists."""
         return bool(await done(self._db.expire(key, self.ttl)))
 
     async def end(self) -> None:
-        """Renew nothing any more; idempotent."""
+        """Stop renewing. Idempotent."""
         self._stop()
         task, self._task = self._task, None
         if task is not None:
@@ -82,7 +86,7 @@ class Lease:
 
 
 def checked_ttl(ttl: float) -> float:
-    """A number of seconds. Raises InvalidType, InvalidArgument."""
+    """Return `ttl` if it is a valid number of seconds. Raises InvalidType, InvalidArgument."""
     if isinstance(ttl, bool) or not isinstance(ttl, int | float):
         raise InvalidType(f"ttl is of type {type(ttl).__name__}; give seconds")
     if not 0 < ttl < 10**9:
@@ -98,7 +102,7 @@ def _renew(db: Any, key: bytes, ttl: float, kept: threading.Lock) -> None:
         except Closed:
             return
         except Error:
-            pass  # nobody answers: maybe the next time
+            pass  # the store may be unreachable; try again in the next round
 
 
 async def _renewed(db: Any, key: bytes, ttl: float) -> None:
@@ -112,4 +116,4 @@ async def _renewed(db: Any, key: bytes, ttl: float) -> None:
         except Closed:
             return
         except Error:
-            pass  # likewise
+            pass  # the store may be unreachable; try again in the next round

@@ -1,22 +1,23 @@
-"""db.lock(): one holder at a time, among all programs that use the same keys.
+"""db.lock(): a fair lock, shared by all programs that use the same store.
 
-Owns who is next. Whoever wants a lock puts a key into its queue; the first of the queue holds it,
-and each waits for the one before it alone.
+To acquire the lock, a client appends a key to the lock's queue. The client with the first key holds
+the lock. Each of the others watches only the key before its own, so a release wakes one waiter.
 
-    marram-locks/{name}            the greatest token so far; stays for ever
-    marram-locks/{name}/TOKEN      a place in the queue, with a ttl: whose it is
+    marram-locks/{name}            the highest token so far; never deleted
+    marram-locks/{name}/TOKEN      an entry in the queue, with a TTL; the value is its owner's id
 
-L1  a place is renewed while its owner lives. One whose process died is free when its ttl is over.
-L2  a token is greater than every earlier one of its lock: by one, or as the clock says if that is
-    more. So tokens grow too if the first key was lost, to clear() or with a server.
-L3  whoever gives up, or is cancelled, takes its place away; not that of another one, who got the
-    token for which it had tried in vain.
+* An entry is renewed while its owner lives. If the process dies, the entry expires with its TTL.
+* Tokens only grow. The next one is the last one plus one, or the time in milliseconds if that is
+  higher. So they keep growing if the key with the highest token is lost, to clear() or with a
+  server.
+* A waiter that times out or is cancelled deletes its entry, but only if the entry has its id:
+  after a conflict, another client may have got the same token.
 
-What no lock can promise: that its holder still has it while it works. A process may stop for longer
-than the ttl, and go on without knowing. So whatever the lock guards should refuse a token that is
-smaller than one it has seen; or be written in a transaction that reads lock.key.
+No lock can promise that its holder still has it while it works: a process may be paused for longer
+than the TTL and continue without noticing. So the protected resource should refuse a token that is
+lower than one it has seen, or be written in a transaction that reads lock.key.
 
-Threading: one thread, or task, at a time for each object.
+Threading: one thread or task at a time for each object.
 """
 
 from __future__ import annotations
@@ -32,34 +33,37 @@ from marram.errors import Error, InvalidArgument, InvalidType, LockLost
 from marram.foundation.env import posix_env
 
 LOCKS: Final = "marram-locks/"
-"""What the keys of all locks begin with."""
+"""The prefix of the keys of all locks."""
 
 _FOR_EVER: Final = 2**62
 
 
 class AsyncLock:
-    """A lock; `async with` takes it and gives it back. It cannot be taken twice."""
+    """A fair lock; `async with` acquires and releases it. It is not reentrant."""
 
     def __init__(self, db: Any, name: str, ttl: float) -> None:
         """Use lock() of a handle."""
         if not isinstance(name, str):
-            raise InvalidType(f"a lock's name is a str, not {name!r}")
+            raise InvalidType(f"a lock's name must be a str, not {name!r}")
         if not name:
-            raise InvalidArgument("a lock has a name")
+            raise InvalidArgument("a lock's name must not be empty")
         self._db = db
         self._lease = Lease(db, ttl)
-        # The braces keep its keys together where several groups share the keys.
+        # The braces are a hash tag, which keeps all of the lock's keys on one shard.
         self._queue = f"{LOCKS}{{{quote(name, safe='')}}}".encode()
         self._owner = posix_env().random_bytes(8)
         self.key: bytes = b""
-        """Its place in the queue: there as long as it is held; b"" while it is not."""
+        """The holder's key, which exists for as long as the lock is held; b"" after release."""
         self.name: str = name
-        """What it is called."""
+        """The lock's name."""
         self.token: int = 0
-        """Greater than that of every holder before (L2); 0 while it is not held."""
+        """The fencing token: higher than that of every earlier holder; 0 while not held."""
 
     async def acquire(self, timeout_s: float | None = None) -> bool:
-        """Take it; False if it was not free in time. timeout_s: None to wait for ever."""
+        """Wait for the lock; return True once it is held, or False after `timeout_s` seconds.
+
+        timeout_s: None waits without a limit. Raises InvalidArgument if this object already has it.
+        """
         if self.key:
             raise InvalidArgument(f"lock {self.name!r} is taken by this very object")
         now_ns = posix_env().monotonic_ns
@@ -69,7 +73,7 @@ class AsyncLock:
         token = 0
         try:
             while not places or self.key != places[0]:
-                if self.key not in places:  # not yet, or not any more: it begins at the end
+                if self.key not in places:  # not queued yet, or expired: join at the end
                     await self._lease.end()
                     token = await run(self._db, self._enter, _FOR_EVER)
                     self._lease.keep(self.key)
@@ -84,18 +88,18 @@ class AsyncLock:
         finally:
             if not self.token:
                 with suppress(Error):
-                    await self.release()  # L3
+                    await self.release()  # timed out or cancelled: leave the queue
         return True
 
     async def renew(self) -> None:
-        """Make sure that it is held yet, for a whole ttl from now on. Raises LockLost."""
+        """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
         if not self.key or not await self._lease.renew(self.key):
             raise LockLost(f"lock {self.name!r} is not held any more")
 
     async def release(self) -> None:
-        """Give it back. Raises LockLost: it was not held to the end."""
+        """Release the lock. Raises LockLost if it had expired, or was not held."""
         key, self.key, self.token = self.key, b"", 0
-        try:  # first the key: whoever is cancelled while the lease ends has given the lock back
+        try:  # delete the key first, so that a cancellation in lease.end() leaves the lock free
             was_held = key and await done(self._db.compare_and_set(key, self._owner, None))
         finally:
             await self._lease.end()
@@ -117,11 +121,11 @@ class AsyncLock:
                 raise
 
     def __reduce__(self) -> Any:
-        """Where it arrives it is another one of the same name, and not taken."""
+        """Pickle as a new object for the same lock, which does not hold it."""
         return AsyncLock, (self._db, self.name, self._lease.ttl)
 
     async def _enter(self, transaction: Any) -> int:
-        """Take the last place of the queue; its token (L2)."""
+        """Append an entry to the queue, and return its token."""
         last = int(await done(transaction.get(self._queue)) or 0)
         token = max(last + 1, posix_env().wall_ms())
         self.key = b"%s/%020d" % (self._queue, token)
@@ -130,7 +134,7 @@ class AsyncLock:
         return token
 
     async def _places(self) -> tuple[list[bytes], Any]:
-        """The queue, and a position at which it was so."""
+        """Return the keys in the queue, and the position of the snapshot they were read from."""
 
         async def look(snapshot: Any) -> tuple[list[bytes], Any]:
             found = await rows(snapshot.scan(prefix=self._queue + b"/"))

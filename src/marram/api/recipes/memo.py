@@ -1,20 +1,22 @@
-"""memoize(): results of functions, kept in a store; one caller computes, the others wait.
+"""memoize(): cache the results of functions in a store, and compute each result only once.
 
-    marram-memo/NAME/VERSION/{ARGUMENTS}          a result, by the codec of the return annotation
-    marram-memo/NAME/VERSION/{ARGUMENTS}/claim    who computes it, with a ttl that is renewed
+A caller that finds no result writes a claim, computes the result, and stores it. Other callers, in
+any process, see the claim and wait. The claim is a lease: if its owner dies, a waiter takes over.
+If the store is too full for a claim, each caller computes the result for itself.
 
-M1  among all callers, in all processes, one computes at a time; if it dies another one takes over.
-    Where the store is too full to say who does, each computes for itself.
-M2  an exception is nobody's result: it reaches its caller, and the next one computes anew.
-M3  f(1), f(x=1) and f(1, y=<its default>) are one call; 1, 1.0, True and "1" are four. What an
-    inner function has from around it is an argument, too, as it is when memoize() comes: numbers,
-    text and the like; not what can change, as a list, nor what has no key, as a handle.
-M4  after forget() nothing older is kept: not even what was being computed then.
-M5  a caller gets what a later one will: the result as the codec reads it. One that it cannot read
-    is of other code, and computed anew.
+    marram-memo/NAME/VERSION/{ARGUMENTS}          the result, encoded as the return annotation says
+    marram-memo/NAME/VERSION/{ARGUMENTS}/claim    the id of the caller that computes it, with a TTL
 
-Threading: any thread, task and process. A coroutine function may be remembered by a blocking handle
-as well, whose calls are then made on threads.
+* Exceptions are not cached. An exception reaches its caller, and the next caller computes again.
+* f(1), f(x=1) and f(1, y=<its default>) have the same key; 1, 1.0, True and "1" have four keys.
+* Closure variables are part of the key, with the values they have when the function is decorated.
+  That excludes lists, sets and dicts, which can change, and types without a key, such as a handle.
+* forget() also discards a result that is still being computed.
+* The caller that computes a result gets it decoded from its bytes, just as later callers do. A
+  stored result that cannot be decoded was written by other code, and is computed again.
+
+Threading: any thread, task or process. A blocking handle can also memoize a coroutine function; the
+handle is then called on worker threads.
 """
 
 from __future__ import annotations
@@ -56,29 +58,29 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 MEMO: Final = "marram-memo/"
-"""What the keys of all results begin with."""
+"""The prefix of the keys of all results."""
 
 _CLAIM: Final = b"/claim"
 _FOR_EVER: Final = 2**62
-_LOOKS_S: Final = 0.05  # a task that waits for a blocking handle looks that often
+_LOOKS_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
-"""Whose results this very caller is at: it must not wait for them."""
+"""The results that this thread or task is computing. Waiting for one of them would deadlock."""
 
 
 class Memoized(Protocol[P, R_co]):
-    """A function whose results are kept."""
+    """A function whose results are cached in a store."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """The result of these arguments, computed if it is not there."""
+        """Return the cached result for these arguments, computing it first if there is none."""
         ...
 
     def forget(self, *args: P.args, **kwargs: P.kwargs) -> bool:
-        """Drop the result of these arguments; returns whether there was one."""
+        """Delete the cached result for these arguments; return whether there was one."""
         ...
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> bytes:
-        """Where the result of these arguments is kept."""
+        """Return the key under which the result for these arguments is stored."""
         ...
 
     @overload
@@ -90,18 +92,18 @@ class Memoized(Protocol[P, R_co]):
 
 
 class AsyncMemoized(Protocol[P, R_co]):
-    """A coroutine function whose results are kept."""
+    """A coroutine function whose results are cached in a store."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]:
-        """The result of these arguments, computed if it is not there."""
+        """Return the cached result for these arguments, computing it first if there is none."""
         ...
 
     def forget(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, bool]:
-        """Drop the result of these arguments; returns whether there was one."""
+        """Delete the cached result for these arguments; return whether there was one."""
         ...
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> bytes:
-        """Where the result of these arguments is kept."""
+        """Return the key under which the result for these arguments is stored."""
         ...
 
     @overload
@@ -114,7 +116,7 @@ class AsyncMemoized(Protocol[P, R_co]):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Memoize:
-    """The decorator that memoize() of a handle gives; its fields are that method's arguments."""
+    """The decorator that a handle's memoize() returns. The fields are that method's arguments."""
 
     db: Any
     ttl: float | None
@@ -135,17 +137,17 @@ class Memoize:
     @overload
     def __call__(self, function: Callable[P, R]) -> Memoized[P, R]: ...
     def __call__(self, function: Callable[..., Any]) -> Any:
-        """The function, with its results kept. Raises InvalidType, InvalidArgument."""
+        """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
         results = _Results(self, function)
         if inspect.iscoroutinefunction(function):
             return _awaited(results, function)
         if is_async(self.db):
-            raise InvalidType("an asynchronous handle remembers coroutine functions: async def")
+            raise InvalidType("an asynchronous handle memoizes only coroutine functions: async def")
         return _called(results, function)
 
 
 def _called(results: _Results, function: Callable[..., Any]) -> Any:
-    """A function in place of `function`: a real one, which methods and frameworks take for it."""
+    """Wrap a function. The wrapper is a real function, so it works as a method or in frameworks."""
 
     def remembered(*args: Any, **kwargs: Any) -> Any:
         return finished(results.answer(args, kwargs))
@@ -157,7 +159,7 @@ def _called(results: _Results, function: Callable[..., Any]) -> Any:
 
 
 def _awaited(results: _Results, function: Callable[..., Any]) -> Any:
-    """A coroutine function in place of one."""
+    """Wrap a coroutine function."""
 
     async def remembered(*args: Any, **kwargs: Any) -> Any:
         return await results.answer(args, kwargs)
@@ -174,11 +176,11 @@ def _with_methods(remembered: Any, function: Any, forget: Any, key: Any) -> Any:
     return remembered
 
 
-_json: Final = partial(to_json, errors="surrogatepass")  # as names of files may need it
+_json: Final = partial(to_json, errors="surrogatepass")  # file names may contain surrogates
 
 
 class _Found(NamedTuple):
-    """What is known of a call. owner: who computes it; at: the position of that knowledge."""
+    """The outcome of _claim(): the result, or else the claim's owner as of position `at`."""
 
     result: bytes | None
     owner: bytes
@@ -193,7 +195,7 @@ class _Results:
         self._function = function
         self._ttl = None if given.ttl is None else checked_ttl(given.ttl)
         self._hold = checked_ttl(given.hold)
-        # A task must not block its loop: it has a blocking handle's steps done on threads.
+        # A task must not block its event loop, so steps on a blocking handle run on a thread.
         self._is_aside = inspect.iscoroutinefunction(function) and not is_async(given.db)
         name = given.name or _name_of(function)
         self._signature = inspect.signature(function)
@@ -211,7 +213,7 @@ class _Results:
         self._prefix = f"{MEMO}{quote(name, safe='.<>')}/{version}/".encode()
 
     def key(self, *args: Any, **kwargs: Any) -> bytes:
-        """Where the result of these arguments is kept (M3). Raises InvalidType."""
+        """Return the key of the result for these arguments. Raises InvalidType."""
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
         form = self._around + [
@@ -219,12 +221,12 @@ class _Results:
             for name, value in bound.arguments.items()
             if name not in self._ignored
         ]
-        # The braces keep a result and its claim together where several groups share the keys.
+        # The braces are a hash tag, which keeps a result and its claim on one shard.
         digest = blake2b(_json(form), digest_size=16).hexdigest()
         return self._prefix + f"{{{digest}}}".encode()
 
     async def answer(self, args: Any, kwargs: Any) -> Any:
-        """The result of a call, computed here if nobody has it or is at it."""
+        """Return the result of a call: the stored one, another caller's, or one computed here."""
         key = self.key(*args, **kwargs)
         while True:
             result, is_ours = await self._result(key, args, kwargs)
@@ -233,23 +235,23 @@ class _Results:
             except WrongType:
                 if is_ours:
                     raise
-                await self._do(_forget, key)  # M5
+                await self._do(_forget, key)  # other code wrote it: compute it again
 
     async def _result(self, key: bytes, args: Any, kwargs: Any) -> tuple[bytes, bool]:
-        """The result's bytes, and whether they were made here."""
+        """Return the encoded result, and whether this call computed it."""
         result = await self._do(_get, key)
         while result is None:
             owner = posix_env().random_bytes(8).hex().encode()
             try:
                 try:
                     found = await self._do(_claim, key, owner, self._hold)
-                except StoreFull:  # no result is kept: each caller computes its own
+                except StoreFull:  # no room for a claim: each caller computes its own result
                     found = _Found(
                         None, b"" if (id(self), key) in _computing.get() else owner, None
                     )
                 if found.owner == owner:
                     return await self._compute(key, owner, args, kwargs), True
-            except BaseException:  # M2; cancelled, or in doubt, it may be claimed all the same
+            except BaseException:  # also if _claim() was interrupted: it may have committed
                 with suppress(Error):
                     await self._do(_give_up, key, owner)
                 raise
@@ -262,7 +264,7 @@ class _Results:
         return result, False
 
     async def forget(self, args: Any, kwargs: Any) -> bool:
-        """Drop a result, and whoever computes it loses the claim (M4)."""
+        """Delete a result and its claim, so that a running computation is not stored either."""
         return await self._do(_forget, self.key(*args, **kwargs))
 
     async def _compute(self, key: bytes, owner: bytes, args: Any, kwargs: Any) -> bytes:
@@ -298,13 +300,13 @@ class _Results:
         work = asyncio.get_running_loop().create_task(aside)
         try:
             return await asyncio.shield(work)
-        except asyncio.CancelledError:  # the thread goes on: what undoes its step comes after it
+        except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
             with suppress(Exception):
                 await work
             raise
 
 
-# -- steps (handles.py) ----------------------------------------------------------------------------
+# -- steps (steps.py) ------------------------------------------------------------------------------
 
 
 async def _get(db: Any, key: bytes) -> bytes | None:
@@ -312,7 +314,7 @@ async def _get(db: Any, key: bytes) -> bytes | None:
 
 
 async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _Found:
-    """The result; or who computes it, which is `owner` if nobody did."""
+    """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
 
     async def work(transaction: Any) -> _Found:
         result = await done(transaction.get(key))
@@ -328,7 +330,7 @@ async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _Found:
 
 
 async def _keep(db: Any, key: bytes, owner: bytes, result: bytes, ttl: float | None) -> None:
-    """Keep a result, if it is still the owner's to compute."""
+    """Store a result and delete the claim, unless `owner` has lost the claim."""
 
     async def work(transaction: Any) -> None:
         if await done(transaction.get(key + _CLAIM)) == owner:
@@ -356,7 +358,7 @@ async def _forget(db: Any, key: bytes) -> bool:
 
 
 def _name_of(function: Callable[..., Any]) -> str:
-    """What tells its results from those of others. Raises InvalidArgument: nothing does."""
+    """Return the name that identifies a function in keys. Raises InvalidArgument if it has none."""
     name = getattr(function, "__qualname__", "<")
     if name.endswith(("<", "<lambda>")):
         raise InvalidArgument(f"{function!r} has no name of its own: its results need name=")
@@ -364,20 +366,20 @@ def _name_of(function: Callable[..., Any]) -> str:
 
 
 def _around(function: Callable[..., Any]) -> list[Any]:
-    """The variables around an inner function that tell its results from another one's (M3)."""
+    """Return the closure variables that are part of the key, in their canonical form."""
     found: list[Any] = []
     code = getattr(function, "__code__", None)
     if code is None:
-        return found  # it is C's
+        return found  # not a Python function
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError, InvalidType):  # nothing is in it yet, or it has no key
+        with suppress(ValueError, InvalidType):  # the cell is empty, or the type has no key
             if not isinstance(cell.cell_contents, list | set | dict):
                 found.append(["", name, _form(cell.cell_contents, name)])
     return found
 
 
 def _returned(function: Callable[..., Any]) -> Any:
-    """The type of a function's results; JSON if it does not say."""
+    """Return a function's return annotation, or Any (stored as JSON) if it has none."""
     try:
         return typing.get_type_hints(function).get("return", Any)
     except NameError as error:
@@ -385,11 +387,14 @@ def _returned(function: Callable[..., Any]) -> Any:
 
 
 _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uuid"))
-"""Modules whose objects say all of themselves in their repr()."""
+"""Modules whose objects are fully described by their repr()."""
 
 
 def _form(value: Any, name: str) -> Any:
-    """An argument as JSON that is the same in every process, and another one's for no other."""
+    """Return an argument's canonical form: JSON that is unique to it, and equal in all processes.
+
+    name: the argument's name, for the error. Raises InvalidType if the type is not supported.
+    """
     kind = type(value)
     if value is None or kind in (bool, int, str):
         return value
@@ -406,7 +411,7 @@ def _form(value: Any, name: str) -> Any:
         pairs = ([_form(key, name), _form(item, name)] for key, item in value.items())
         return [title, sorted(pairs, key=_json)]
     if isinstance(value, enum.Enum):
-        return [title, value.name or value.value]  # flags of bits without names have none
+        return [title, value.name or value.value]  # a Flag with only unnamed bits has no name
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         fields = dataclasses.fields(value)
         return [title, [[each.name, _form(getattr(value, each.name), name)] for each in fields]]

@@ -1,6 +1,6 @@
-"""items() and values() of stores and typed views: what one scan gives, and so of one moment.
+"""items() and values() of stores and typed views, read by one scan and therefore consistent.
 
-Python's own ask for the value of one key after the other, which may be gone by then.
+Python's default views look up one key after the other, and a key may have been deleted by then.
 
 Threading: as the handle.
 """
@@ -22,7 +22,7 @@ class ScannedItems(ItemsView[K, V]):
     _mapping: Any
 
     def __init__(self, mapping: Any) -> None:
-        """Use items(). mapping: what has a scan()."""
+        """Use items(). mapping: an object with a scan() method."""
         super().__init__(mapping)
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
@@ -38,7 +38,7 @@ class ScannedValues(ValuesView[V]):
     _mapping: Any
 
     def __init__(self, mapping: Any) -> None:
-        """Use values(). mapping: what has a scan()."""
+        """Use values(). mapping: an object with a scan() method."""
         super().__init__(mapping)
 
     def __iter__(self) -> Iterator[V]:

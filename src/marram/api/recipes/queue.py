@@ -1,21 +1,25 @@
-"""db.queue(): jobs that are there if and only if the data is, and are given until they are done.
+"""db.queue(): a durable job queue with at-least-once delivery.
 
-Owns who gets which job; where they are kept is places.py's, how one ends jobs.py's.
+put() writes two keys, the job's value and its state, in one batch. That can be the caller's own
+transaction or batch, so that the job exists if and only if the data it belongs to does. take()
+moves a job from "ready" to "taken" in a transaction, and starts a lease. There is no background
+process: take() also requeues the jobs whose lease has expired or whose delay is over.
 
-Q1  a job is put by two keys in one batch: one of its own, or that of the data it belongs to.
-Q2  a job has one holder at a time. It loses the job if its process was not heard of for a lease, by
-    the store's clock: the clocks of the workers have no part in it.
-Q3  the oldest job that is ready is given first; one that is so again, after a failure, is seen
-    within a second. Where many take at once, they may overtake each other by a few places.
-Q4  a job that was taken as often as `attempts` says is given to nobody any more, also if its
-    workers died without a word: it is dead, and stays to be looked at.
-Q5  a waiting take() is woken by a change, or when something is due. Over several groups, where no
-    one position covers the queue, it polls some times a second.
-Q6  who is cancelled while a job is given to it has not had it: others get it at once.
+* A job has one worker at a time. The worker loses the job if it does not renew the lease in time.
+  The store's clock decides that, not the workers' clocks.
+* The oldest ready job is delivered first. A job that becomes ready again after a failure is
+  noticed within a second. If many workers take jobs at once, the order can be off by a few places.
+* After `attempts` deliveries a job becomes a dead letter, also if its workers crashed. It is not
+  delivered again, and is kept for inspection.
+* A waiting take() is woken by the change feed, or when a job is due. On a cluster with several
+  shards, where no single position covers the queue, it polls a few times a second.
+* If take() is cancelled while it claims a job, that does not count as an attempt, and the job is
+  ready again at once.
 
-Delays are by the clocks of those who ask for them: a wrong one makes a job late or early.
+A delay uses the clock of the process that asks for it; a wrong clock makes the job early or late.
 
-Threading: threads, or tasks, may share a queue; a job is one's at a time.
+Not here: the layout of the keys (queue_keys.py), and completing or retrying a job (jobs.py).
+Threading: threads or tasks may share a queue. A job is used by one of them at a time.
 """
 
 from __future__ import annotations
@@ -40,19 +44,20 @@ V = TypeVar("V")
 
 _FOR_EVER: Final = 2**62
 _NEVER_S: Final = 3600.0  # a wait that only a change ends
-_LOOK_NS: Final = 10**9  # how long what is due may stay unseen while others are ready
-_FEW: Final = 8  # jobs that those who take at once are spread over
-_MOVES: Final = 30  # of either kind in one step: etcd takes 128 changes
-_PAUSE_S: Final = 0.05  # between two looks where there is no feed; it grows
+_LOOK_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
+_FEW: Final = 8  # competing workers spread over this many of the oldest jobs
+_MOVES: Final = 30  # abandoned jobs, and due ones, per transaction: etcd allows 128 changes
+_PAUSE_S: Final = 0.05  # the first pause between polls where there is no change feed
 _PAUSE_MAX_S: Final = 0.5
 _PLACES: Final = ("ready", "delayed", "taken", "dead")
 
 
 class Entry(NamedTuple, Generic[V]):
-    """A job, to be looked at.
+    """A job as entries() lists it.
 
-    state: "ready", "delayed", "taken" or "dead". attempts: how often it was taken. reason: why it
-    failed last, "" if it has not.
+    state: "ready", "delayed", "taken" or "dead".
+    attempts: how often it has been taken.
+    reason: why it last failed; "" if it never has.
     """
 
     id: str
@@ -72,7 +77,7 @@ class Counts(NamedTuple):
 
 
 class _Seen(NamedTuple):
-    """The first jobs that are ready, as of a position; and when more may be due."""
+    """The oldest ready jobs as of position `at`, and the seconds until more may be due."""
 
     ids: list[bytes]
     at: Any = None
@@ -80,32 +85,35 @@ class _Seen(NamedTuple):
 
 
 class AsyncQueue(Generic[V]):
-    """Jobs with values of one type; `async for job in queue` takes one after the other."""
+    """A durable queue of jobs of one type; `async for job in queue` takes them one by one."""
 
     def __init__(
         self, db: Any, name: str, values: Codec[V], lease: float = 30.0, attempts: int = 5
     ) -> None:
         """Use queue() of a handle."""
         if not isinstance(name, str):
-            raise InvalidType(f"a queue's name is a str, not {name!r}")
+            raise InvalidType(f"a queue's name must be a str, not {name!r}")
         if not name:
-            raise InvalidArgument("a queue has a name")
+            raise InvalidArgument("a queue's name must not be empty")
         if attempts < 1:
             raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
         self.name: str = name
-        """What it is called."""
+        """The queue's name."""
         self._db = db
         self._values = values
         self._lease_s = checked_ttl(lease)
         self._attempts = attempts
         self._places = Places(name)
-        self._look_ns = 0  # when to look for what is due, whatever is ready
-        self._first = b""  # the first job that was ready: until then it does not look before that
+        self._look_ns = 0  # when to check for due jobs, even if others are ready
+        self._first = b""  # the oldest ready job last seen; until that check, scans start here
 
     async def put(self, value: V, delay: float = 0, on: Any = None) -> str:
-        """Add a job; returns its id. delay: seconds until it may be taken.
+        """Add a job, and return its id.
 
-        on: a transaction or batch, with which it is there or not (Q1). Raises InvalidType.
+        delay: the seconds until the job can be taken.
+        on: a transaction or batch; the job is added if and only if that commits.
+
+        Raises InvalidType if `value` is not of the queue's type.
         """
         id_ = new_id()
         data = encoded(self._values, value, "job")
@@ -126,9 +134,10 @@ class AsyncQueue(Generic[V]):
     @overload
     async def take(self, timeout_s: float | None) -> AsyncJob[V] | None: ...
     async def take(self, timeout_s: float | None = None) -> AsyncJob[V] | None:
-        """The next job, as soon as there is one; None if none came in time.
+        """Wait for the next job and return it, or return None after `timeout_s` seconds.
 
-        Raises WrongType: it is not of this queue's type; then it is given back.
+        Raises WrongType if the job's value is not of the queue's type. That counts as a failed
+        attempt, and the job is returned to the queue as by retry().
         """
         now_ns = posix_env().monotonic_ns
         until_ns = now_ns() + int(_FOR_EVER if timeout_s is None else timeout_s * 1e9)
@@ -140,7 +149,7 @@ class AsyncQueue(Generic[V]):
                 if job is not None:
                     return job
             if seen.ids:
-                continue  # others were faster
+                continue  # other workers took them first
             left_s = (until_ns - now_ns()) / 1e9
             if left_s <= 0:
                 return None
@@ -155,12 +164,16 @@ class AsyncQueue(Generic[V]):
         return await self.take()
 
     async def counts(self) -> Counts:
-        """How many jobs there are, by their state."""
+        """Return the number of jobs in each state."""
         found = [await rows(self._db.scan(getattr(self._places, name))) for name in _PLACES]
         return Counts(*map(len, found))
 
     async def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
-        """Jobs to look at, the oldest first; state: only these. Raises WrongType."""
+        """List up to `limit` jobs without taking them: by state, and in each the oldest first.
+
+        state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
+        order in which they are due. Raises WrongType if a value is not of the queue's type.
+        """
         if state not in (None, *_PLACES):
             raise InvalidArgument(f"state is one of {', '.join(_PLACES)}, not {state!r}")
         found: list[Entry[V]] = []
@@ -169,14 +182,14 @@ class AsyncQueue(Generic[V]):
             held = await rows(self._db.scan(getattr(self._places, name), limit=left))
             jobs = [self._places.job + id_of(key) for key, _ in held]
             for (key, row), data in zip(held, await done(self._db.get_many(jobs)), strict=True):
-                if data is not None:  # else it was done meanwhile
+                if data is not None:  # otherwise it was completed since the scan
                     id_ = id_of(key).decode()
                     value = decoded(self._values, data, id_)
                     found.append(Entry(id_, name, value, *read_tries(row)))
         return found
 
     async def revive(self, job_id: str) -> bool:
-        """Have a dead job be given once more; False if there is none with this id."""
+        """Give a dead job one more attempt. Return False if no dead job has this id."""
         id_ = job_id.encode()
 
         async def work(transaction: Any) -> bool:
@@ -189,9 +202,9 @@ class AsyncQueue(Generic[V]):
         return bool(await run(self._db, work, _FOR_EVER))
 
     async def drop(self, job_id: str) -> bool:
-        """Take a job away, whatever its state; False if there is none with this id.
+        """Delete a job in any state. Return False if no job has this id.
 
-        Whoever is at it is told at its end: JobLost.
+        A worker that has the job gets JobLost when it tries to complete it.
         """
         id_ = job_id.encode()
         places = self._places
@@ -213,17 +226,21 @@ class AsyncQueue(Generic[V]):
     # -- private -----------------------------------------------------------------------------------
 
     def _is_news(self, event: Event) -> bool:
-        """Whether somebody who waits should look: a job came, or its holder is gone (Q5)."""
+        """Return whether a change should wake take(): a job was queued, or a lease expired."""
         if event.kind == "put":
             return event.key.startswith((self._places.ready, self._places.delayed))
         return event.is_expired
 
     def _held(self, taken: bytes, row: bytes) -> bytes:
-        """What the holder of a job renews, by the job's key and value among those taken."""
+        """Return the lease key of a job, given its key and value under taken/."""
         return self._places.held_by(id_of(taken), read_tries(row))
 
     async def _look(self) -> _Seen:
-        """What is ready; and from time to time what should be."""
+        """Return the oldest ready jobs.
+
+        If there are none, and otherwise once a second, first requeue the jobs that are due or whose
+        lease has expired.
+        """
         now_ns = posix_env().monotonic_ns()
         if now_ns < self._look_ns:
             ids = await self._ready(self._db, self._first)
@@ -239,7 +256,7 @@ class AsyncQueue(Generic[V]):
             if not left and due_ms > 0:
                 wait_s = min(due_ms / 1000, self._lease_s / 3 if taken else _NEVER_S)
                 return seen._replace(wait_s=wait_s)
-            with suppress(Conflict):  # somebody else does it
+            with suppress(Conflict):  # another worker is requeueing them
                 await run(self._db, partial(self._make_ready, left[:_MOVES], now_ms), 1)
             ids = await self._ready(self._db)
             if ids:
@@ -247,17 +264,17 @@ class AsyncQueue(Generic[V]):
                 return _Seen(ids)
 
     async def _shown(self, snapshot: Any) -> tuple[list[Any], list[Any], list[Any], _Seen]:
-        """Those taken, what their holders renew, the first that is delayed, and what is ready."""
+        """Read the taken jobs, their leases, the next delayed job, and the oldest ready jobs."""
         taken = await rows(snapshot.scan(self._places.taken))
         held = await rows(snapshot.scan(self._places.held)) if taken else []
         delayed = await rows(snapshot.scan(self._places.delayed, limit=1))
         return taken, held, delayed, _Seen(await self._ready(snapshot), snapshot.position)
 
     async def _ready(self, part: Any, start: bytes = b"") -> list[bytes]:
-        """The first jobs that are ready, from `start` on.
+        """Return the ids of the oldest ready jobs, from id `start` on.
 
-        In sorted tables (engine "lsm") a scan passes every job that was there before, until they
-        are compacted: so most looks begin where the last one found something.
+        With the lsm engine, a scan steps over the tombstones of all earlier jobs until they are
+        compacted. So most scans start where the previous one found its first job.
         """
         ready = self._places.ready
         ids = [id_of(key) for key, _ in await rows(part.scan(ready, ready + start, limit=_FEW))]
@@ -266,7 +283,7 @@ class AsyncQueue(Generic[V]):
         return ids
 
     async def _make_ready(self, left: list[bytes], now_ms: int, transaction: Any) -> None:
-        """Put back jobs whose holders are gone, and those that are not delayed any more."""
+        """Requeue the delayed jobs that are due, and the taken jobs whose lease has expired."""
         places = self._places
         stop = places.delayed_until(now_ms + 1)
         for key, row in await rows(transaction.scan(places.delayed, stop=stop, limit=_MOVES)):
@@ -275,17 +292,17 @@ class AsyncQueue(Generic[V]):
         for key in left:
             found = await done(transaction.get(key))
             if found is None or await done(transaction.get(self._held(key, found))) is not None:
-                continue  # it was done meanwhile, or has another holder
+                continue  # it has been completed meanwhile, or has another worker
             transaction.delete(key)
             tries = read_tries(found)
             if tries.times < self._attempts:
                 transaction.put(places.ready + id_of(key), found)
             else:
                 lost = tries._replace(reason="its worker was lost")
-                transaction.put(places.dead + id_of(key), lost.encode())  # Q4
+                transaction.put(places.dead + id_of(key), lost.encode())
 
     async def _take(self, id_: bytes) -> AsyncJob[V] | None:
-        """Be the holder of a job; None if somebody else is."""
+        """Claim a ready job. Return None if another worker was faster."""
         places = self._places
         holder = posix_env().random_bytes(8)
         before: list[tuple[bytes, Tries]] = []
@@ -297,7 +314,7 @@ class AsyncQueue(Generic[V]):
             transaction.delete(places.ready + id_)
             data = await done(transaction.get(places.job + id_))
             if data is None:
-                return None  # somebody took a part of it away by hand: what is left goes, too
+                return None  # its value was deleted by hand, so the state key is deleted too
             tries = read_tries(row)
             tries = tries._replace(times=tries.times + 1)
             transaction.put(places.taken + id_, tries.encode())
@@ -309,11 +326,11 @@ class AsyncQueue(Generic[V]):
             found = await run(self._db, work, 1)
         except Conflict:
             return None
-        except BaseException:  # cancelled, or in doubt: it may be taken all the same
+        except BaseException:  # cancelled, or the outcome is unknown: it may have committed
             if before:
                 undo = partial(self._put_back, id_, holder, *before[0])
                 with suppress(Error):
-                    await run(self._db, undo, _FOR_EVER)  # Q6
+                    await run(self._db, undo, _FOR_EVER)
             raise
         if found is None:
             return None
@@ -329,7 +346,7 @@ class AsyncQueue(Generic[V]):
     async def _put_back(
         self, id_: bytes, holder: bytes, row: bytes, tries: Tries, transaction: Any
     ) -> None:
-        """Have a job be as it was before it was taken, if it was, and by this holder."""
+        """Undo _take(), if it did commit and this holder still has the lease."""
         places = self._places
         held = places.held_by(id_, tries)
         if await done(transaction.get(held)) == holder:
@@ -342,7 +359,7 @@ class AsyncQueue(Generic[V]):
 
 
 def _spread(ids: list[bytes]) -> Iterator[bytes]:
-    """The first one; and if somebody was faster another one, by chance (Q3)."""
+    """Yield the jobs to try: the oldest, then a random other one, so competing workers spread."""
     yield from ids[:1]
     if len(ids) > 1:
         yield ids[1 + posix_env().random_bytes(1)[0] % (len(ids) - 1)]

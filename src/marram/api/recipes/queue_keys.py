@@ -1,15 +1,15 @@
-"""Where a queue keeps its jobs: the keys, and what is in them.
+"""The keys and values in which a queue stores its jobs.
 
-    marram-queues/{NAME}/job/ID             what was put; there until the job is done
-    marram-queues/{NAME}/ready/ID           it may be taken
-    marram-queues/{NAME}/delayed/MS/ID      ... from that time on
-    marram-queues/{NAME}/taken/ID           somebody was given it
-    marram-queues/{NAME}/held/ID.TIMES      ... and is alive: its ttl is renewed (leases.py)
-    marram-queues/{NAME}/dead/ID            it has failed too often
+    marram-queues/{NAME}/job/ID             the job's value; exists until the job is done
+    marram-queues/{NAME}/ready/ID           the job can be taken
+    marram-queues/{NAME}/delayed/MS/ID      the job can be taken from time MS on
+    marram-queues/{NAME}/taken/ID           a worker has taken the job
+    marram-queues/{NAME}/held/ID.TIMES      that worker's lease, whose TTL it renews (leases.py)
+    marram-queues/{NAME}/dead/ID            the job has used up its attempts
 
-A job has one of ready, delayed, taken and dead. The value there says how often it was taken, and
-behind a space why it failed last: b"2 OSError: no route". So whatever moves jobs about writes a few
-bytes, however large the jobs are.
+Each job has exactly one state key: ready, delayed, taken or dead. Its value is the number of
+deliveries, then a space and the reason of the last failure: b"2 OSError: no route". So a change of
+state writes a few bytes, however large the job is.
 
 Threading: pure functions.
 """
@@ -23,7 +23,7 @@ from urllib.parse import quote
 from marram.foundation.env import posix_env
 
 QUEUES: Final = "marram-queues/"
-"""What the keys of all queues begin with."""
+"""The prefix of the keys of all queues."""
 
 _REASON_CHARS: Final = 500
 
@@ -31,14 +31,14 @@ _numbers: Final = count()
 
 
 class Places:
-    """The beginnings of a queue's keys."""
+    """The key prefixes of one queue."""
 
     __slots__ = ("dead", "delayed", "held", "job", "ready", "root", "taken")
 
     root: bytes
 
     def __init__(self, name: str) -> None:
-        # The braces keep its keys together where several groups share the keys.
+        # The braces are a hash tag, which keeps all of the queue's keys on one shard.
         self.root = root = f"{QUEUES}{{{quote(name, safe='')}}}/".encode()
         self.job: bytes = root + b"job/"
         self.ready: bytes = root + b"ready/"
@@ -48,44 +48,44 @@ class Places:
         self.dead: bytes = root + b"dead/"
 
     def held_by(self, id_: bytes, tries: Tries) -> bytes:
-        """The key that the holder of a job renews: another one for each, who may live on."""
+        """Return a job's lease key. Each delivery has its own: an earlier worker may still run."""
         return b"%s%s.%d" % (self.held, id_, tries.times)
 
     def delayed_until(self, time_ms: int, id_: bytes = b"") -> bytes:
-        """The key of a job that is delayed; without one the beginning of all of that time."""
+        """Return the key of a delayed job; without `id_`, the prefix of all jobs due then."""
         return b"%s%015d/%s" % (self.delayed, time_ms, id_)
 
 
 class Tries(NamedTuple):
-    """How often a job was taken, and why it failed last; "" if it has not."""
+    """How often a job has been taken, and why it last failed ("" if it never has)."""
 
     times: int
     reason: str = ""
 
     def encode(self) -> bytes:
-        """As a value."""
+        """Return the value of the job's state key."""
         text = f"{self.times} {self.reason[:_REASON_CHARS]}" if self.reason else str(self.times)
         return text.encode(errors="replace")
 
 
 def read_tries(value: bytes) -> Tries:
-    """The other way."""
+    """Decode the value of a state key."""
     number, _, reason = value.partition(b" ")
     return Tries(int(number), reason.decode(errors="replace"))
 
 
 def id_of(key: bytes) -> bytes:
-    """The job that a key is about."""
+    """Return the job id at the end of a key."""
     return key.rpartition(b"/")[2]
 
 
 def due_of(key: bytes) -> int:
-    """Until when a job is delayed, by its key: ms since 1970."""
+    """Return when a delayed job is due, in milliseconds since 1970, given its key."""
     return int(key.split(b"/")[-2])
 
 
 def new_id() -> bytes:
-    """An ID that no other job has. They sort as they were made, by the clocks of who made them."""
+    """Return a unique job id. Ids sort by creation time, according to the producers' clocks."""
     env = posix_env()
     number = next(_numbers) % 10**6
     return b"%015d-%06d-%s" % (env.wall_ms(), number, env.random_bytes(6).hex().encode())

@@ -1,9 +1,10 @@
-"""run(): a function with a transaction, called again until it has won its race.
+"""run(): call a function in a transaction, and retry it after a conflict.
 
-U1  what the function wrote is committed once, or not at all. What else it does happens once a try.
-U2  only Conflict is tried again: nothing was written then. OutcomeUnknown is the caller's to judge.
+The function's writes are committed once or not at all, but its other effects happen once per
+attempt. Only Conflict is retried, because it guarantees that nothing was written. OutcomeUnknown is
+passed on to the caller.
 
-Threading: a step (handles.py).
+Threading: as the handle; run() is a step (steps.py).
 """
 
 from __future__ import annotations
@@ -19,9 +20,10 @@ _PAUSE_MAX_S: Final = 0.1
 
 
 async def run(db: Any, function: Callable[[Any], Any], attempts: int) -> Any:
-    """What the function returns, once its transaction is committed.
+    """Return the function's result once its transaction has committed.
 
-    Raises Conflict: it lost `attempts` races; and whatever the function does: nothing is written.
+    Raises Conflict if all `attempts` conflict. If the function raises, the transaction is rolled
+    back and the exception is passed on.
     """
     if not callable(function):
         raise InvalidArgument(f"run() takes a function of a transaction, not {function!r}")

@@ -1,23 +1,23 @@
-"""Types as JSON: dataclasses and what they are made of, checked when they are written and read.
+"""Convert dataclasses and the types of their fields to and from JSON, checking both ways.
 
-    bool int float str None Any      as JSON has them; an int is taken where a float is wanted, if
-                                     a float can have its value
-    datetime date time UUID Decimal  text, as str() has it, a T between date and time
-    bytes                            text, in base 64
-    list[X]  set[X]  tuple[X, ...]   a list; tuple[X, Y] has exactly these
+    bool int float str None Any      the JSON value; an int is accepted for a float if a float can
+                                     represent it
+    datetime date time UUID Decimal  a string, as by str(), with a T between date and time
+    bytes                            a string in base 64
+    list[X]  set[X]  tuple[X, ...]   an array; for tuple[X, Y], with exactly these items
     dict[str, X]                     an object
-    X | Y | None                     the first that fits, which has to be the same when it is read
-    a dataclass                      an object with the fields that it is made from
+    X | Y | None                     the first type that fits; reading must choose the same one
+    a dataclass                      an object with the fields that __init__() takes
     an enum                          its value
 
-S1  a field that is missing gets its default, and one that the class has not is passed over: so a
-    class may gain fields with defaults, and lose any, and still read what was written before.
-S2  everything else that does not fit raises ValueError, with the way to it.
+A missing field gets its default, and an unknown field is ignored. So a class can gain fields with
+defaults, or lose any field, and still read older data. Every other mismatch raises ValueError with
+the path to the offending part.
 
-Left out on purpose: generic classes, bounds and their kin. pydantic and msgspec have them, and a
-Codec is two functions.
+Generic classes, constraints on values and similar features are left out on purpose. Use pydantic or
+msgspec for those, or write a Codec.
 
-Threading: pure functions; a Shape holds no state once it is made.
+Threading: pure functions; a Shape does not change once it is built.
 """
 
 from __future__ import annotations
@@ -37,19 +37,19 @@ from marram.errors import InvalidType
 
 
 class Shape(NamedTuple):
-    """A type: to what JSON has, and back. Both raise ValueError."""
+    """The conversions of one type to JSON values and back. Both raise ValueError."""
 
     write: Callable[[Any], Any]
     read: Callable[[Any], Any]
 
 
 def shape_of(kind: Any) -> Shape:
-    """The shape of a type. Raises InvalidType: it has none."""
+    """Return the Shape of a type. Raises InvalidType if the type is not supported."""
     return _shape(kind, {})
 
 
 def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
-    """known: the dataclasses that are being made, for those which name themselves."""
+    """Build a Shape. known: the dataclasses seen so far, so that recursive types terminate."""
     plain = _PLAIN.get(kind) if isinstance(kind, type | None) else None
     if plain is not None:
         return plain
@@ -70,7 +70,7 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
         return _dict(_shape(parts[1], known))
     if origin in (typing.Union, types.UnionType):
         shapes = [_shape(part, known) for part in parts]
-        if int in parts:  # JSON's numbers: the int that no float can have is not the float's
+        if int in parts:  # an int that no float represents exactly must be read as the int
             shapes = [Shape(_exact, _exact) if shape is _FLOAT else shape for shape in shapes]
         return _union(shapes)
     if isinstance(kind, type) and issubclass(kind, enum.Enum):
@@ -100,7 +100,7 @@ def _exactly(kind: type) -> Shape:
 
 
 def _nearest(value: Any) -> float:
-    """The float that a number of JSON stands for: other programs write 1e20 as an integer."""
+    """Return the float nearest to a JSON number: other programs write 1e20 as an integer."""
     if type(value) not in (float, int):
         raise ValueError(f"{value!r:.60} is no float")
     try:
@@ -110,7 +110,7 @@ def _nearest(value: Any) -> float:
 
 
 def _exact(value: Any) -> float:
-    """A float of the same value."""
+    """Return a number as a float. Raises ValueError if that would change its value."""
     found = _nearest(value)
     if type(value) is int and found != value:
         raise ValueError(f"no float has the value {value}")
@@ -121,7 +121,7 @@ _FLOAT: Final = Shape(_exact, _nearest)
 
 
 def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -> Shape:
-    """What JSON has no form of. ArithmeticError is how decimals refuse a text."""
+    """Return the Shape of a type stored as a string. Decimal raises ArithmeticError on bad text."""
 
     def parse(value: Any) -> Any:
         try:
@@ -145,7 +145,7 @@ _PLAIN: Final[dict[Any, Shape]] = {
 
 
 def _at(place: object, work: Callable[[Any], Any], value: Any) -> Any:
-    """What `work` makes of a part; its error says which part (S2)."""
+    """Return work(value). If it raises ValueError, prefix the message with `place`."""
     try:
         return work(value)
     except ValueError as error:
@@ -165,7 +165,7 @@ def _enum(kind: Any) -> Shape:
 
 
 def _tuples(value: Any) -> Any:
-    """Tuples in place of lists: JSON has none."""
+    """Replace lists by tuples, recursively: JSON has no tuples."""
     return tuple(map(_tuples, value)) if isinstance(value, list) else value
 
 
@@ -179,13 +179,13 @@ def _list(item: Shape) -> Shape:
 
 
 def _as_list(kind: Any, item: Shape) -> Shape:
-    """Sets, and tuples of any length."""
+    """Return the Shape of a set, or of a tuple of any length."""
     as_list = _list(item)
 
     def read(value: Any) -> Any:
         try:
             return kind(as_list.read(value))
-        except TypeError as error:  # what a set has must be hashable
+        except TypeError as error:  # the items of a set must be hashable
             raise ValueError(str(error)) from None
 
     return Shape(lambda value: as_list.write(list(_instance(value, kind))), read)

@@ -1,9 +1,9 @@
-"""One step for all handles: written as a coroutine, and run by threads as well.
+"""Steps: code that is written once, as a coroutine, and runs on both kinds of handle.
 
-A step is a coroutine function whose first argument is a handle. What the handle's methods return
-goes through done() and rows(), which wait if there is something to wait for. Of a blocking handle
-there never is: its methods have waited already. So finished() runs such a step to its end, without
-an event loop.
+A step is a coroutine function whose first argument is a handle. It passes the results of the
+handle's methods through done() or rows(), which await them if they are awaitable. The methods of a
+blocking handle return plain values, so on such a handle the step never suspends, and finished() can
+run it to its end without an event loop.
 
 Threading: pure functions; a step runs where its handle may be used.
 """
@@ -20,27 +20,27 @@ from marram.foundation.env import posix_env
 T = TypeVar("T")
 
 _LOOKS_S: Final = 0.02
-"""Between two looks for a change, where there is no feed."""
+"""The polling interval where there is no change feed."""
 _TRIES: Final = 5
 
 
 def is_async(db: Any) -> bool:
-    """Whether a handle is one for event loops."""
+    """Return whether a handle is asynchronous."""
     return hasattr(type(db), "__aiter__")
 
 
 async def done(result: Awaitable[T] | T) -> T:
-    """What a method gives in the end."""
+    """Return the result of a handle's method, awaiting it if it is awaitable."""
     return await result if isinstance(result, Awaitable) else result
 
 
 async def rows(found: Any) -> list[Any]:
-    """All that a scan gives."""
+    """Collect a blocking or asynchronous scan into a list."""
     return [row async for row in found] if hasattr(found, "__aiter__") else list(found)
 
 
 async def at_one_moment(db: Any, look: Callable[[Any], Awaitable[T]]) -> T:
-    """What look(snapshot) gives; again at another one, if the server went that held the first."""
+    """Return look(snapshot). If the snapshot's server is lost, retry with a new snapshot."""
     for left in reversed(range(_TRIES)):
         snapshot = await done(db.snapshot())
         try:
@@ -54,7 +54,7 @@ async def at_one_moment(db: Any, look: Callable[[Any], Awaitable[T]]) -> T:
 
 
 async def pause(db: Any, seconds: float) -> None:
-    """Let time pass: the thread's, or the task's."""
+    """Sleep: the task for an asynchronous handle, the thread for a blocking one."""
     if is_async(db):
         import asyncio
 
@@ -71,10 +71,11 @@ async def changed(
     matters: Callable[[Event], bool] = lambda _: True,
     look_s: float = _LOOKS_S,
 ) -> None:
-    """Return when a key with the prefix has changed since `after`, or the time is over.
+    """Wait until a key with `prefix` changes after position `after`, for `wait_s` at most.
 
-    after: a position. matters: whether a change is worth it. Where there is no feed to hear of it,
-    it returns after look_s: so look, and wait again.
+    matters: selects the changes that end the wait.
+    look_s: how long to sleep instead if the change feed is not available. So the caller must check
+        its condition after every return.
     """
     now_ns = posix_env().monotonic_ns
     until_ns = now_ns() + int(wait_s * 1e9)
@@ -92,9 +93,9 @@ async def changed(
 
 
 def finished(step: Awaitable[T]) -> T:
-    """What a step over a blocking handle returns.
+    """Run a step on a blocking handle to its end, and return its result.
 
-    Raises InvalidArgument: it waits, which only a function that it was given can do.
+    Raises InvalidArgument if the step suspends, which only a function of the user can cause.
     """
     running = step.__await__()
     try:
@@ -107,8 +108,10 @@ def finished(step: Awaitable[T]) -> T:
 
 
 def growing(first_s: float, most_s: float) -> Callable[[], float]:
-    """Pauses for whoever tries again: each up to twice as long, by chance, so that those who met
-    once do not meet again.
+    """Return a function that gives the pauses between retries: exponential backoff with jitter.
+
+    Each pause is random, so that callers that collided once do not collide again. Its upper limit
+    starts at `first_s` and doubles up to `most_s`.
     """
     longest_s = first_s
 

@@ -1,15 +1,16 @@
-"""Typed views: a store's keys below a prefix, with keys and values of one type each.
+"""Typed views: the keys below a prefix, as an ordered mapping with typed keys and values.
 
-Owns the mapping of methods; how keys and values become bytes is keys.py's and codecs.py's.
+A view encodes the arguments of each call, passes it to the handle, and decodes the result.
 
-    TypedDB, AsyncTypedDB       of a handle
-    TypedPart, AsyncTypedPart   of a transaction, snapshot or batch: view.on(transaction)
+    TypedDB, AsyncTypedDB       a view of a handle
+    TypedPart, AsyncTypedPart   a view of a transaction, snapshot or batch: view.on(transaction)
 
-T1  a view sees the keys below its prefix alone, clear() and len() included.
-T2  bytes that are not of the view's types raise WrongType, which names the key; they are never
-    passed over in silence.
+* A view sees only the keys below its prefix. That includes clear() and len().
+* Stored bytes that are not of the view's types raise WrongType, which names the key. They are never
+  skipped silently.
 
-Threading: as the handle. A view holds nothing of its own: make as many as you like.
+Not here: the encodings of keys (keys.py) and of values (codecs.py).
+Threading: as the handle. A view has no state of its own, so it is cheap to create many.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _MISSING: Any = object()
 
 
 class Coded(Generic[K, V]):
-    """What the views share: a handle, or a part of one, and the two codecs."""
+    """The base of all views: a handle (or transaction, snapshot, batch), codecs and a prefix."""
 
     __slots__ = ("_db", "_keys", "_prefix", "_values")
 
@@ -44,7 +45,7 @@ class Coded(Generic[K, V]):
         self._prefix = prefix
 
     def key(self, key: K) -> bytes:
-        """The bytes that `key` has in the store. Raises InvalidType."""
+        """Return `key` as it is stored, including the view's prefix. Raises InvalidType."""
         return self._prefix + encoded(self._keys, key, "key")
 
     def _pair(self, pair: tuple[K, V]) -> tuple[bytes, bytes]:
@@ -61,13 +62,11 @@ class Coded(Generic[K, V]):
         return self._read_key(pair[0]), decoded(self._values, pair[1], pair[0])
 
     def _range(self, prefix: Any, start: K | None, stop: K | None) -> dict[str, Any]:
-        """The arguments of the handle's scan()."""
+        """Return the arguments for the handle's scan()."""
         whole = self._prefix
         if prefix is not None:
             if not isinstance(self._keys, KeyCodec):
-                raise InvalidArgument(
-                    "keys of this codec have no beginnings; give start= and stop="
-                )
+                raise InvalidArgument("keys of this codec have no prefixes; give start= and stop=")
             whole += self._keys.begin(prefix)
         return {
             "prefix": whole,
@@ -80,7 +79,7 @@ class Coded(Generic[K, V]):
 
 
 class TypedPart(Coded[K, V]):
-    """The view of a transaction, snapshot or batch, as far as that can read and write."""
+    """A typed view of a transaction, snapshot or batch. It reads and writes where that can."""
 
     __slots__ = ()
 
@@ -91,11 +90,11 @@ class TypedPart(Coded[K, V]):
     @overload
     def get(self, key: K, default: D) -> V | D: ...
     def get(self, key: K, default: Any = None) -> Any:
-        """The value of `key`, or `default` where there is none."""
+        """Return the value of `key`, or `default` if the key does not exist."""
         return self._value(key, self._db.get(self.key(key)), default)
 
     def put(self, key: K, value: V, ttl: float | None = None) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never."""
+        """Set `key` to `value`. ttl: the seconds until the key expires; None for never."""
         self._db.put(*self._pair((key, value)), ttl)
 
     def delete(self, key: K) -> object:
@@ -110,9 +109,10 @@ class TypedPart(Coded[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Iterator[tuple[K, V]]:
-        """The pairs with start <= key < stop, in the order of the keys.
+        """Iterate over the (key, value) pairs with start <= key < stop, in key order.
 
-        prefix: how the keys begin: of text its first letters, of tuples a tuple of the first items.
+        prefix: only keys that start with it. For str and bytes keys it is their first characters;
+            for tuple keys, a tuple of their first items.
         """
         found = self._db.scan(**self._range(prefix, start, stop), reverse=reverse, limit=limit)
         return map(self._read_pair, found)
@@ -133,27 +133,30 @@ class TypedPart(Coded[K, V]):
         self.delete(key)
 
     def __contains__(self, key: object) -> bool:
-        return self.key(key) in self._db  # type: ignore[arg-type]  # refused if it is none (keys.py, B3)
+        return self.key(key) in self._db  # type: ignore[arg-type]  # key() checks the type
 
     def __iter__(self) -> Iterator[K]:
         return (self._read_key(key) for key, _ in self._db.scan(prefix=self._prefix))
 
 
 class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
-    """A view of a handle, as a mapping. It is equal to itself alone, and true also if empty."""
+    """A typed view of a handle, as an ordered mapping.
+
+    Unlike a dict, it is equal only to itself, and true even if it is empty.
+    """
 
     __slots__ = ()
 
     def on(self, part: Any) -> TypedPart[K, V]:
-        """The same view of a transaction, snapshot or batch of the same handle."""
+        """Return this view on a transaction, snapshot or batch of the same handle."""
         return TypedPart(part, self._keys, self._values, self._prefix)
 
     def delete(self, key: K) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Remove `key`; return whether it existed."""
         return bool(self._db.delete(self.key(key)))
 
     def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """The values of `keys`, in their order, None for missing ones."""
+        """Return the values of `keys` in the same order, with None for each missing key."""
         wanted = list(keys)
         found = self._db.get_many([self.key(key) for key in wanted])
         return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
@@ -169,15 +172,15 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
             raise NotFound(repr(key))
 
     def __reversed__(self) -> Iterator[K]:
-        """The keys in descending order."""
+        """Iterate over the keys in descending order."""
         return (self._read_key(key) for key, _ in self._db.scan(prefix=self._prefix, reverse=True))
 
     def items(self) -> ScannedItems[K, V]:
-        """The pairs in key order, of the moment when iterating them begins."""
+        """Return the pairs in key order. Each iteration reads a snapshot taken when it starts."""
         return ScannedItems(self)
 
     def values(self) -> ScannedValues[V]:
-        """The values in the order of their keys, likewise."""
+        """Return the values in key order. Each iteration reads a snapshot taken when it starts."""
         return ScannedValues(self)
 
     def __len__(self) -> int:
@@ -200,10 +203,13 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
     @overload
     def pop(self, key: K, default: D) -> V | D: ...
     def pop(self, key: K, default: Any = _MISSING) -> Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
+        """Atomically remove `key` and return its value.
+
+        If the key does not exist, return `default`, or raise NotFound if none is given.
+        """
         place = self.key(key)
         while (data := self._db.get(place)) is not None:
-            value = self._value(key, data)  # what is not of this view stays
+            value = self._value(key, data)  # decode first, so that WrongType deletes nothing
             if self._db.compare_and_set(place, data, None):
                 return value
         if default is _MISSING:
@@ -211,7 +217,7 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
         return default
 
     def popitem(self) -> tuple[K, V]:
-        """Remove and return the first pair in key order. Raises NotFound where there is none."""
+        """Remove and return the first pair in key order. Raises NotFound if the view is empty."""
         for key, _ in self.scan():
             value = self.pop(key, _MISSING)
             if value is not _MISSING:
@@ -219,20 +225,20 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
         raise NotFound("the view is empty")
 
     def setdefault(self, key: K, default: V) -> V:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
+        """Return the value of `key`; if it is missing, atomically set it to `default` first."""
         found: V = self._value(key, self._db.setdefault(*self._pair((key, default))))
         return found
 
     def update(self, *args: Any, **kwargs: Any) -> None:
-        """put_many() of a mapping or pairs, and another one of the keyword arguments."""
+        """Call put_many() with a mapping or pairs, and again with the keyword arguments."""
         items: Any
         for items in (*args, kwargs):
             self.put_many(items)
 
     def clear(self, prefix: Any = None) -> None:
-        """Remove every key of the view, or those that begin with `prefix`, in one step.
+        """Atomically remove all keys of the view, or those that start with `prefix`.
 
-        prefix: as scan() has it.
+        prefix: as for scan().
         """
         begin = self._range(prefix, None, None)["prefix"]
         with self._db.batch() as batch:
@@ -250,7 +256,7 @@ def _pairs(items: Any, convert: Callable[[Any], Any]) -> list[Any]:
 
 
 class Converted(Generic[T]):
-    """What an asynchronous scan gives, converted. It lets go of the scan with whoever drops it."""
+    """An asynchronous scan whose rows are decoded. Dropping it releases the scan."""
 
     __slots__ = ("_convert", "_found")
 
@@ -266,7 +272,7 @@ class Converted(Generic[T]):
 
 
 class AsyncTypedPart(Coded[K, V]):
-    """The view of an asynchronous transaction, snapshot or batch."""
+    """A typed view of an asynchronous transaction, snapshot or batch."""
 
     __slots__ = ()
 
@@ -277,19 +283,19 @@ class AsyncTypedPart(Coded[K, V]):
     @overload
     async def get(self, key: K, default: D) -> V | D: ...
     async def get(self, key: K, default: Any = None) -> Any:
-        """The value of `key`, or `default` where there is none."""
+        """Return the value of `key`, or `default` if the key does not exist."""
         return self._value(key, await self._db.get(self.key(key)), default)
 
     async def contains(self, key: K) -> bool:
-        """Whether `key` is there."""
+        """Return whether `key` exists."""
         return bool(await self._db.contains(self.key(key)))
 
     def put(self, key: K, value: V, ttl: float | None = None) -> Any:
-        """Set `key` to `value` when it commits."""
+        """Set `key` to `value` when the transaction or batch commits."""
         return self._db.put(*self._pair((key, value)), ttl)
 
     def delete(self, key: K) -> Any:
-        """Remove `key` when it commits."""
+        """Remove `key` when the transaction or batch commits."""
         return self._db.delete(self.key(key))
 
     def scan(
@@ -300,34 +306,34 @@ class AsyncTypedPart(Coded[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Converted[tuple[K, V]]:
-        """The pairs with start <= key < stop, in the order of the keys; as TypedPart.scan()."""
+        """Iterate over the pairs with start <= key < stop, in key order; see TypedPart.scan()."""
         found = self._db.scan(**self._range(prefix, start, stop), reverse=reverse, limit=limit)
         return Converted(found, self._read_pair)
 
     def __aiter__(self) -> Converted[K]:
-        """The keys, in order."""
+        """Iterate over the keys in order."""
         return Converted(self._db.scan(prefix=self._prefix), lambda pair: self._read_key(pair[0]))
 
 
 class AsyncTypedDB(AsyncTypedPart[K, V]):
-    """A view of an asynchronous handle."""
+    """A typed view of an asynchronous handle."""
 
     __slots__ = ()
 
     def on(self, part: Any) -> AsyncTypedPart[K, V]:
-        """The same view of a transaction, snapshot or batch of the same handle."""
+        """Return this view on a transaction, snapshot or batch of the same handle."""
         return AsyncTypedPart(part, self._keys, self._values, self._prefix)
 
     async def put(self, key: K, value: V, ttl: float | None = None) -> None:
-        """Set `key` to `value`; ttl: seconds until it stops existing, or None for never."""
+        """Set `key` to `value`. ttl: the seconds until the key expires; None for never."""
         await self._db.put(*self._pair((key, value)), ttl)
 
     async def delete(self, key: K) -> bool:
-        """Remove `key`; returns whether it was there."""
+        """Remove `key`; return whether it existed."""
         return bool(await self._db.delete(self.key(key)))
 
     async def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """The values of `keys`, in their order, None for missing ones."""
+        """Return the values of `keys` in the same order, with None for each missing key."""
         wanted = list(keys)
         found = await self._db.get_many([self.key(key) for key in wanted])
         return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
@@ -339,7 +345,7 @@ class AsyncTypedDB(AsyncTypedPart[K, V]):
         await self._db.put_many(_pairs(items, self._pair), ttl)
 
     async def count(self) -> int:
-        """How many keys there are below the prefix."""
+        """Return the number of keys in the view."""
         if not self._prefix:
             return int(await self._db.count())
         return sum([len(pairs) async for pairs in self._db.scan_chunks(prefix=self._prefix)])
@@ -351,10 +357,13 @@ class AsyncTypedDB(AsyncTypedPart[K, V]):
     @overload
     async def pop(self, key: K, default: D) -> V | D: ...
     async def pop(self, key: K, default: Any = _MISSING) -> Any:
-        """Remove `key` and return its value, atomically; `default`, or NotFound, where missing."""
+        """Atomically remove `key` and return its value.
+
+        If the key does not exist, return `default`, or raise NotFound if none is given.
+        """
         place = self.key(key)
         while (data := await self._db.get(place)) is not None:
-            value = self._value(key, data)  # what is not of this view stays
+            value = self._value(key, data)  # decode first, so that WrongType deletes nothing
             if await self._db.compare_and_set(place, data, None):
                 return value
         if default is _MISSING:
@@ -362,14 +371,14 @@ class AsyncTypedDB(AsyncTypedPart[K, V]):
         return default
 
     async def setdefault(self, key: K, default: V) -> V:
-        """The value of `key`, which is set to `default` first where it is missing; atomic."""
+        """Return the value of `key`; if it is missing, atomically set it to `default` first."""
         found: V = self._value(key, await self._db.setdefault(*self._pair((key, default))))
         return found
 
     async def clear(self, prefix: Any = None) -> None:
-        """Remove every key of the view, or those that begin with `prefix`, in one step.
+        """Atomically remove all keys of the view, or those that start with `prefix`.
 
-        prefix: as scan() has it.
+        prefix: as for scan().
         """
         begin = self._range(prefix, None, None)["prefix"]
         async with self._db.batch() as batch:
@@ -380,6 +389,6 @@ class AsyncTypedDB(AsyncTypedPart[K, V]):
 
 
 def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Codec[Any], bytes]:
-    """The arguments of typed(), as the views take them. Raises InvalidType, Unsupported."""
+    """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
     whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
     return key_codec(key), value_codec(value), whole
