@@ -1,4 +1,4 @@
-"""Formats in which data leaves a store for other programs, and comes back.
+"""Formats for exchanging data with other programs.
 
 dump.py      JSON Lines, for `marram dump` and `marram load`
 rdb.py       a single value in Redis's format, for DUMP and RESTORE

@@ -1,22 +1,22 @@
-"""JSON Lines: a store's rows as text that people and other programs can read, and back.
+"""JSON Lines: a store's rows as text that people and other programs can read and write.
 
-Owns the record's fields and their validation; not which rows are dumped (the caller pins a
-snapshot) nor how they are written back (cli/transfer.py, in batches).
-
-One record a line, UTF-8, "\\n" at the end:
+Each record is one line of UTF-8 that ends with "\\n":
 
     {"key": "user:1", "value": "Alice"}
     {"key_base64": "/wA=", "value": "x", "deadline_ms": 1790000000000, "keyspace": 3}
 
-    key, value              text, where the bytes are UTF-8; else key_base64, value_base64
-    deadline_ms             when the key stops existing, ms since 1970; left out for never
+    key, value              text if the bytes are UTF-8; otherwise key_base64, value_base64
+    deadline_ms             when the key expires, in ms since 1970; left out if it never does
     keyspace                0 .. 15; left out for 0
     type                    "hash", "list", "set", "zset", "stream"; left out for a string. The
                             value is then the steps that make the collection (coding/collections.py)
 
-J1  parse_line(dump_line(row), n) == row for every row.
-J2  a line that is not exactly one such record is refused with its number, never guessed at.
-J3  a dumped line holds no control character: it can be shown on a terminal.
+* Every row survives the round trip: parse_line(dump_line(row), n) == row.
+* A line that is not exactly one such record is refused with its line number, never guessed at.
+* A dumped line contains no control characters, so it is safe to show on a terminal.
+
+Not here: choosing the rows to dump (the caller pins a snapshot), and writing them back in batches
+(cli/transfer.py).
 
 Threading: pure functions.
 """
@@ -36,21 +36,21 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import TYPE_NAMES, TYPE_NUMBERS, made_by
 
 Row = tuple[int, bytes, bytes, int, int]
-"""(keyspace, key, value, deadline_ms or 0, type), as Store.slices() gives them."""
+"""(keyspace, key, value, deadline_ms or 0, type), as Store.slices() yields them."""
 
 MAX_LINE_BYTES = 3 << 30
-"""A line longer than this is refused: four times the largest value, as escapes make text grow."""
+"""Longer lines are refused. It is four times the largest value, because escapes make text grow."""
 
 _FIELDS = frozenset(
     ("key", "key_base64", "value", "value_base64", "deadline_ms", "keyspace", "type")
 )
-# json escapes C0 only; DEL and C1 would reach a terminal as they are (J3).
+# json escapes only the C0 controls; DEL and C1 would reach a terminal unescaped.
 _CONTROLS = re.compile("[\x7f-\x9f]")
 _PIECE_BYTES = 1 << 20
 
 
 def dump_line(row: Row) -> bytes:
-    """One row's line, its "\\n" included. Raises InvalidArgument: a type without a name."""
+    """Return a row's line, including "\\n". Raises InvalidArgument if its type has no name."""
     keyspace, key, value, deadline_ms, type_ = row
     record: dict[str, Any] = {}
     _put_bytes(record, "key", key)
@@ -67,18 +67,18 @@ def dump_line(row: Row) -> bytes:
 
 
 def json_text(value: Any) -> str:
-    """A value as one line of JSON that holds no control character, so that it can be shown (J3)."""
+    """Return a value as one line of JSON without control characters, safe for a terminal."""
     return _CONTROLS.sub(_escape, json.dumps(value, ensure_ascii=False))
 
 
 def parse_line(line: bytes, number: int) -> Row:
-    """The row that a line holds.
+    """Parse a line, with or without its "\\n", into a row.
 
-    line: with or without its "\\n"; number: for messages, counted from 1.
-    Raises InvalidArgument, "line <number>: what is wrong" (J2).
+    number: the line number for error messages, counted from 1.
+    Raises InvalidArgument with the message "line <number>: <what is wrong>".
     """
     try:
-        # Decoded here: json would also take UTF-16 and UTF-32 for what they look like.
+        # Decode first: given bytes, json.loads() would also detect and accept UTF-16 and UTF-32.
         text = line.decode()
         record = json.loads(text, object_pairs_hook=_object, parse_constant=_refuse_constant)
     except RecursionError as error:
@@ -100,9 +100,9 @@ def parse_line(line: bytes, number: int) -> Row:
 def read_lines(
     stream: BinaryIO, max_line_bytes: int = MAX_LINE_BYTES
 ) -> Iterator[tuple[int, bytes]]:
-    """(number, line) of each line that is not blank; the numbers count from 1.
+    """Yield (number, line) for each line that is not blank, counting from 1.
 
-    Raises InvalidArgument: a line longer than max_line_bytes, before it is all in memory.
+    Raises InvalidArgument as soon as a line exceeds `max_line_bytes`, without reading the rest.
     """
     number = 0
     while True:

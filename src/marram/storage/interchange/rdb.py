@@ -1,14 +1,16 @@
-"""Values as Redis writes them down: what DUMP gives and RESTORE takes.
+"""Redis's RDB encoding of one value: the payload that DUMP returns and RESTORE accepts.
 
-Owns the payload's bytes, of RDB version 10 (Redis 7.0) and older; not the commands, and not files
-with many values (rdb_file.py). Only a hash whose fields have deadlines is written in version 12, as
-Redis 7.4 does: in older ones they would live for ever.
+A payload is a byte for the form (RDB's object type), the value, the RDB version, and a CRC-64.
+Payloads are written in version 10 (Redis 7.0). Only a hash whose fields have deadlines is written
+in version 12, as by Redis 7.4, because older versions would lose the deadlines.
 
-Written are the plain forms, which every Redis reads and then packs as it likes; read are all forms
-but that of modules and of Redis before 2.6.
+Only the plain forms are written; every Redis reads them, and packs them as it likes. All forms are
+read, except those of modules and of Redis before 2.6.
 
-R1  payload_of() and value_of() are inverse: type and value come back.
-R2  value_of() checks every length before it slices, and the checksum before all else.
+value_of() is the inverse of payload_of(), for both type and value. It checks the checksum first,
+and every length before it slices.
+
+Not here: the commands, and files with many values (rdb_file.py).
 
 Threading: pure functions.
 """
@@ -56,7 +58,7 @@ _DELETED, _SAME_FIELDS = 1, 2  # flags of a stream's entry
 
 
 def length_of(count: int) -> bytes:
-    """A count."""
+    """Encode a length or a count."""
     if count < 1 << 6:
         return bytes((count,))
     if count < 1 << 14:
@@ -69,7 +71,7 @@ def length_of(count: int) -> bytes:
 
 
 def string_of(data: bytes) -> bytes:
-    """A string, short where it is an integer's text."""
+    """Encode a string; one that spells an integer of up to 32 bits gets the short integer form."""
     if len(data) <= 11 and data.removeprefix(b"-").isdigit() and b"%d" % int(data) == data:
         value = int(data)
         for code, form, bits in ((0xC0, "<b", 7), (0xC1, "<h", 15), (0xC2, "<i", 31)):
@@ -79,23 +81,23 @@ def string_of(data: bytes) -> bytes:
 
 
 def payload_of(type_: int, value: bytes) -> bytes:
-    """What DUMP gives for a row's value."""
+    """Return the DUMP payload of a row's value."""
     version = _TIMED_VERSION if first_due_of(value, type_) else VERSION
     return _with_footer(b"".join((form_of(type_, value), *pieces_of(type_, value))), version)
 
 
 def form_of(type_: int, value: bytes) -> bytes:
-    """The byte that says which form a value is written in."""
+    """Return the byte that names the form in which a value is written."""
     return bytes((_TIMED_HASH if first_due_of(value, type_) else _BODIES[type_][0],))
 
 
 def pieces_of(type_: int, value: bytes) -> Iterator[bytes]:
-    """A row's value in that form, in pieces of some thousand items."""
+    """Yield a row's value in the form of form_of(), in pieces of about a thousand items."""
     return _timed_pieces(value) if first_due_of(value, type_) else _BODIES[type_][1](value)
 
 
 def libraries_payload(texts: Sequence[bytes]) -> bytes:
-    """What FUNCTION DUMP gives for the texts of libraries."""
+    """Return the FUNCTION DUMP payload for the source texts of libraries."""
     return _with_footer(b"".join(_LIBRARY + _string_as_is(text) for text in texts))
 
 
@@ -119,7 +121,11 @@ def _plain(halves: int) -> Callable[[bytes], Iterator[bytes]]:
 
 
 def _timed_pieces(value: bytes) -> Iterator[bytes]:
-    """The first deadline; then how much later a field's is, plus 1, or 0 without one."""
+    """Encode a hash whose fields have deadlines.
+
+    The earliest deadline comes first. Each field then has its distance from that plus 1, or 0 if it
+    has no deadline.
+    """
     steps = dict(read_steps(value))
     items, until, first_ms = steps[ADD], steps[UNTIL], read_number(steps[DUE][0])
     later = {until[at + 1]: read_number(until[at]) - first_ms + 1 for at in range(0, len(until), 2)}
@@ -142,7 +148,7 @@ def _scored_pieces(value: bytes) -> Iterator[bytes]:
 
 
 def _packed(value: int | bytes) -> bytes:
-    """An element of a listpack, with its own length behind it."""
+    """Encode a listpack element, followed by its own length."""
     if isinstance(value, int):
         data = bytes((value,)) if 0 <= value < 128 else b"\xf4" + struct.pack("<q", value)
     elif len(value) < 64:
@@ -223,32 +229,32 @@ _BODIES: Final[dict[int, tuple[int, Callable[[bytes], Iterator[bytes]]]]] = {
     SORTED_SET: (5, _scored_pieces),
     STREAM: (19, _stream_pieces),
 }
-"""By our type: RDB's number of the form, and what writes it."""
+"""For each of marram's types: the number of its RDB form, and the function that writes it."""
 
 
 # -- reading ---------------------------------------------------------------------------------------
 
 
 class Reader:
-    """Takes a payload apart. Every method raises ValueError: it is cut short, or no such thing."""
+    """A cursor over a payload. Every method raises ValueError on truncated or invalid input."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._at = 0
 
     def take(self, size: int) -> bytes:
-        """The next bytes."""
+        """Consume and return the next `size` bytes."""
         if size > len(self._data) - self._at:
             raise ValueError("cut short")
         self._at += size
         return self._data[self._at - size : self._at]
 
     def at_end(self) -> bool:
-        """Whether nothing is left."""
+        """Return whether all bytes have been consumed."""
         return self._at == len(self._data)
 
     def length(self) -> int:
-        """A count."""
+        """Read a length or a count."""
         return self._length(self.take(1)[0])
 
     def _length(self, first: int) -> int:
@@ -261,7 +267,7 @@ class Reader:
         raise ValueError("no length")
 
     def string(self) -> bytes:
-        """A string, or an integer's text."""
+        """Read a string in any encoding; an integer is returned as decimal text."""
         first = self.take(1)[0]
         if first < 0xC0:
             return self.take(self._length(first))
@@ -274,12 +280,12 @@ class Reader:
         return _unpacked(self.take(packed), size)
 
     def id(self) -> bytes:
-        """A stream's id, as two lengths."""
+        """Read a stream id, which is encoded as two lengths."""
         return b"".join(self.length().to_bytes(8, "big") for _ in range(2))
 
 
 def _unpacked(data: bytes, size: int) -> bytes:
-    """What LZF packed."""
+    """Decompress LZF data, which must expand to `size` bytes."""
     out, at = bytearray(), 0
     while at < len(data):
         control = data[at]
@@ -383,7 +389,7 @@ def _with_doubles(reader: Reader) -> bytes:
 
 
 def _with_texts(reader: Reader) -> bytes:
-    """A sorted set as Redis before 4.0 wrote it."""
+    """Read a sorted set whose scores are text, as Redis wrote it before 4.0."""
     items: list[bytes] = []
     for _ in range(reader.length()):
         member, size = reader.string(), reader.take(1)[0]
@@ -406,7 +412,7 @@ def _quicklist_2(reader: Reader) -> bytes:
 
 
 def _entries(node: bytes, packed: bytes) -> Iterator[bytes]:
-    """The steps that add the entries of a stream's node."""
+    """Yield a step for each entry of a stream's node that is not deleted."""
     ms, sequence = _halves(node)
     values = _from_listpack(packed)
 
@@ -469,7 +475,7 @@ def _timed_fields(reader: Reader) -> bytes:
 
 
 def _packed_timed_fields(reader: Reader) -> bytes:
-    """Each field with its value and its deadline, or 0."""
+    """Read a hash as a listpack of triples: field, value, and deadline or 0."""
     reader.take(8)
     words = list(_from_listpack(reader.string()))
     items: list[bytes] = []
@@ -481,7 +487,7 @@ def _packed_timed_fields(reader: Reader) -> bytes:
 
 
 def _fields_until(reader: Reader) -> bytes:
-    """As Valkey 9 writes them: each field with its value and its deadline, or -1."""
+    """Read a hash as Valkey 9 writes it: field, value, and deadline or -1."""
     items: list[bytes] = []
     until: list[bytes] = []
     for _ in range(reader.length()):
@@ -516,7 +522,7 @@ _FORMS: Final[dict[int, tuple[int, Callable[[Reader], bytes]]]] = {
     _TIMED_HASH: (HASH, _timed_fields),
     25: (HASH, _packed_timed_fields),
 }
-"""By RDB's number of a form: our type, and what reads it."""
+"""For the number of each RDB form: marram's type, and the function that reads it."""
 
 
 class NotWhole(ValueError):
@@ -524,7 +530,7 @@ class NotWhole(ValueError):
 
 
 def _body_of(payload: bytes, newest: int = VERSION + 2) -> bytes:
-    """Without its footer. Raises NotWhole."""
+    """Check a payload's footer, and return the payload without it. Raises NotWhole."""
     if len(payload) < _FOOTER.size:
         raise NotWhole("too short")
     body, footer = payload[: -_FOOTER.size], payload[-_FOOTER.size :]
@@ -537,10 +543,10 @@ def _body_of(payload: bytes, newest: int = VERSION + 2) -> bytes:
 
 
 def value_of(payload: bytes, *, is_copy: bool = False) -> tuple[int, bytes]:
-    """(type, a row's value) of what DUMP gave.
+    """Decode a DUMP payload into (type, a row's value).
 
-    is_copy: what any version gave, if its form is known.
-    Raises NotWhole; ValueError: it is whole, and no value.
+    is_copy: accept any RDB version, as long as the form is known.
+    Raises NotWhole if the footer is bad, and ValueError if the body is not a valid value.
     """
     body = _body_of(payload, 0xFFFF if is_copy else VERSION + 2)
     reader = Reader(body)
@@ -551,7 +557,7 @@ def value_of(payload: bytes, *, is_copy: bool = False) -> tuple[int, bytes]:
 
 
 def read_value(form: int, reader: Reader) -> tuple[int, bytes]:
-    """(type, a row's value) of what is next. Raises ValueError: it is none in that form."""
+    """Read the next value; return (type, a row's value). Raises ValueError if it is invalid."""
     known = _FORMS.get(form)
     if known is None:
         raise ValueError(f"values of form {form} are not known here")
@@ -564,7 +570,7 @@ def read_value(form: int, reader: Reader) -> tuple[int, bytes]:
 
 
 def libraries_of(payload: bytes) -> list[bytes]:
-    """The texts of what FUNCTION DUMP gave. Raises NotWhole; ValueError: it has something else."""
+    """Decode a FUNCTION DUMP payload into source texts. Raises NotWhole, ValueError."""
     reader = Reader(_body_of(payload))
     texts = []
     while not reader.at_end():

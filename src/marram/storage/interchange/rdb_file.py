@@ -1,13 +1,13 @@
-"""RDB files: many keys with their deadlines, and libraries of functions, as Redis saves them.
-
-Owns what is around the values, whose bytes are rdb.py's; not where the rows come from or go.
+"""Redis's RDB files: many keys with their deadlines, and function libraries.
 
     file        "REDIS" and four digits, then parts, then ff and the CRC-64 of all before it
     part        fe database | fb two counts | fa name value | f5 text of a library | key
     key         [fc deadline, ms since 1970, u64] form, key, value
 
-E1  a file is written and read in pieces: memory holds one of them, and one value.
-E2  what is read is checked before it is given, but for the checksum, which comes last.
+Files are streamed in both directions: only one piece and one value are in memory at a time. Each
+value is validated before it is yielded, but the file's checksum can only be checked at the end.
+
+Not here: the encoding of values (rdb.py), and where the rows come from or go.
 
 Threading: pure functions.
 """
@@ -33,7 +33,7 @@ from marram.storage.interchange.rdb import (
 )
 
 PIECE_BYTES: Final = 64 << 10
-"""What a piece has at least, but for the last one."""
+"""The minimum size of each piece that is written, except the last."""
 
 _HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)[0-9]{3,4}")
 _HEAD_BYTES: Final = 9
@@ -45,7 +45,7 @@ _MODULE: Final = 7
 
 
 def pieces_of_file(libraries: Iterable[bytes], rows: Iterable[Row]) -> Iterator[bytes]:
-    """A file's bytes, in pieces. rows: in the order of their databases."""
+    """Yield the bytes of an RDB file in pieces. rows: sorted by database."""
     checksum, waiting, size = 0, [b"REDIS%04d" % VERSION], 0
     for part in _parts(libraries, rows):
         waiting.append(part)
@@ -83,14 +83,14 @@ class Library(NamedTuple):
 
 
 class Foreign(NamedTuple):
-    """A key whose value is of a module's type."""
+    """A key whose value has the type of a Redis module, and cannot be imported."""
 
     database: int
     key: bytes
 
 
 class _FileReader(Reader):
-    """A Reader of a stream; `checksum` is of what was taken before the piece that it has."""
+    """A Reader that refills its buffer from a stream, and keeps a running checksum."""
 
     def __init__(self, stream: BinaryIO) -> None:
         super().__init__(b"")
@@ -100,21 +100,21 @@ class _FileReader(Reader):
 
     @property
     def place(self) -> int:
-        """How many bytes were taken."""
+        """The offset in the file of the next byte."""
         return self._before + self._at
 
     def checksum(self) -> int:
-        """Of all that was taken."""
+        """Return the CRC-64 of all bytes consumed so far."""
         return crc64(self._data[: self._at], self._checksum)
 
     def take(self, size: int) -> bytes:
-        """The next bytes."""
+        """Consume and return the next `size` bytes."""
         if size > len(self._data) - self._at:
             self._fill(size)
         return super().take(size)
 
     def _fill(self, size: int) -> None:
-        """Have that many, if the stream does: no more are kept than came (E1)."""
+        """Buffer `size` bytes if the stream has them. A false length allocates nothing ahead."""
         self._checksum, self._before = self.checksum(), self.place
         parts = [self._data[self._at :]]
         missing = size - len(parts[0])
@@ -125,10 +125,10 @@ class _FileReader(Reader):
 
 
 def read_file(stream: BinaryIO) -> Iterator[Row | Library | Foreign]:
-    """What a file has, in its order.
+    """Yield the rows, libraries and module keys of an RDB file, in the file's order.
 
-    Raises InvalidArgument: it is no RDB file, damaged, or has what is not known here; with the
-    place. What was given before is as the file says (E2).
+    Raises InvalidArgument if it is not an RDB file; or, with the offset, if it is damaged or has an
+    unknown encoding. The items yielded before that were well-formed.
     """
     reader = _FileReader(stream)
     try:
@@ -144,7 +144,7 @@ def read_file(stream: BinaryIO) -> Iterator[Row | Library | Foreign]:
 
 
 def _skip_module(reader: Reader) -> None:
-    """Pass over a module's id and its numbers, fractions and strings."""
+    """Skip a module's value: its id, then its integers, floats and strings."""
     reader.length()
     while (kind := reader.length()) != 0:
         if kind not in _MODULE_PARTS:
@@ -162,13 +162,13 @@ _MODULE_PARTS: Final[dict[int, Callable[[Reader], object]]] = {
 
 _SKIPPED: Final[dict[int, Callable[[Reader], object]]] = {
     0xF4: lambda reader: [reader.length() for _ in range(3)],  # sizes of a slot
-    0xF7: _skip_module,  # what a module keeps beside the keys
-    0xF8: Reader.length,  # since when a key was not used
-    0xF9: lambda reader: reader.take(1),  # how often it was
+    0xF7: _skip_module,  # a module's auxiliary data
+    0xF8: Reader.length,  # a key's idle time (LRU)
+    0xF9: lambda reader: reader.take(1),  # a key's access frequency (LFU)
     _AUX: lambda reader: (reader.string(), reader.string()),
     _COUNTS: lambda reader: (reader.length(), reader.length()),
 }
-"""By its first byte: what passes over a part that says nothing of the data."""
+"""For the opcode of each part that contains no data: the function that skips it."""
 
 
 def _read(reader: _FileReader) -> Iterator[Row | Library | Foreign]:
@@ -195,5 +195,5 @@ def _read(reader: _FileReader) -> Iterator[Row | Library | Foreign]:
             deadline_ms = 0
     computed = reader.checksum()
     stated = int.from_bytes(reader.take(8), "little")
-    if stated not in (0, computed):  # 0: whoever wrote it was told to leave it out
+    if stated not in (0, computed):  # 0: the writer had checksums turned off
         raise ValueError("the checksum is wrong")

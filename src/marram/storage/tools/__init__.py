@@ -1,4 +1,11 @@
-"""What is done to whole stores: backup.py, verify.py, convert.py, dump.py.
+"""Operations on a whole store: backup, restore, verification and conversion.
 
-rdb.py is the one for a single value: what DUMP gives, as Redis writes it.
+    verify.py    reads all files of a store, and reports what is damaged
+    backup.py    makes a consistent copy of an open store, and appends later writes to it
+    restore.py   turns a backup into a store, optionally as of an earlier point in time
+    series.py    a directory of scheduled backups: listing, choosing and pruning them
+    convert.py   copies a store into one with the other engine
+    machine.py   facts about the machine that a store depends on, for `marram doctor` and INFO
+
+Formats for exchanging data with other programs are in interchange/.
 """

@@ -1,23 +1,22 @@
-"""Backup: a consistent copy of a store while it is written, and adding what was written since.
+"""Online backup: a consistent copy of an open store, which can be extended incrementally.
 
-Owns both; not the formats, nor the way back (restore.py), nor which backups there are (series.py).
-A backup is a store itself: it can be opened, verified and copied with ordinary tools. It has the
-store's id, and of its files hard links where they never change and the file system has links: an
-lsm store is backed up in the time of a flush.
+A backup is itself a store, with the same store id. It can be opened, verified, and copied with
+ordinary tools. backup() writes the state at one committed position. Files that never change are
+hard-linked where the file system allows it, so backing up an lsm store takes as long as a flush.
 
-What was written since goes to the end of the backup's own log, as a replica would have it. So a
-backup that is added to holds every state since it was begun.
+extend() appends the batches written since then to the backup's own log, as a replica would. An
+extended backup can therefore be restored to any position since it was started.
 
-B1  a backup holds the state at one committed position, and at all later ones that were added.
-B2  the target becomes a store in its last step only: an interrupted backup is not one.
-B3  nothing that exists is overwritten. What extend() adds comes behind a log that is synced: cut
-    short anywhere, it leaves what was there before.
-B4  both directories are had alone meanwhile; of the one that is read nothing is changed.
-B5  the log of a backup ends with a mark, whose time says up to when it has all that was
-    acknowledged.
-B6  a backup leaves room on its disk: that may be the store's, too.
+* The target becomes a store only in the last step, so an interrupted backup is not taken for one.
+* Nothing is overwritten. extend() appends to a synced log, so an interruption at any point leaves
+  the earlier contents intact.
+* Both directories are locked meanwhile, and a backup that is only read is not changed.
+* A backup's log ends with a mark. Every write that was acknowledged before the mark's time is in
+  the backup.
+* A backup never fills its disk, because the store may be on the same one (check_room()).
 
-Threading: beside writers; one backup at a time has a target.
+Not here: the file formats, restoring (restore.py), and directories of backups (series.py).
+Threading: runs concurrently with writers; one backup at a time for each target.
 """
 
 from __future__ import annotations
@@ -46,15 +45,15 @@ from marram.storage.store.store import Store
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.manifest import Listing
 
-_LEFT_BYTES = 4 * GROW_MAX  # on the disk, by a backup (B6): a store may begin two logs
+_LEFT_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
 
 
 _Stamp = tuple[int, int]
-"""What tells a table or blob from all others: its number, and what TableMeta.stamp is."""
+"""Identifies a table or blob: its number, and its stamp (TableMeta.stamp)."""
 
 
 class End(NamedTuple):
-    """Where a log ends, bytes, with which batch, what the history comes to there, and when."""
+    """The end of a log: its byte offset, the last batch, the chain checksum there, and the time."""
 
     offset: int
     sequence: int
@@ -65,12 +64,13 @@ class End(NamedTuple):
 def backup(
     store: Store, target: str, progress: Progress | None = None, previous: str | None = None
 ) -> Position:
-    """Write the state of `store` as of now into the new or empty directory `target`.
+    """Copy the current state of `store` into the new or empty directory `target`.
 
-    previous: an earlier backup, whose tables are linked where they are the same: so one on another
-    disk takes the room of what is new. Returns the position it holds. Raises InvalidArgument: the
-    target is not empty; Locked; OSError, also where the disk would be nearly full (B6);
-    StoreFull, StoreFailed: the flush it begins with could not be done.
+    previous: an earlier backup. Tables that it already has are linked from there, so a backup on
+        another disk needs space only for new tables.
+
+    Returns the position of the backup. Raises InvalidArgument if the target is not empty; Locked;
+    OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails.
     """
     store.check_open()
     with new_directory(store.env, target) as env:
@@ -81,10 +81,11 @@ def backup(
 
 
 def extend(store: Store, target: str) -> Position:
-    """Add to the backup in `target` what was written to `store` since.
+    """Append to the backup in `target` what has been written to `store` since its end.
 
-    Returns the position it holds then. Raises LogGone: the log at hand does not go back there, or
-    the backup is of another history; Locked, Corruption, OSError: the backup is as it was.
+    Returns the backup's new position. Raises LogGone if the store's log no longer reaches back that
+    far, or the backup is of another history. After Locked, Corruption or OSError the backup is
+    unchanged.
     """
     with _had_alone(store.env, target) as env:
         number, header = _last_log(env, target)
@@ -95,10 +96,10 @@ def extend(store: Store, target: str) -> Position:
             if header.store_id != store.store_id or mark is None or mark.chain != end.chain:
                 raise LogGone(f"the log at hand does not go on from the backup in {target}")
             write_ahead(env, target, store.clock.ahead_ms)
-            time_ms = store.now_ms()  # before: all that is acknowledged by then is in (B5)
+            time_ms = store.now_ms()  # read first, so the copy has all that is acknowledged by then
             newest = store.history.newest()
             store.wait(newest.sequence)
-            if file.size() > end.offset:  # a crash cut one short
+            if file.size() > end.offset:  # the torn tail of an extension that crashed
                 file.truncate(end.offset)
             log = LogWriter(file, header, end.offset, end.offset, mark.epoch, end.chain)
             log.check_growth = lambda size, _: check_room(env, target, size)
@@ -108,7 +109,7 @@ def extend(store: Store, target: str) -> Position:
                 log.mark(newest.sequence, store.epoch, time_ms)
                 log.trim()
             except BaseException:
-                with contextlib.suppress(OSError):  # else the next one cuts it
+                with contextlib.suppress(OSError):  # then the next extension truncates it
                     file.truncate(end.offset)
                 raise
         finally:
@@ -117,9 +118,9 @@ def extend(store: Store, target: str) -> Position:
 
 
 def end_of_log(file: File, header: LogHeader) -> End:
-    """Where a log ends that nobody writes to. Raises Corruption, OSError.
+    """Find the end of a log that is not being written. Raises Corruption, OSError.
 
-    Only its last frame is read where that is a mark (B5), as in each that was closed.
+    If the log ends with a mark, as every backup's and every closed log does, only that is read.
     """
     size = file.size()
     mark = mark_before(file, header, size)
@@ -133,7 +134,7 @@ def end_of_log(file: File, header: LogHeader) -> End:
 
 
 def check_room(env: Env, directory: str, size_bytes: int) -> None:
-    """Have so many bytes not be the last of a disk (B6). Raises OSError."""
+    """Raise OSError if writing `size_bytes` would leave the disk nearly full."""
     free_bytes = env.free_bytes(directory)
     if free_bytes < size_bytes + _LEFT_BYTES:
         needs = f"{size_bytes} bytes, and leaves {_LEFT_BYTES} free"
@@ -150,7 +151,7 @@ def _had_alone(env: Env, directory: str) -> Iterator[Env]:
 
 
 def _last_log(env: Env, directory: str) -> tuple[int, LogHeader]:
-    """The log that a store which nobody has open goes on with. Raises Corruption, OSError."""
+    """Return the number and header of a closed store's newest log. Raises Corruption, OSError."""
     generation = layout.read_version(env, directory)
     numbers = layout.numbered(env.list_dir(directory))["logfile"]
     headers, _ = log_headers(env, directory, [n for n in numbers if n >= generation])
@@ -158,14 +159,14 @@ def _last_log(env: Env, directory: str) -> tuple[int, LogHeader]:
 
 
 def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) -> Position:
-    """Write what the store holds to the first generation of another one."""
+    """Write a snapshot of the store's rows as the first generation of `target`."""
     check_room(env, target, store.engine.generation_bytes())
     now_ms = store.now_ms()
     snapshot, mark = store.marked_snapshot()
     try:
         store.wait(snapshot.position)
         origin = Origin(store.store_id, mark.epoch, mark.sequence, now_ms, mark.chain)
-        # Expired rows, too (0): what is added later may take a deadline away.
+        # Time 0 includes expired rows: a batch that is appended later may remove a deadline.
         slices = store.rows(snapshot, 0, progress)
         options = replace(store.options, engine=store.engine.name)
         write_first_generation(env, target, options, origin, slices, store.epoch, store.now_ms())
@@ -177,7 +178,7 @@ def _write_rows(env: Env, store: Store, target: str, progress: Progress | None) 
 def _link_tables(
     env: Env, store: Store, target: str, progress: Progress | None, previous: str | None
 ) -> Position:
-    """Flush, and link the tables there are then: they never change."""
+    """Flush an lsm store, then link its tables into `target`. Tables never change."""
     from marram.storage.engines.lsm.engine import LsmEngine
 
     engine = store.engine
@@ -190,19 +191,19 @@ def _link_tables(
     with engine.listing() as listing:
         _link_listed(env, sources, target, listing, progress)
         origin = listing.origin
-        del listing  # it keeps the files
+        del listing  # a reference to it would keep the files from being removed
     store.wait(origin.sequence)
     start_first_log(env, target, origin, store.epoch, store.now_ms())
     return store.position_at(origin.sequence)
 
 
 def _tables_in(env: Env, directory: str, store_id: bytes) -> frozenset[_Stamp]:
-    """The tables and blobs of an earlier backup; none where it cannot be read."""
+    """Return the tables and blobs of an earlier backup; none if it cannot be read."""
     from marram.storage.engines.lsm import verify as tree
 
     try:
         _, tables, blobs = tree.listed(env, directory, 0, store_id)
-    except (Error, OSError):  # then they are copied; what is wrong with it, verify tells
+    except (Error, OSError):  # then all are copied; reporting the damage is left to verify
         return frozenset()
     found = [(table.number, table.stamp) for table in tables]
     return frozenset([*found, *((blob.number, blob.stamp) for blob in blobs)])
@@ -215,9 +216,9 @@ def _link_listed(
     listing: Listing,
     progress: Progress | None,
 ) -> None:
-    """Link or copy the tables and blobs of a listing, and write it down.
+    """Link or copy the tables and blobs of a listing into `target`, then write its manifest.
 
-    sources: directories that may have them, with what each has; None: all.
+    sources: the directories to link from, each with the files that it has; None if it has all.
     """
     from marram.storage.engines.lsm.manifest import write_manifest
 
@@ -246,7 +247,7 @@ def _link_listed(
 
 
 def _link(env: Env, source: str, path: str) -> bool:
-    """Whether it could be linked: not to another file system, nor on one without links."""
+    """Try to hard-link a file. That fails across file systems, and on those without links."""
     try:
         env.link(source, path)
     except OSError:
@@ -255,6 +256,6 @@ def _link(env: Env, source: str, path: str) -> bool:
 
 
 def make_folder(env: Env, path: str, parent: str) -> None:
-    """Make a directory, durable with its name. Raises OSError."""
+    """Create a directory, and sync its parent so that it survives a crash. Raises OSError."""
     env.make_dir(path)
     env.sync_dir(parent)

@@ -1,22 +1,17 @@
-"""Convert: a consistent copy of a store with another engine.
+"""Convert a closed store to the other engine, by writing a copy of it.
 
-Owns reading a store that nobody has open without changing it, and writing its rows anew; not what
-the engines' files look like.
+The source is only read: its torn tail is not truncated, and no file is removed. The copy has what
+opening the source would recover: the same keys, values, deadlines, types and keyspaces, at the same
+position and time. The target becomes a store only in the last step, and nothing is overwritten.
 
-E1  the source is read, and not written: neither its torn tail is cut nor anything removed.
-E2  the copy holds what the source's next opening would hold: the same keys, values, deadlines,
-    types and keyspaces, at the same position and time.
-E3  the target becomes a store in the last step only, and nothing that exists is overwritten.
-E4  the copy is another store: it has an id of its own.
+Unlike a backup, the copy gets a new store id. A backup replaces a store that was lost, but here the
+source still works. Both may be written from now on, and would then have different batches at the
+same positions; with the same id, one could be mistaken for a replica of the other. The price is
+that a replica cannot switch to the copy by its position, and has to start from a full copy.
+Positions continue from the source's, so those that programs have saved still compare correctly.
 
-Why E4, where a backup keeps the id: a backup is there to take the place of a store that was lost.
-Here the source is still there and works, so both may be written from now on, and would then have
-different batches at the same positions. With one id nothing could tell them apart: the one could
-be taken for a replica of the other. The price is that a replica cannot go over to the copy by its
-position; it has to start from a full copy. Positions go on from the source's, so that those that
-programs have kept still compare rightly.
-
-Threading: runs alone, under the source's lock.
+Not here: the engines' file formats.
+Threading: one thread, which holds the source's lock.
 """
 
 from __future__ import annotations
@@ -43,7 +38,7 @@ _NO_LOCK = contextlib.nullcontext()
 
 
 class Converted(NamedTuple):
-    """What the copy holds. keys: how many, in all keyspaces but the server's own."""
+    """The copy's position, and its number of keys in all keyspaces but the server's own."""
 
     position: Position
     keys: int
@@ -55,7 +50,7 @@ def convert(
     """Copy the store in `source` to the new or empty directory `target`, with engine `engine`.
 
     Both are absolute paths. Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError;
-    InvalidArgument: the source is of that engine, or the target is not empty.
+    InvalidArgument if the source already has that engine, or the target is not empty.
     """
     options = Options(engine=engine)
     if not env.exists(source):
@@ -79,7 +74,7 @@ def convert(
 def _read(
     env: Env, directory: str, note: CloseNote | None, other: str
 ) -> tuple[Engine, Origin, int]:
-    """The state of a store, as of when, and its epoch, as recovery would find it (E1)."""
+    """Recover a store without writing to it; return its engine, its position and its epoch."""
     generation = layout.read_version(env, directory)
     held = engines.engine_of(env, directory, generation)
     if held == other:
@@ -117,7 +112,7 @@ def _write(
     keys = 0
 
     def check() -> None:
-        """Nobody closes what nobody has open."""
+        """Do nothing: the source is not open, so it cannot be closed during the scan."""
 
     def counted(rows: list[Row]) -> list[Row]:
         nonlocal keys
@@ -126,7 +121,7 @@ def _write(
 
     try:
         slices = rows_of(pin, origin.time_ms, _NO_LOCK, check, progress)
-        own = origin._replace(store_id=env.random_bytes(16))  # E4
+        own = origin._replace(store_id=env.random_bytes(16))  # a new id; the header says why
         recovery.write_first_generation(env, target, options, own, map(counted, slices), epoch)
     finally:
         engine.release(pin)

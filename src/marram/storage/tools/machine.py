@@ -1,9 +1,9 @@
-"""What a store depends on that is not its own: the machine, and who else can read its files.
+"""Facts about a store's environment: memory, disk, file limits, permissions, certificate expiry.
 
-Owns reading it, from files that the system keeps; not what is wrong with it (cli/doctor.py). What
-the system does not tell is left out.
+Most are read from /proc and /sys. A fact that the system does not provide is left out.
 
-Threading: pure reading; any thread.
+Not here: judging them (cli/doctor.py).
+Threading: only reads; any thread.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from marram.foundation.env.api import Env
 
 _READ_BYTES: Final = 64 * 1024
 _VALIDITY = re.compile(rb"\x17\x0d(\d{12})Z|\x18\x0f(\d{14})Z")
-"""A certificate's times, as DER has them: its beginning and its end come before any others."""
+"""Matches a time in DER. The first two in a certificate are the start and end of its validity."""
 
 
 def memory_bytes() -> int:
-    """How much memory the machine has."""
+    """Return the size of the machine's physical memory."""
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
 def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
-    """Plain values, units in the names; of this process where they are about one.
+    """Return facts about the machine, this process and `directory`. The keys name their units.
 
     certificate: a PEM file, or "" for none.
     """
@@ -63,16 +63,16 @@ def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
 
 
 def files(env: Env) -> tuple[int, int]:
-    """(this process's descriptors, how many it may have); zeros where the system does not tell."""
+    """Return this process's number of open descriptors and its limit; zeros if unknown."""
     limit = re.search(r"^Max open files +(\d+)", _text(env, "/proc/self/limits"), re.MULTILINE)
     return (0, 0) if limit is None else (len(env.list_dir("/proc/self/fd")), int(limit[1]))
 
 
 def exposed_file(directory: str) -> str:
-    """A file of the store that other users of this machine can read; "" for none."""
+    """Return the name of a world-readable file of the store, or "" if there is none."""
     with suppress(OSError):
         if not os.stat(directory).st_mode & stat.S_IXOTH:
-            return ""  # nobody else gets to the files
+            return ""  # other users cannot enter the directory
         for name in os.listdir(directory):
             mode = os.stat(f"{directory}/{name}").st_mode
             if stat.S_ISREG(mode) and mode & stat.S_IROTH:
@@ -81,7 +81,7 @@ def exposed_file(directory: str) -> str:
 
 
 def expiry_of(certificate: str) -> int:
-    """When a certificate (PEM) expires, seconds since 1970; 0 where that cannot be told."""
+    """Return when a PEM certificate expires, in seconds since 1970; 0 if it cannot be parsed."""
     match = re.search(r"-BEGIN CERTIFICATE-+([^-]+)-", certificate)
     if match is None:
         return 0
@@ -95,7 +95,7 @@ def expiry_of(certificate: str) -> int:
 
 
 def _sizes(text: str) -> dict[str, int]:
-    """ "Name:  12 kB" lines as bytes."""
+    """Parse lines such as "Name:  12 kB" into sizes in bytes."""
     found = re.findall(r"^(\w+):\s+(\d+) kB$", text, re.MULTILINE)
     return {name: int(size) * 1024 for name, size in found}
 

@@ -1,17 +1,17 @@
-"""Restore: from a backup to a store, as of its end or of any moment that it holds.
+"""Restore a backup into a new store, either completely or as of an earlier time or position.
 
-Owns what counts of the backup's log, and the copy. A backup is a store (backup.py), so a store that
-nobody has open can be restored from as well, to any moment since its last checkpoint.
+restore() verifies the whole backup, copies its files, and cuts the copy's log at the requested
+point. The backup is not changed. A backup is itself a store (backup.py), so a closed store can be
+the source too, for any point since its last checkpoint.
 
-N1  the source is checked first, every byte of it, and not changed.
-N2  the target becomes a store in its last step only: an interrupted restore is not one.
-N3  as of a time: all that was acknowledged before it is there, and nothing that was begun after it.
-    The log knows times to the millisecond, by the clock of the store that wrote it (clock.py T4);
-    what was under way at that time may be there or not.
-N4  what the restored store writes is of a later epoch than all that the first one has written: so a
-    position of one is not taken for the other's, by whoever watched or backs it up.
+* The target becomes a store only in the last step, so an interrupted restore is not taken for one.
+* A store restored to a time has every write that was acknowledged before that time, and none that
+  started after it. A write that was in flight may or may not be there. Times in the log are in
+  milliseconds, by the clock of the store that wrote it (store/clock.py).
+* The restored store continues in a higher epoch than any of the original. So a watcher or a backup
+  cannot mistake a position of one for a position of the other.
 
-Threading: both directories are had alone.
+Threading: both directories are locked meanwhile.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ from marram.storage.tools.verify import verify_locked
 _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
 LATER: Final = 1000
-"""So many epochs are left out: the first store may have begun some since the backup (N4)."""
+"""The epochs that a restored store skips: the original may have used some since the backup."""
 
 
 class Moment(NamedTuple):
-    """What to restore to: a time, ms since 1970 UTC, or a position; epoch: 0 for any."""
+    """The point to restore to: a time (ms since 1970 UTC) or a position. Epoch 0 matches any."""
 
     time_ms: int = 0
     epoch: int = 0
@@ -55,9 +55,9 @@ class Moment(NamedTuple):
 
 
 def moment_of(text: str) -> Moment:
-    """What a person wrote: 2026-12-20T07:30:00, or a position such as 3-1234, or 1234.
+    """Parse a time such as 2026-12-20T07:30:00, or a position such as 3-1234 or 1234.
 
-    A time without an offset is this machine's. Raises InvalidArgument.
+    A time without an offset is local time. Raises InvalidArgument.
     """
     match = _POSITION.match(text)
     if match is not None:
@@ -75,7 +75,7 @@ def moment_of(text: str) -> Moment:
 
 
 def time_text(time_ms: int) -> str:
-    """A time as moment_of() takes it, in UTC."""
+    """Format a time in UTC, in a form that moment_of() accepts."""
     text = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return text.replace("+00:00", "Z")
 
@@ -87,11 +87,12 @@ def restore(
     progress: Progress | None = None,
     to: Moment | None = None,
 ) -> None:
-    """Copy the backup in `source` into the new or empty directory `target`, checked first.
+    """Verify the backup in `source`, then copy it into the new or empty directory `target`.
 
-    to: what it is to hold; None: all. Raises NotAStore, Corruption: the backup is damaged;
-    InvalidArgument: the target is not empty, or the backup does not hold that moment; Locked,
-    OSError.
+    to: the point to restore to; None for the end of the backup.
+
+    Raises NotAStore; Corruption if the backup is damaged; InvalidArgument if the target is not
+    empty, or the backup does not cover that point; Locked, OSError.
     """
     if not env.exists(f"{source}/{layout.VERSION}"):
         raise NotAStore(f"{source} holds no store")
@@ -107,9 +108,9 @@ def restore(
 
 
 def check_held(env: Env, source: str, to: Moment) -> None:
-    """Look for a moment in a backup's log, as restore() does.
+    """Check that a backup's log contains a point, in the same way as restore().
 
-    Raises InvalidArgument: it does not hold that; Corruption, OSError.
+    Raises InvalidArgument if it does not; Corruption, OSError.
     """
     generation = layout.read_version(env, source)
     headers = _headers(env, source, generation)
@@ -124,9 +125,9 @@ def _headers(env: Env, source: str, generation: int) -> list[LogHeader]:
 
 
 class _Cut(NamedTuple):
-    """Where a store's logs are to end: at that offset of that log, bytes, after a batch.
+    """Where the restored logs end: at byte `offset` of the log with `header`, between two frames.
 
-    rest: of a frame that begins there, the batches that count, too.
+    rest: if the point lies inside the frame at `offset`, the batches of that frame to keep.
     """
 
     header: LogHeader
@@ -176,10 +177,10 @@ def _copy_store(
 def _find_cut(
     env: Env, source: str, headers: list[LogHeader], base: int, to: Moment
 ) -> _Cut | None:
-    """Where the logs are to end for that moment; None: where they do.
+    """Return where to cut the logs for the point `to`; None if it is their end.
 
-    base: the last batch in the state that they go over. Raises InvalidArgument: the moment is
-    before that, or after their end.
+    base: the last batch in the checkpoint. Raises InvalidArgument if the point is before that, or
+    after the end of the logs.
     """
     ahead_ms = read_ahead(env, source)
     time_ms = store_time(to.time_ms, ahead_ms)
@@ -195,7 +196,7 @@ def _find_cut(
             for frame, payload in reader.frames():
                 last = frame.first_sequence + frame.batch_count - 1
                 if frame.time_ms > time_ms if time_ms else last > to.sequence:
-                    if sequence < base:  # the state has later batches already
+                    if sequence < base:  # the checkpoint already has later batches
                         raise _not_held(source, to, "begins", base, wall_time(last_ms, ahead_ms))
                     rest = None
                     if not time_ms and frame.first_sequence <= to.sequence:
@@ -218,9 +219,9 @@ def _not_held(source: str, to: Moment, what: str, sequence: int, time_ms: int) -
 
 
 def _check_epoch(source: str, to: Moment, epoch: int, following: int) -> None:
-    """Raises InvalidArgument: the position is of another history.
+    """Raise InvalidArgument if the position `to` belongs to another history.
 
-    epoch: of the batch there; following: of what comes next.
+    epoch: the epoch of the batch with its sequence number. following: that of the next frame.
     """
     if to.epoch and not epoch <= to.epoch <= following:
         raise InvalidArgument(
@@ -229,14 +230,14 @@ def _check_epoch(source: str, to: Moment, epoch: int, following: int) -> None:
 
 
 def _part_of(frame: FrameHeader, payload: bytes, sequence: int) -> Frame:
-    """The batches of a frame up to that one, which is in it."""
+    """Return a frame shortened to its batches up to and including `sequence`."""
     count = sequence - frame.first_sequence + 1
     part = payload[: end_of(payload, count)]
     return Frame(frame.first_sequence, count, frame.epoch, frame.time_ms, part)
 
 
 def _write_rest(env: Env, directory: str, cut: _Cut, rest: Frame) -> None:
-    """Write the batches that count of the frame at the cut."""
+    """Append the batches to keep of the frame that was cut."""
     file = env.open(layout.log_path(directory, cut.header.number), write=True)
     log = LogWriter(file, cut.header, cut.offset, cut.offset, cut.epoch, cut.chain)
     try:
@@ -248,7 +249,7 @@ def _write_rest(env: Env, directory: str, cut: _Cut, rest: Frame) -> None:
 
 
 def _begin_epoch(env: Env, directory: str, header: LogHeader, epoch: int) -> None:
-    """Have the store go on in that epoch (N4). header: of its last log."""
+    """Append a mark that starts `epoch`. header: that of the store's last log."""
     file = env.open(layout.log_path(directory, header.number), write=True)
     end = end_of_log(file, header)
     log = LogWriter(file, header, end.offset, end.offset, header.batch_epoch, end.chain)

@@ -1,18 +1,20 @@
-"""A directory of backups: which there are, the next one, and which may go.
+"""A directory of scheduled backups: listing them, making the next one, and pruning old ones.
 
-Owns their names and the choice; making and extending one is backup.py's, restoring restore.py's. A
-backup made here is called by the time it was begun, such as 20261220T073000.000Z. Beside them there
-may be others, made by hand: they are listed and restored from, but never changed or removed.
+Each backup is self-contained, and can be restored to any point between its start and its end. A run
+extends the newest backup with what has been written since. Once a day, or when that backup's log
+would take long to read, the run also starts a new full backup.
 
-Each holds every moment from its beginning to its end, by itself. The newest is extended by what was
-written since; once a day, or when its log would take long to read, the next one begins.
+A scheduled backup is named after its start time, such as 20261220T073000.000Z. The directory may
+also contain manual backups. They are listed and can be restored, but are never changed or removed.
 
-A1  every moment of the last `keep_s` that a backup held can be restored: a backup goes once a newer
-    one of its store begins before that time. Nothing depends on another directory.
-A2  the next one begins before the one before it ends, so that there is no gap between them.
-A3  what a crash, or a full disk, left of one is not listed, and is removed by the next run.
+* Every backed-up point within the last `keep_s` seconds stays restorable: a backup is removed only
+  when a newer one of the same store starts before that window. No backup depends on another.
+* A new backup starts before the previous one ends, so there is no gap between them.
+* The remains of a backup that a crash or a full disk interrupted are not listed, and the next run
+  removes them.
 
-Threading: one run() at a time has a directory; the store's writers go on.
+Not here: making or extending one backup (backup.py), and restoring (restore.py).
+Threading: one run() at a time for each directory, concurrently with the store's writers.
 """
 
 from __future__ import annotations
@@ -42,16 +44,19 @@ _logger = logging.getLogger("marram.backup")
 
 _NAME = re.compile(r"\d{8}T\d{6}\.\d{3}Z\Z", re.ASCII)
 _RENEW_MS: Final = 24 * 3600 * 1000
-_LONG_LOG: Final = 256 * 1024 * 1024  # an opening reads it into memory, with either engine
+_LONG_LOG: Final = 256 * 1024 * 1024  # with either engine, opening reads the log into memory
 HOLDER: Final = "backup"
-"""Who keeps the log that the next run needs (History.hold)."""
+"""The name under which the log that the next run needs is retained (History.hold)."""
 
 
 class Backup(NamedTuple):
-    """One of them: what it holds, from its beginning to its end.
+    """One backup, and the range to which it can be restored.
 
-    start, stop: positions; start_ms, stop_ms: by the wall clock, since 1970 UTC. log_bytes: of its
-    log. epoch: the store's. begun_ms: start_ms by the store's clock, which nobody sets back.
+    epoch: the store's epoch.
+    start, stop: the first and last position, as sequence numbers.
+    start_ms, stop_ms: their wall-clock times, in milliseconds since 1970 UTC.
+    log_bytes: the size of its log.
+    begun_ms: the start by the store's clock, which unlike the wall clock never goes back.
     """
 
     path: str
@@ -66,12 +71,12 @@ class Backup(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Of its directory."""
+        """The name of its directory."""
         return self.path.rpartition("/")[2]
 
     @property
     def history(self) -> tuple[bytes, int]:
-        """Whose it is: a restored copy has the store's id, and its epochs begin much later."""
+        """Identifies the store. A restored copy has the same store id, but much higher epochs."""
         return _history(self.store_id, self.epoch)
 
     @property
@@ -80,7 +85,7 @@ class Backup(NamedTuple):
         return _NAME.match(self.name) is not None
 
     def holds(self, moment: Moment) -> bool:
-        """Whether it can be restored to that."""
+        """Return whether the backup can be restored to this point."""
         if moment.time_ms:
             return self.start_ms <= moment.time_ms <= self.stop_ms
         return self.start <= moment.sequence <= self.stop
@@ -91,10 +96,10 @@ def _history(store_id: bytes, epoch: int) -> tuple[bytes, int]:
 
 
 def backups_in(env: Env, root: str) -> list[Backup]:
-    """The backups in a directory, the oldest first. Raises OSError.
+    """Return the backups in a directory, the oldest first. Raises OSError.
 
-    Those of a store stay together, and a restored copy's come after those of what it was restored
-    from, whatever their clocks said. What cannot be read is left out, with a warning.
+    The backups of one store are adjacent. Those of a restored copy come after those of the
+    original, whatever the clocks said. A backup that cannot be read is skipped with a warning.
     """
     found = []
     for name in env.list_dir(root) if env.exists(root) else []:
@@ -110,7 +115,7 @@ def backups_in(env: Env, root: str) -> list[Backup]:
 
 
 def describe(env: Env, path: str) -> Backup:
-    """What a backup holds. Raises Corruption, OSError."""
+    """Read the range of the backup in `path` from its logs. Raises Corruption, OSError."""
     env, _ = readable(env, path)
     numbers = layout.numbered(env.list_dir(path))["logfile"]
     generation = layout.read_version(env, path)
@@ -131,7 +136,7 @@ def describe(env: Env, path: str) -> Backup:
 
 
 def size_of(env: Env, backup: Backup) -> int:
-    """Of all its files, bytes; backups share some (backup.py). Raises OSError."""
+    """Return the bytes in a backup's files, including hard-linked ones. Raises OSError."""
     path, folder = backup.path, layout.tables_path(backup.path)
     names = env.list_dir(path)
     paths = [f"{path}/{name}" for name in names if name != layout.TABLES]
@@ -140,14 +145,14 @@ def size_of(env: Env, backup: Backup) -> int:
 
 
 def is_series(env: Env, path: str) -> bool:
-    """Whether a directory holds no store, but others that do. Raises OSError."""
+    """Return whether a directory contains stores, but is not one itself. Raises OSError."""
     if not env.exists(path) or env.exists(f"{path}/{layout.VERSION}"):
         return False
     return any(env.exists(f"{path}/{name}/{layout.VERSION}") for name in env.list_dir(path))
 
 
 def verify_series(env: Env, root: str, progress: Progress | None = None) -> Report:
-    """Check every backup in a directory; the names in the report are below it."""
+    """Verify every backup in a directory. File names in the report are relative to `root`."""
     total = Report()
     for name in env.list_dir(root):
         if not env.exists(f"{root}/{name}/{layout.VERSION}"):
@@ -163,11 +168,13 @@ def verify_series(env: Env, root: str, progress: Progress | None = None) -> Repo
 
 
 def choose(env: Env, root: str, to: Moment | None) -> Backup:
-    """The newest backup that holds a moment; None: the one that ends last.
+    """Return the newest backup that covers the point `to`; for None, the one that ends last.
 
-    A position that names its epoch is looked for: since a restore there may be two histories.
-    Raises NotAStore: there is none; InvalidArgument: none holds it, or those of two stores do;
-    Corruption, OSError.
+    A position with an epoch is looked up in the backup's log, because after a restore two histories
+    may have the same sequence number.
+
+    Raises NotAStore if there are no backups; InvalidArgument if none covers the point, or those of
+    two stores do; Corruption, OSError.
     """
     found = backups_in(env, root)
     if not found:
@@ -201,13 +208,13 @@ def choose(env: Env, root: str, to: Moment | None) -> Backup:
 
 
 def _check_alone(chosen: Backup, found: Sequence[Backup], to: Moment | None) -> None:
-    """Raises InvalidArgument: another store was backed up here at that moment, too."""
+    """Raise InvalidArgument if a backup of another store covers the same point."""
     for each in found:
         if each.history == chosen.history:
             continue
         if to is None:
             is_rival = each.start_ms <= chosen.start_ms < each.stop_ms
-        else:  # a position is told by its epoch from that of a restored copy
+        else:  # a position's epoch tells the original from a restored copy
             is_rival = each.holds(to) and (to.time_ms > 0 or each.store_id != chosen.store_id)
         if is_rival:
             raise InvalidArgument(
@@ -216,13 +223,13 @@ def _check_alone(chosen: Backup, found: Sequence[Backup], to: Moment | None) -> 
 
 
 def outdated(backups: Sequence[Backup], since_ms: int) -> list[Backup]:
-    """Which may go, if every moment after `since_ms` is to stay (A1). backups: ascending."""
+    """Return the backups not needed to restore points after `since_ms`. backups: oldest first."""
     begun = [index for index, backup in enumerate(backups) if backup.start_ms <= since_ms]
     return list(backups[: begun[-1]]) if begun else []
 
 
 class Series:
-    """The backups of one open store, in a directory."""
+    """Maintains the scheduled backups of one open store in a directory."""
 
     def __init__(self, store: Store, root: str, keep_s: int) -> None:
         self._store = store
@@ -231,7 +238,7 @@ class Series:
         self._keep_ms = keep_s * 1000
 
     def newest(self) -> Backup | None:
-        """The one that the next run goes on with; the log it needs is kept from now on."""
+        """Return the backup that the next run extends, and retain the log that this needs."""
         own = self._own()
         if not own:
             return None
@@ -239,10 +246,10 @@ class Series:
         return own[-1]
 
     def run(self) -> Backup:
-        """Have all there is now in a backup, and remove those that are outdated.
+        """Back up everything written so far, remove outdated backups, and return the newest.
 
-        Raises OSError: also where the disk is full; Error: as backup() does. What there was before
-        can be restored all the same.
+        Raises OSError, also if the disk is full, and the errors of backup(). Earlier backups remain
+        restorable in any case.
         """
         if self._env.exists(f"{self._root}/{layout.VERSION}"):
             raise InvalidArgument(f"{self._root} is a backup itself: name another directory")
@@ -259,7 +266,7 @@ class Series:
             new = f"{self._root}/{_name_of(env.wall_ms())}"
             backup(self._store, new, previous=path or None)
             if last is not None:
-                extend(self._store, last.path)  # A2
+                extend(self._store, last.path)  # so that no gap is left before the new one
             path = new
         made = describe(env, path)
         self._store.history.hold(HOLDER, made.stop)
@@ -267,15 +274,15 @@ class Series:
         return made
 
     def _is_long(self, last: Backup) -> bool:
-        """Whether the next one is to begin, rather than this one to go on for ever."""
+        """Return whether `last` is so old, or its log so long, that a new backup should start."""
         if self._env.wall_ms() - last.start_ms >= min(_RENEW_MS, self._keep_ms):
             return True
         if last.log_bytes <= _LONG_LOG or self._store.engine.name == LSM:
-            return last.log_bytes > _LONG_LOG  # the next one has new tables alone
+            return last.log_bytes > _LONG_LOG  # a full backup is cheap: it links the old tables
         return 2 * last.log_bytes > size_of(self._env, last)
 
     def _own(self) -> list[Backup]:
-        """Those that run() made of this store, the oldest first."""
+        """Return the scheduled backups of this store, the oldest first."""
         history = _history(self._store.store_id, self._store.epoch)
         found = backups_in(self._env, self._root)
         return [each for each in found if each.is_scheduled and each.history == history]
@@ -286,7 +293,7 @@ class Series:
             _remove(self._env, each.path)
 
     def _remove_remains(self) -> None:
-        """Remove what is no backup yet, or not any more (A3)."""
+        """Remove the directories that an interrupted backup or removal left behind."""
         env, root = self._env, self._root
         for name in env.list_dir(root) if env.exists(root) else []:
             if _NAME.match(name) and not env.exists(f"{root}/{name}/{layout.VERSION}"):
@@ -294,7 +301,7 @@ class Series:
 
 
 def _remove(env: Env, path: str) -> None:
-    """Remove a backup that nobody reads just now. Raises OSError."""
+    """Remove a backup, unless it is locked by a reader. Raises OSError."""
     try:
         lock = DirectoryLock.acquire(env, path, write=False)
     except Locked as error:

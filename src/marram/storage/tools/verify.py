@@ -1,9 +1,11 @@
-"""Verify: read every byte that counts and say what is wrong with it, and change nothing.
+"""Verify a store: read every file that it depends on, report what is wrong, and change nothing.
 
-Owns the walk over the files and the report; the checks themselves are the formats' own.
+The version file is read first, then the checkpoint or manifest, then the logs, which must continue
+the checkpoint and each other. The tables and blobs of an lsm store come last.
 
-Threading: verify_store beside writers (it reads the log up to where it is whole);
-verify_directory on a store nobody has open.
+Not here: the checks of each file format, which are beside that format.
+Threading: verify_store() runs concurrently with writers, and reads the log up to its last complete
+frame. verify_directory() needs a closed store.
 """
 
 from __future__ import annotations
@@ -34,12 +36,14 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Report:
-    """What was read and what is wrong.
+    """What a verification read, and what it found.
 
-    checked: (file name, bytes) in the order read; problems: one sentence each, with file and
-    offset; batches: in the logs; rows: in the checkpoint and the tables; torn_tail_bytes: after
-    the last whole frame, which the next opening will cut; orphans: tables and blobs that a crash
-    left and nothing lists, which it will remove.
+    checked: (file name, bytes) of each file, in the order read.
+    problems: one sentence each, with file and offset.
+    orphans: unlisted tables and blobs left by a crash. The next open removes them.
+    rows: the rows in the checkpoint and the tables.
+    batches: the batches in the logs.
+    torn_tail_bytes: the bytes after the last complete frame. The next open truncates them.
     """
 
     checked: list[tuple[str, int]] = field(default_factory=list)
@@ -51,7 +55,7 @@ class Report:
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is wrong."""
+        """Whether no problem was found."""
         return not self.problems
 
 
@@ -60,7 +64,7 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
     pin = None
     try:
         with store.generations.held(), store.engine.held():
-            pin = store.snapshot()  # so that no table goes while the files are read
+            pin = store.snapshot()  # keeps the tables from being removed while they are read
             log = store.group_commit.log
             limits = {log.number: log.end}
             known = store.engine.files() | store.arriving_files()
@@ -108,10 +112,10 @@ class _Walk:
         self._progress = progress
         self._limits = limits
         self._note = note
-        self._known = known  # files that are there for a reason the manifest does not tell
+        self._known = known  # files in use that the manifest does not list
         self.report = Report()
         self._listed: list[tuple[str, Callable[[File], None]]] = []
-        self._origin: Origin | None = None  # what the checkpoint says that it holds
+        self._origin: Origin | None = None  # the position that the checkpoint claims to have
         self._done = 0
         self._total = 0
 
@@ -138,7 +142,7 @@ class _Walk:
             report.problems.append(f"{path}: the file is missing")
         headers = [header for number in logs if (header := self._header(number)) is not None]
         if len(headers) > 1 and not headers[-1].previous_end:
-            del headers[-1]  # of an installation that a crash cut short
+            del headers[-1]  # left by a crash while a full copy was being installed
         if headers:
             try:
                 check_last(self._directory, headers[-1], self._note)
@@ -154,7 +158,7 @@ class _Walk:
         for index, header in enumerate(headers):
             path = layout.log_path(self._directory, header.number)
             if header.number < generation and not self._env.exists(path):
-                continue  # it was kept for replicas, and a full disk had no room for it
+                continue  # it was kept only for replicas, and was removed when the disk got full
             following = headers[index + 1] if index + 1 < len(headers) else None
             is_live = header.number >= generation
             self._check(
@@ -166,7 +170,7 @@ class _Walk:
                 self._check(f"{self._directory}/{name}", _read_aside)
 
     def tables(self) -> None:
-        """Check the tables that the checkpoint lists, if it does."""
+        """Check the tables and blobs that run() found in the manifest, if any."""
         for path, read in self._listed:
             self._check(path, read)
 
@@ -198,7 +202,7 @@ class _Walk:
         self.report.rows += table.row_count
 
     def _state(self, generation: int, checkpoint: str, store_id: bytes) -> None:
-        """Check checkpoint.N and, where it lists tables, those."""
+        """Check checkpoint.N, which is a manifest (lsm engine) or a table (memory engine)."""
         try:
             is_listing = engines.engine_of(self._env, self._directory, generation) == engines.LSM
         except (OSError, Error) as error:
@@ -210,7 +214,7 @@ class _Walk:
             self._check(checkpoint, lambda file: self._table(file, generation, store_id))
 
     def _listing(self, generation: int, store_id: bytes) -> None:
-        """Check a manifest; note the tables it lists, and the files that nobody lists."""
+        """Check a manifest. Note its tables and blobs for tables(), and report unlisted files."""
         from marram.storage.engines.lsm import verify as tree
 
         origin, metas, blobs = tree.listed(self._env, self._directory, generation, store_id)
@@ -233,9 +237,10 @@ class _Walk:
         self.report.rows += check_listed(file, meta, store_id)
 
     def _kept(self, first: LogHeader, numbers: list[int]) -> list[LogHeader]:
-        """Headers of the logs before `first` that are kept for replicas, ascending.
+        """Return the headers of the logs before `first` that are kept for replicas, ascending.
 
-        What lies before a gap, or before an installation, is left by a crash, and no problem.
+        Logs before a gap, or before the installation of a full copy, are harmless leftovers of a
+        crash, and are skipped.
         """
         found: list[LogHeader] = []
         following = first
@@ -252,12 +257,12 @@ class _Walk:
     def _log(
         self, file: File, header: LogHeader, following: LogHeader | None, is_live: bool
     ) -> None:
-        """Check a log. is_live: recovery reads it."""
+        """Check a log, and that `following` continues it. is_live: recovery would replay it."""
         promised = 0 if following is None else following.previous_end
         if self._note is not None and self._note.log_number == header.number:
             promised = max(promised, self._note.end)
         limit = self._limits.get(header.number) if following is None else promised
-        origin = self._origin if is_live else None  # None once a log went over its position
+        origin = self._origin if is_live else None  # None once a log has passed its position
         reader = LogReader(
             file, header, promised, limit,
             chain_at=-1 if origin is None else origin.sequence,
@@ -303,7 +308,7 @@ class _Walk:
 
 
 def _read_aside(file: File) -> None:
-    """Check batches that were set aside (aside.py). Raises Corruption."""
+    """Check a file of diverged batches (store/diverged.py). Raises Corruption."""
     header = read_header(file)
     if header is None:
         raise Corruption("the log's header is missing", file.path, 0)
