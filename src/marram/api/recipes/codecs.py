@@ -87,11 +87,11 @@ def value_codec(kind: Any) -> Codec[Any]:
     """
     if isinstance(kind, Codec):
         return kind
-    codec = _made(kind)
+    codec = _build_codec(kind)
     return KindCodec(codec.encode, codec.decode, kind)
 
 
-def _made(kind: Any) -> Codec[Any]:
+def _build_codec(kind: Any) -> Codec[Any]:
     if isinstance(kind, str):
         if kind not in CODECS:
             raise InvalidType(f"{kind!r} is no codec: there are {', '.join(sorted(CODECS))}")
@@ -100,7 +100,7 @@ def _made(kind: Any) -> Codec[Any]:
         return CODECS[kind.__name__]()
     if kind is Any:
         return _json()
-    if _names(kind, "__pydantic_core_schema__"):
+    if _has_attribute(kind, "__pydantic_core_schema__"):
         pydantic = import_module("pydantic")
         if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
             raise Unsupported(f"pydantic {pydantic.VERSION} cannot read what it wrote by name: "
@@ -111,7 +111,7 @@ def _made(kind: Any) -> Codec[Any]:
             partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
             partial(adapter.validate_json, by_alias=True, by_name=True),
         )
-    if _names(kind, "__struct_config__"):
+    if _has_attribute(kind, "__struct_config__"):
         msgspec = import_module("msgspec")
         return Codec(
             lambda value: msgspec.json.encode(msgspec.convert(value, kind)),
@@ -125,9 +125,9 @@ def _made(kind: Any) -> Codec[Any]:
     )
 
 
-def _names(kind: Any, mark: str) -> bool:
+def _has_attribute(kind: Any, mark: str) -> bool:
     """Return whether a type, or one of its type arguments, has the attribute `mark`."""
-    return hasattr(kind, mark) or any(_names(part, mark) for part in get_args(kind))
+    return hasattr(kind, mark) or any(_has_attribute(part, mark) for part in get_args(kind))
 
 
 def _only(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:

@@ -13,17 +13,17 @@ from marram.errors import InvalidArgument, InvalidType
 _INTEGER: Final = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 
 
-def added(held: bytes | None, by: int) -> int:
+def added(stored: bytes | None, by: int) -> int:
     """Return a stored value plus `by`; a missing value counts as 0. Raises InvalidArgument.
 
     >>> added(None, 1), added(b"41", 1), added(b"0", -3)
     (1, 42, -3)
     """
     count = check_step(by)
-    if held is not None:
-        if not _INTEGER.fullmatch(held):
-            raise InvalidArgument(f"the key holds no integer but {held[:40]!r}")
-        count += int(held)
+    if stored is not None:
+        if not _INTEGER.fullmatch(stored):
+            raise InvalidArgument(f"the key holds no integer but {stored[:40]!r}")
+        count += int(stored)
     if not -(2**63) <= count < 2**63:
         raise InvalidArgument("the sum has more than 64 bits; nothing was changed")
     return count

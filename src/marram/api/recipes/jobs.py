@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic, Self, TypeVar
 
 from marram.api.recipes.leases import Lease
-from marram.api.recipes.queue_keys import Places, Tries
+from marram.api.recipes.queue_keys import Deliveries, QueueKeys
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import done
 from marram.errors import Error, InvalidArgument, InvalidType, JobLost
@@ -31,19 +31,21 @@ _PAUSE_MAX_S: Final = 3600.0
 class AsyncJob(Generic[V]):
     """A taken job. `async with job` calls done() at the end, or retry() after an exception."""
 
-    def __init__(self, db: Any, places: Places, id_: bytes, tries: Tries, limit: int) -> None:
+    def __init__(
+        self, db: Any, keys: QueueKeys, id_: bytes, deliveries: Deliveries, limit: int
+    ) -> None:
         """Use take() of a queue. limit: the queue's `attempts`."""
         self._db = db
-        self._places = places
+        self._keys = keys
         self._id = id_
-        self._row = tries.encode()
-        self._held = places.held_by(id_, tries)
+        self._row = deliveries.encode()
+        self._lease_key = keys.lease_key(id_, deliveries)
         self._limit = limit
         self._lease: Lease | None = None
-        self._is_over = False
+        self._has_ended = False
         self.value: V
         """The value that was passed to put()."""
-        self.attempt: int = tries.times
+        self.attempt: int = deliveries.times
         """1 for the first delivery, and higher for each later one; usable as a fencing token."""
 
     @property
@@ -54,7 +56,7 @@ class AsyncJob(Generic[V]):
     def keep(self, lease_s: float) -> None:
         """Start renewing the lease. take() calls this."""
         self._lease = Lease(self._db, lease_s)
-        self._lease.keep(self._held)
+        self._lease.keep(self._lease_key)
 
     async def done(self, on: Any = None) -> None:
         """Complete the job, which deletes it from the queue.
@@ -64,10 +66,10 @@ class AsyncJob(Generic[V]):
         Raises JobLost if the job has been requeued, dropped or ended meanwhile.
         """
         if on is None:
-            await self._end(self._leave)
+            await self._end(self._delete_keys)
         elif hasattr(on, "get"):
-            await self._leave(on)
-            self._is_over = True
+            await self._delete_keys(on)
+            self._has_ended = True
         else:
             raise InvalidArgument("done(on=...) needs a transaction: a batch cannot read the job")
 
@@ -83,26 +85,26 @@ class AsyncJob(Generic[V]):
         if delay is None:
             delay = min(2.0 ** min(self.attempt - 1, 20), _PAUSE_MAX_S)
         until_ms = posix_env().wall_ms() + delay_ms(delay)
-        row = Tries(self.attempt, reason).encode()
+        row = Deliveries(self.attempt, reason).encode()
 
         async def give_back(transaction: Any) -> None:
             await self._check(transaction)
-            places, id_ = self._places, self._id
-            transaction.delete(places.taken + id_)
-            transaction.delete(self._held)
+            keys, id_ = self._keys, self._id
+            transaction.delete(keys.taken + id_)
+            transaction.delete(self._lease_key)
             if self.attempt >= self._limit:
-                transaction.put(places.dead + id_, row)
+                transaction.put(keys.dead + id_, row)
             elif delay:
-                transaction.put(places.delayed_until(until_ms, id_), row)
+                transaction.put(keys.delayed_until(until_ms, id_), row)
             else:
-                transaction.put(places.ready + id_, row)
+                transaction.put(keys.ready + id_, row)
 
         await self._end(give_back)
 
     async def renew(self) -> None:
         """Extend the lease to its full length from now. Raises JobLost if it has been lost."""
         assert self._lease is not None
-        if not await self._lease.renew(self._held):
+        if not await self._lease.renew(self._lease_key):
             raise self._lost()
 
     async def __aenter__(self) -> Self:
@@ -113,41 +115,45 @@ class AsyncJob(Generic[V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, *_: object
     ) -> None:
-        if self._lease is not None and self._lease.is_parents:
+        if self._lease is not None and self._lease.is_inherited:
             return
         try:
             if kind is not None:
                 # Also after done(on=...), because that transaction may have failed.
                 with suppress(Error):
-                    await self.retry(None if issubclass(kind, Exception) else 0, _said(kind, error))
-            elif not self._is_over:
+                    await self.retry(
+                        None if issubclass(kind, Exception) else 0, _reason_of(kind, error)
+                    )
+            elif not self._has_ended:
                 await self.done()
         finally:
-            await self._let_go()  # if the store was unreachable, the expiring lease frees the job
+            await (
+                self._end_lease()
+            )  # if the store was unreachable, the expiring lease frees the job
 
     # -- private -----------------------------------------------------------------------------------
 
     async def _check(self, transaction: Any) -> None:
         """Raise JobLost unless the job is still taken, and by this worker."""
-        if await done(transaction.get(self._places.taken + self._id)) != self._row:
+        if await done(transaction.get(self._keys.taken + self._id)) != self._row:
             raise self._lost()
 
-    async def _leave(self, transaction: Any) -> None:
+    async def _delete_keys(self, transaction: Any) -> None:
         """Delete all keys of the job. Raises JobLost."""
         await self._check(transaction)
-        for key in (self._places.taken + self._id, self._held, self._places.job + self._id):
+        for key in (self._keys.taken + self._id, self._lease_key, self._keys.job + self._id):
             transaction.delete(key)
 
     async def _end(self, step: Any) -> None:
         try:
             await run(self._db, step, _FOR_EVER)
         except JobLost:
-            await self._let_go()
+            await self._end_lease()
             raise
-        self._is_over = True
-        await self._let_go()
+        self._has_ended = True
+        await self._end_lease()
 
-    async def _let_go(self) -> None:
+    async def _end_lease(self) -> None:
         if self._lease is not None:
             await self._lease.end()
 
@@ -169,6 +175,6 @@ def delay_ms(delay: float) -> int:
     return int(delay * 1000)
 
 
-def _said(kind: type[BaseException], error: BaseException | None) -> str:
+def _reason_of(kind: type[BaseException], error: BaseException | None) -> str:
     text = str(error or "")
     return f"{kind.__name__}: {text}" if text else kind.__name__

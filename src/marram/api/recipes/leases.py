@@ -33,7 +33,7 @@ class Lease:
         """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
         self._db = db
         self.ttl: float = checked_ttl(ttl)
-        self._kept = threading.Lock()
+        self._renewing = threading.Lock()
         self._entered_by = 0
         self._task: asyncio.Task[None] | None = None
 
@@ -42,7 +42,7 @@ class Lease:
         self._entered_by = posix_env().pid()
 
     @property
-    def is_parents(self) -> bool:
+    def is_inherited(self) -> bool:
         """Whether this process is a child that was forked inside the `with` block."""
         return self._entered_by not in (0, posix_env().pid())
 
@@ -53,10 +53,10 @@ class Lease:
 
             self._task = asyncio.get_running_loop().create_task(_renewed(self._db, key, self.ttl))
             return
-        db, ttl, kept = self._db, self.ttl, threading.Lock()
-        kept.acquire()
-        self._kept = kept
-        posix_env().start("marram-lease", lambda: _renew(db, key, ttl, kept))
+        db, ttl, renewing = self._db, self.ttl, threading.Lock()
+        renewing.acquire()
+        self._renewing = renewing
+        posix_env().start("marram-lease", lambda: _renew(db, key, ttl, renewing))
 
     async def renew(self, key: bytes) -> bool:
         """Extend `key` to a full TTL from now; return False if it no longer exists."""
@@ -74,8 +74,8 @@ class Lease:
 
     def _stop(self) -> None:
         """End the thread. An Event would stay locked if a signal handler raised within set()."""
-        if self._kept.locked():
-            self._kept.release()
+        if self._renewing.locked():
+            self._renewing.release()
 
     def __del__(self) -> None:
         if hasattr(self, "_task"):
@@ -94,8 +94,8 @@ def checked_ttl(ttl: float) -> float:
     return ttl
 
 
-def _renew(db: Any, key: bytes, ttl: float, kept: threading.Lock) -> None:
-    while not kept.acquire(timeout=ttl / 3):
+def _renew(db: Any, key: bytes, ttl: float, renewing: threading.Lock) -> None:
+    while not renewing.acquire(timeout=ttl / 3):
         try:
             if not db.expire(key, ttl):
                 return

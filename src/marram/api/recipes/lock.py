@@ -68,22 +68,22 @@ class AsyncLock:
             raise InvalidArgument(f"lock {self.name!r} is taken by this very object")
         now_ns = posix_env().monotonic_ns
         until_ns = now_ns() + int(_FOR_EVER if timeout_s is None else timeout_s * 1e9)
-        places: list[bytes] = []
+        queue: list[bytes] = []
         at: Any = None
         token = 0
         try:
-            while not places or self.key != places[0]:
-                if self.key not in places:  # not queued yet, or expired: join at the end
+            while not queue or self.key != queue[0]:
+                if self.key not in queue:  # not queued yet, or expired: join at the end
                     await self._lease.end()
-                    token = await run(self._db, self._enter, _FOR_EVER)
+                    token = await run(self._db, self._enqueue, _FOR_EVER)
                     self._lease.keep(self.key)
                 else:
                     left_s = (until_ns - now_ns()) / 1e9
                     if left_s <= 0:
                         return False
-                    before = places[places.index(self.key) - 1]
+                    before = queue[queue.index(self.key) - 1]
                     await changed(self._db, before, at, min(left_s, self._lease.ttl / 3))
-                places, at = await self._places()
+                queue, at = await self._read_queue()
             self.token = token
         finally:
             if not self.token:
@@ -112,7 +112,7 @@ class AsyncLock:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._lease.is_parents:
+        if self._lease.is_inherited:
             return
         try:
             await self.release()
@@ -124,7 +124,7 @@ class AsyncLock:
         """Pickle as a new object for the same lock, which does not hold it."""
         return AsyncLock, (self._db, self.name, self._lease.ttl)
 
-    async def _enter(self, transaction: Any) -> int:
+    async def _enqueue(self, transaction: Any) -> int:
         """Append an entry to the queue, and return its token."""
         last = int(await done(transaction.get(self._queue)) or 0)
         token = max(last + 1, posix_env().wall_ms())
@@ -133,7 +133,7 @@ class AsyncLock:
         transaction.put(self.key, self._owner, self._lease.ttl)
         return token
 
-    async def _places(self) -> tuple[list[bytes], Any]:
+    async def _read_queue(self) -> tuple[list[bytes], Any]:
         """Return the keys in the queue, and the position of the snapshot they were read from."""
 
         async def look(snapshot: Any) -> tuple[list[bytes], Any]:

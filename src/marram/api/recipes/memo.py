@@ -62,7 +62,7 @@ MEMO: Final = "marram-memo/"
 
 _CLAIM: Final = b"/claim"
 _FOR_EVER: Final = 2**62
-_LOOKS_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
+_POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
 """The results that this thread or task is computing. Waiting for one of them would deadlock."""
@@ -140,46 +140,46 @@ class Memoize:
         """Return a wrapper that caches the results. Raises InvalidType, InvalidArgument."""
         results = _Results(self, function)
         if inspect.iscoroutinefunction(function):
-            return _awaited(results, function)
+            return _wrap_async(results, function)
         if is_async(self.db):
             raise InvalidType("an asynchronous handle memoizes only coroutine functions: async def")
-        return _called(results, function)
+        return _wrap(results, function)
 
 
-def _called(results: _Results, function: Callable[..., Any]) -> Any:
+def _wrap(results: _Results, function: Callable[..., Any]) -> Any:
     """Wrap a function. The wrapper is a real function, so it works as a method or in frameworks."""
 
-    def remembered(*args: Any, **kwargs: Any) -> Any:
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
         return finished(results.answer(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> bool:
         return finished(results.forget(args, kwargs))
 
-    return _with_methods(remembered, function, forget, results.key)
+    return _with_methods(wrapper, function, forget, results.key)
 
 
-def _awaited(results: _Results, function: Callable[..., Any]) -> Any:
+def _wrap_async(results: _Results, function: Callable[..., Any]) -> Any:
     """Wrap a coroutine function."""
 
-    async def remembered(*args: Any, **kwargs: Any) -> Any:
+    async def wrapper(*args: Any, **kwargs: Any) -> Any:
         return await results.answer(args, kwargs)
 
     async def forget(*args: Any, **kwargs: Any) -> bool:
         return await results.forget(args, kwargs)
 
-    return _with_methods(remembered, function, forget, results.key)
+    return _with_methods(wrapper, function, forget, results.key)
 
 
-def _with_methods(remembered: Any, function: Any, forget: Any, key: Any) -> Any:
-    remembered = update_wrapper(remembered, function)
-    remembered.forget, remembered.key = forget, key
-    return remembered
+def _with_methods(wrapper: Any, function: Any, forget: Any, key: Any) -> Any:
+    wrapper = update_wrapper(wrapper, function)
+    wrapper.forget, wrapper.key = forget, key
+    return wrapper
 
 
 _json: Final = partial(to_json, errors="surrogatepass")  # file names may contain surrogates
 
 
-class _Found(NamedTuple):
+class _ClaimOutcome(NamedTuple):
     """The outcome of _claim(): the result, or else the claim's owner as of position `at`."""
 
     result: bytes | None
@@ -196,19 +196,19 @@ class _Results:
         self._ttl = None if given.ttl is None else checked_ttl(given.ttl)
         self._hold = checked_ttl(given.hold)
         # A task must not block its event loop, so steps on a blocking handle run on a thread.
-        self._is_aside = inspect.iscoroutinefunction(function) and not is_async(given.db)
+        self._uses_thread = inspect.iscoroutinefunction(function) and not is_async(given.db)
         name = given.name or _name_of(function)
         self._signature = inspect.signature(function)
         self._ignored = frozenset(given.ignore)
-        strange = self._ignored - set(self._signature.parameters)
-        if strange:
-            raise InvalidArgument(f"{name} has no argument {', '.join(sorted(strange))} to ignore")
+        unknown = self._ignored - set(self._signature.parameters)
+        if unknown:
+            raise InvalidArgument(f"{name} has no argument {', '.join(sorted(unknown))} to ignore")
         first = next(iter(self._signature.parameters), "")
         if first in ("self", "cls") and first not in self._ignored:
             raise InvalidArgument(f"{name} is a method: its results need ignore=({first!r},)")
-        kind = _returned(function) if given.value is None else given.value
+        kind = _return_type(function) if given.value is None else given.value
         self._values = value_codec(kind)
-        self._around = _around(function)
+        self._closure_form = _closure_form(function)
         version = quote(str(given.version), safe="")
         self._prefix = f"{MEMO}{quote(name, safe='.<>')}/{version}/".encode()
 
@@ -216,8 +216,8 @@ class _Results:
         """Return the key of the result for these arguments. Raises InvalidType."""
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        form = self._around + [
-            [name, _form(value, name)]
+        form = self._closure_form + [
+            [name, _canonical(value, name)]
             for name, value in bound.arguments.items()
             if name not in self._ignored
         ]
@@ -246,14 +246,14 @@ class _Results:
                 try:
                     found = await self._do(_claim, key, owner, self._hold)
                 except StoreFull:  # no room for a claim: each caller computes its own result
-                    found = _Found(
+                    found = _ClaimOutcome(
                         None, b"" if (id(self), key) in _computing.get() else owner, None
                     )
                 if found.owner == owner:
                     return await self._compute(key, owner, args, kwargs), True
             except BaseException:  # also if _claim() was interrupted: it may have committed
                 with suppress(Error):
-                    await self._do(_give_up, key, owner)
+                    await self._do(_release_claim, key, owner)
                 raise
             result = found.result
             if result is None:
@@ -275,29 +275,29 @@ class _Results:
             made = await done(self._function(*args, **kwargs))
             result = encoded(self._values, made, "result")
             try:
-                await self._do(_keep, key, owner, result, self._ttl)
+                await self._do(_store_result, key, owner, result, self._ttl)
             except (StoreFull, InvalidArgument):  # there is no room for it, or it is too long
-                await self._do(_give_up, key, owner)
+                await self._do(_release_claim, key, owner)
         finally:
             _computing.reset(before)
             await lease.end()
         return result
 
     async def _wait(self, key: bytes, at: Any) -> None:
-        if self._is_aside:
+        if self._uses_thread:
             import asyncio
 
-            await asyncio.sleep(_LOOKS_S)
+            await asyncio.sleep(_POLL_S)
         else:
             await changed(self._db, key, at, self._hold / 3)
 
     async def _do(self, step: Callable[..., Coroutine[Any, Any, R]], *args: Any) -> R:
-        if not self._is_aside:
+        if not self._uses_thread:
             return await step(self._db, *args)
         import asyncio
 
-        aside = asyncio.to_thread(lambda: finished(step(self._db, *args)))
-        work = asyncio.get_running_loop().create_task(aside)
+        in_thread = asyncio.to_thread(lambda: finished(step(self._db, *args)))
+        work = asyncio.get_running_loop().create_task(in_thread)
         try:
             return await asyncio.shield(work)
         except asyncio.CancelledError:  # the thread runs on; wait, so that cleanup comes after it
@@ -313,23 +313,25 @@ async def _get(db: Any, key: bytes) -> bytes | None:
     return cast("bytes | None", await done(db.get(key)))
 
 
-async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _Found:
+async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
 
-    async def work(transaction: Any) -> _Found:
+    async def work(transaction: Any) -> _ClaimOutcome:
         result = await done(transaction.get(key))
         if result is not None:
-            return _Found(result, b"", None)
+            return _ClaimOutcome(result, b"", None)
         at = transaction.position
         taken = await done(transaction.get(key + _CLAIM))
         if taken is None:
             transaction.put(key + _CLAIM, owner, hold_s)
-        return _Found(None, taken or owner, at)
+        return _ClaimOutcome(None, taken or owner, at)
 
-    return cast(_Found, await run(db, work, _FOR_EVER))
+    return cast(_ClaimOutcome, await run(db, work, _FOR_EVER))
 
 
-async def _keep(db: Any, key: bytes, owner: bytes, result: bytes, ttl: float | None) -> None:
+async def _store_result(
+    db: Any, key: bytes, owner: bytes, result: bytes, ttl: float | None
+) -> None:
     """Store a result and delete the claim, unless `owner` has lost the claim."""
 
     async def work(transaction: Any) -> None:
@@ -340,7 +342,7 @@ async def _keep(db: Any, key: bytes, owner: bytes, result: bytes, ttl: float | N
     await run(db, work, _FOR_EVER)
 
 
-async def _give_up(db: Any, key: bytes, owner: bytes) -> None:
+async def _release_claim(db: Any, key: bytes, owner: bytes) -> None:
     await done(db.compare_and_set(key + _CLAIM, owner, None))
 
 
@@ -365,7 +367,7 @@ def _name_of(function: Callable[..., Any]) -> str:
     return f"{function.__module__}.{name}"
 
 
-def _around(function: Callable[..., Any]) -> list[Any]:
+def _closure_form(function: Callable[..., Any]) -> list[Any]:
     """Return the closure variables that are part of the key, in their canonical form."""
     found: list[Any] = []
     code = getattr(function, "__code__", None)
@@ -374,11 +376,11 @@ def _around(function: Callable[..., Any]) -> list[Any]:
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError, InvalidType):  # the cell is empty, or the type has no key
             if not isinstance(cell.cell_contents, list | set | dict):
-                found.append(["", name, _form(cell.cell_contents, name)])
+                found.append(["", name, _canonical(cell.cell_contents, name)])
     return found
 
 
-def _returned(function: Callable[..., Any]) -> Any:
+def _return_type(function: Callable[..., Any]) -> Any:
     """Return a function's return annotation, or Any (stored as JSON) if it has none."""
     try:
         return typing.get_type_hints(function).get("return", Any)
@@ -390,7 +392,7 @@ _BY_REPR: Final = frozenset(("datetime", "decimal", "fractions", "pathlib", "uui
 """Modules whose objects are fully described by their repr()."""
 
 
-def _form(value: Any, name: str) -> Any:
+def _canonical(value: Any, name: str) -> Any:
     """Return an argument's canonical form: JSON that is unique to it, and equal in all processes.
 
     name: the argument's name, for the error. Raises InvalidType if the type is not supported.
@@ -404,17 +406,20 @@ def _form(value: Any, name: str) -> Any:
     if kind is bytes:
         return [title, value.hex()]
     if kind in (list, tuple):
-        return [title, [_form(item, name) for item in value]]
+        return [title, [_canonical(item, name) for item in value]]
     if kind in (set, frozenset):
-        return [title, sorted((_form(item, name) for item in value), key=_json)]
+        return [title, sorted((_canonical(item, name) for item in value), key=_json)]
     if kind is dict:
-        pairs = ([_form(key, name), _form(item, name)] for key, item in value.items())
+        pairs = ([_canonical(key, name), _canonical(item, name)] for key, item in value.items())
         return [title, sorted(pairs, key=_json)]
     if isinstance(value, enum.Enum):
         return [title, value.name or value.value]  # a Flag with only unnamed bits has no name
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         fields = dataclasses.fields(value)
-        return [title, [[each.name, _form(getattr(value, each.name), name)] for each in fields]]
+        return [
+            title,
+            [[each.name, _canonical(getattr(value, each.name), name)] for each in fields],
+        ]
     if kind.__module__.partition(".")[0] in _BY_REPR:
         return [title, repr(value)]
     raise InvalidType(f"the argument {name} is of type {title}, which has no key: see ignore=")

@@ -32,9 +32,16 @@ from typing import Any, Final, Generic, NamedTuple, Self, TypeVar, overload
 from marram.api.recipes.codecs import Codec, decoded, encoded
 from marram.api.recipes.jobs import AsyncJob, delay_ms
 from marram.api.recipes.leases import checked_ttl
-from marram.api.recipes.queue_keys import Places, Tries, due_of, id_of, new_id, read_tries
+from marram.api.recipes.queue_keys import (
+    Deliveries,
+    QueueKeys,
+    due_of,
+    id_of,
+    new_id,
+    read_deliveries,
+)
 from marram.api.recipes.running import run
-from marram.api.recipes.steps import at_one_moment, changed, done, growing, rows
+from marram.api.recipes.steps import at_one_moment, backoff, changed, done, rows
 from marram.errors import Conflict, Error, InvalidArgument, InvalidType
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
@@ -44,12 +51,12 @@ V = TypeVar("V")
 
 _FOR_EVER: Final = 2**62
 _NEVER_S: Final = 3600.0  # a wait that only a change ends
-_LOOK_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
-_FEW: Final = 8  # competing workers spread over this many of the oldest jobs
-_MOVES: Final = 30  # abandoned jobs, and due ones, per transaction: etcd allows 128 changes
+_REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
+_CANDIDATES: Final = 8  # competing workers spread over this many of the oldest jobs
+_REQUEUE_MAX: Final = 30  # abandoned jobs, and due ones, per transaction: etcd allows 128 changes
 _PAUSE_S: Final = 0.05  # the first pause between polls where there is no change feed
 _PAUSE_MAX_S: Final = 0.5
-_PLACES: Final = ("ready", "delayed", "taken", "dead")
+_STATES: Final = ("ready", "delayed", "taken", "dead")
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -76,7 +83,7 @@ class Counts(NamedTuple):
     dead: int
 
 
-class _Seen(NamedTuple):
+class _ReadyJobs(NamedTuple):
     """The oldest ready jobs as of position `at`, and the seconds until more may be due."""
 
     ids: list[bytes]
@@ -103,8 +110,8 @@ class AsyncQueue(Generic[V]):
         self._values = values
         self._lease_s = checked_ttl(lease)
         self._attempts = attempts
-        self._places = Places(name)
-        self._look_ns = 0  # when to check for due jobs, even if others are ready
+        self._keys = QueueKeys(name)
+        self._requeue_at_ns = 0  # when to check for due jobs, even if others are ready
         self._first = b""  # the oldest ready job last seen; until that check, scans start here
 
     async def put(self, value: V, delay: float = 0, on: Any = None) -> str:
@@ -118,10 +125,10 @@ class AsyncQueue(Generic[V]):
         id_ = new_id()
         data = encoded(self._values, value, "job")
         wait_ms = delay_ms(delay)
-        place = self._places.ready + id_
+        state_key = self._keys.ready + id_
         if wait_ms:
-            place = self._places.delayed_until(posix_env().wall_ms() + wait_ms, id_)
-        pairs = [(self._places.job + id_, data), (place, Tries(0).encode())]
+            state_key = self._keys.delayed_until(posix_env().wall_ms() + wait_ms, id_)
+        pairs = [(self._keys.job + id_, data), (state_key, Deliveries(0).encode())]
         if on is None:
             await done(self._db.put_many(pairs))
         else:
@@ -141,21 +148,21 @@ class AsyncQueue(Generic[V]):
         """
         now_ns = posix_env().monotonic_ns
         until_ns = now_ns() + int(_FOR_EVER if timeout_s is None else timeout_s * 1e9)
-        pause_s = growing(_PAUSE_S, _PAUSE_MAX_S)
+        pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
         while True:
-            seen = await self._look()
-            for id_ in _spread(seen.ids):
+            ready = await self._find_ready()
+            for id_ in _spread(ready.ids):
                 job = await self._take(id_)
                 if job is not None:
                     return job
-            if seen.ids:
+            if ready.ids:
                 continue  # other workers took them first
             left_s = (until_ns - now_ns()) / 1e9
             if left_s <= 0:
                 return None
-            wait_s = min(left_s, seen.wait_s)
-            root = self._places.root
-            await changed(self._db, root, seen.at, wait_s, self._is_news, pause_s())
+            wait_s = min(left_s, ready.wait_s)
+            root = self._keys.root
+            await changed(self._db, root, ready.at, wait_s, self._should_wake, pause_s())
 
     def __aiter__(self) -> Self:
         return self
@@ -165,7 +172,7 @@ class AsyncQueue(Generic[V]):
 
     async def counts(self) -> Counts:
         """Return the number of jobs in each state."""
-        found = [await rows(self._db.scan(getattr(self._places, name))) for name in _PLACES]
+        found = [await rows(self._db.scan(getattr(self._keys, name))) for name in _STATES]
         return Counts(*map(len, found))
 
     async def entries(self, state: str | None = None, limit: int = 100) -> list[Entry[V]]:
@@ -174,18 +181,18 @@ class AsyncQueue(Generic[V]):
         state: list only the "ready", "delayed", "taken" or "dead" jobs. Delayed jobs are in the
         order in which they are due. Raises WrongType if a value is not of the queue's type.
         """
-        if state not in (None, *_PLACES):
-            raise InvalidArgument(f"state is one of {', '.join(_PLACES)}, not {state!r}")
+        if state not in (None, *_STATES):
+            raise InvalidArgument(f"state is one of {', '.join(_STATES)}, not {state!r}")
         found: list[Entry[V]] = []
-        for name in _PLACES if state is None else (state,):
-            left = limit - len(found)
-            held = await rows(self._db.scan(getattr(self._places, name), limit=left))
-            jobs = [self._places.job + id_of(key) for key, _ in held]
+        for name in _STATES if state is None else (state,):
+            remaining = limit - len(found)
+            held = await rows(self._db.scan(getattr(self._keys, name), limit=remaining))
+            jobs = [self._keys.job + id_of(key) for key, _ in held]
             for (key, row), data in zip(held, await done(self._db.get_many(jobs)), strict=True):
                 if data is not None:  # otherwise it was completed since the scan
                     id_ = id_of(key).decode()
                     value = decoded(self._values, data, id_)
-                    found.append(Entry(id_, name, value, *read_tries(row)))
+                    found.append(Entry(id_, name, value, *read_deliveries(row)))
         return found
 
     async def revive(self, job_id: str) -> bool:
@@ -193,10 +200,10 @@ class AsyncQueue(Generic[V]):
         id_ = job_id.encode()
 
         async def work(transaction: Any) -> bool:
-            row = await done(transaction.get(self._places.dead + id_))
+            row = await done(transaction.get(self._keys.dead + id_))
             if row is not None:
-                transaction.delete(self._places.dead + id_)
-                transaction.put(self._places.ready + id_, row)
+                transaction.delete(self._keys.dead + id_)
+                transaction.put(self._keys.ready + id_, row)
             return row is not None
 
         return bool(await run(self._db, work, _FOR_EVER))
@@ -207,17 +214,17 @@ class AsyncQueue(Generic[V]):
         A worker that has the job gets JobLost when it tries to complete it.
         """
         id_ = job_id.encode()
-        places = self._places
-        delayed = await rows(self._db.scan(places.delayed))
-        keys = [key for key, _ in delayed if id_of(key) == id_]
-        keys += [place + id_ for place in (places.ready, places.taken, places.dead)]
+        keys = self._keys
+        delayed = await rows(self._db.scan(keys.delayed))
+        states = [key for key, _ in delayed if id_of(key) == id_]
+        states += [prefix + id_ for prefix in (keys.ready, keys.taken, keys.dead)]
 
         async def work(transaction: Any) -> bool:
-            was_there = await done(transaction.get(places.job + id_)) is not None
-            row = await done(transaction.get(places.taken + id_))
+            was_there = await done(transaction.get(keys.job + id_)) is not None
+            row = await done(transaction.get(keys.taken + id_))
             if row is not None:
-                transaction.delete(places.held_by(id_, read_tries(row)))
-            for key in (places.job + id_, *keys):
+                transaction.delete(keys.lease_key(id_, read_deliveries(row)))
+            for key in (keys.job + id_, *states):
                 transaction.delete(key)
             return was_there
 
@@ -225,50 +232,52 @@ class AsyncQueue(Generic[V]):
 
     # -- private -----------------------------------------------------------------------------------
 
-    def _is_news(self, event: Event) -> bool:
+    def _should_wake(self, event: Event) -> bool:
         """Return whether a change should wake take(): a job was queued, or a lease expired."""
         if event.kind == "put":
-            return event.key.startswith((self._places.ready, self._places.delayed))
+            return event.key.startswith((self._keys.ready, self._keys.delayed))
         return event.is_expired
 
-    def _held(self, taken: bytes, row: bytes) -> bytes:
+    def _lease_key(self, taken: bytes, row: bytes) -> bytes:
         """Return the lease key of a job, given its key and value under taken/."""
-        return self._places.held_by(id_of(taken), read_tries(row))
+        return self._keys.lease_key(id_of(taken), read_deliveries(row))
 
-    async def _look(self) -> _Seen:
+    async def _find_ready(self) -> _ReadyJobs:
         """Return the oldest ready jobs.
 
         If there are none, and otherwise once a second, first requeue the jobs that are due or whose
         lease has expired.
         """
         now_ns = posix_env().monotonic_ns()
-        if now_ns < self._look_ns:
+        if now_ns < self._requeue_at_ns:
             ids = await self._ready(self._db, self._first)
             if ids:
-                return _Seen(ids)
+                return _ReadyJobs(ids)
         while True:
-            self._look_ns = now_ns + _LOOK_NS
+            self._requeue_at_ns = now_ns + _REQUEUE_NS
             now_ms = posix_env().wall_ms()
-            taken, held, delayed, seen = await at_one_moment(self._db, self._shown)
+            taken, held, delayed, ready = await at_one_moment(self._db, self._read_state)
             alive = {key for key, _ in held}
-            left = [key for key, row in taken if self._held(key, row) not in alive]
+            abandoned = [key for key, row in taken if self._lease_key(key, row) not in alive]
             due_ms = due_of(delayed[0][0]) - now_ms if delayed else int(_NEVER_S * 1000)
-            if not left and due_ms > 0:
+            if not abandoned and due_ms > 0:
                 wait_s = min(due_ms / 1000, self._lease_s / 3 if taken else _NEVER_S)
-                return seen._replace(wait_s=wait_s)
+                return ready._replace(wait_s=wait_s)
             with suppress(Conflict):  # another worker is requeueing them
-                await run(self._db, partial(self._make_ready, left[:_MOVES], now_ms), 1)
+                await run(self._db, partial(self._requeue, abandoned[:_REQUEUE_MAX], now_ms), 1)
             ids = await self._ready(self._db)
             if ids:
-                self._look_ns = 0  # there may be more
-                return _Seen(ids)
+                self._requeue_at_ns = 0  # there may be more
+                return _ReadyJobs(ids)
 
-    async def _shown(self, snapshot: Any) -> tuple[list[Any], list[Any], list[Any], _Seen]:
+    async def _read_state(
+        self, snapshot: Any
+    ) -> tuple[list[Any], list[Any], list[Any], _ReadyJobs]:
         """Read the taken jobs, their leases, the next delayed job, and the oldest ready jobs."""
-        taken = await rows(snapshot.scan(self._places.taken))
-        held = await rows(snapshot.scan(self._places.held)) if taken else []
-        delayed = await rows(snapshot.scan(self._places.delayed, limit=1))
-        return taken, held, delayed, _Seen(await self._ready(snapshot), snapshot.position)
+        taken = await rows(snapshot.scan(self._keys.taken))
+        held = await rows(snapshot.scan(self._keys.held)) if taken else []
+        delayed = await rows(snapshot.scan(self._keys.delayed, limit=1))
+        return taken, held, delayed, _ReadyJobs(await self._ready(snapshot), snapshot.position)
 
     async def _ready(self, part: Any, start: bytes = b"") -> list[bytes]:
         """Return the ids of the oldest ready jobs, from id `start` on.
@@ -276,51 +285,54 @@ class AsyncQueue(Generic[V]):
         With the lsm engine, a scan steps over the tombstones of all earlier jobs until they are
         compacted. So most scans start where the previous one found its first job.
         """
-        ready = self._places.ready
-        ids = [id_of(key) for key, _ in await rows(part.scan(ready, ready + start, limit=_FEW))]
+        ready = self._keys.ready
+        found = await rows(part.scan(ready, ready + start, limit=_CANDIDATES))
+        ids = [id_of(key) for key, _ in found]
         if ids:
             self._first = ids[0]
         return ids
 
-    async def _make_ready(self, left: list[bytes], now_ms: int, transaction: Any) -> None:
+    async def _requeue(self, abandoned: list[bytes], now_ms: int, transaction: Any) -> None:
         """Requeue the delayed jobs that are due, and the taken jobs whose lease has expired."""
-        places = self._places
-        stop = places.delayed_until(now_ms + 1)
-        for key, row in await rows(transaction.scan(places.delayed, stop=stop, limit=_MOVES)):
+        keys = self._keys
+        stop = keys.delayed_until(now_ms + 1)
+        for key, row in await rows(transaction.scan(keys.delayed, stop=stop, limit=_REQUEUE_MAX)):
             transaction.delete(key)
-            transaction.put(places.ready + id_of(key), row)
-        for key in left:
+            transaction.put(keys.ready + id_of(key), row)
+        for key in abandoned:
             found = await done(transaction.get(key))
-            if found is None or await done(transaction.get(self._held(key, found))) is not None:
-                continue  # it has been completed meanwhile, or has another worker
+            if found is None:
+                continue  # it has been completed meanwhile
+            if await done(transaction.get(self._lease_key(key, found))) is not None:
+                continue  # another worker has taken it meanwhile
             transaction.delete(key)
-            tries = read_tries(found)
-            if tries.times < self._attempts:
-                transaction.put(places.ready + id_of(key), found)
+            deliveries = read_deliveries(found)
+            if deliveries.times < self._attempts:
+                transaction.put(keys.ready + id_of(key), found)
             else:
-                lost = tries._replace(reason="its worker was lost")
-                transaction.put(places.dead + id_of(key), lost.encode())
+                lost = deliveries._replace(reason="its worker was lost")
+                transaction.put(keys.dead + id_of(key), lost.encode())
 
     async def _take(self, id_: bytes) -> AsyncJob[V] | None:
         """Claim a ready job. Return None if another worker was faster."""
-        places = self._places
+        keys = self._keys
         holder = posix_env().random_bytes(8)
-        before: list[tuple[bytes, Tries]] = []
+        before: list[tuple[bytes, Deliveries]] = []
 
-        async def work(transaction: Any) -> tuple[bytes, Tries] | None:
-            row = await done(transaction.get(places.ready + id_))
+        async def work(transaction: Any) -> tuple[bytes, Deliveries] | None:
+            row = await done(transaction.get(keys.ready + id_))
             if row is None:
                 return None
-            transaction.delete(places.ready + id_)
-            data = await done(transaction.get(places.job + id_))
+            transaction.delete(keys.ready + id_)
+            data = await done(transaction.get(keys.job + id_))
             if data is None:
                 return None  # its value was deleted by hand, so the state key is deleted too
-            tries = read_tries(row)
-            tries = tries._replace(times=tries.times + 1)
-            transaction.put(places.taken + id_, tries.encode())
-            transaction.put(places.held_by(id_, tries), holder, self._lease_s)
-            before.append((row, tries))
-            return data, tries
+            deliveries = read_deliveries(row)
+            deliveries = deliveries._replace(times=deliveries.times + 1)
+            transaction.put(keys.taken + id_, deliveries.encode())
+            transaction.put(keys.lease_key(id_, deliveries), holder, self._lease_s)
+            before.append((row, deliveries))
+            return data, deliveries
 
         try:
             found = await run(self._db, work, 1)
@@ -334,7 +346,7 @@ class AsyncQueue(Generic[V]):
             raise
         if found is None:
             return None
-        job: AsyncJob[V] = AsyncJob(self._db, places, id_, found[1], self._attempts)
+        job: AsyncJob[V] = AsyncJob(self._db, keys, id_, found[1], self._attempts)
         try:
             job.value = decoded(self._values, found[0], job.id)
         except WrongType as error:
@@ -344,15 +356,15 @@ class AsyncQueue(Generic[V]):
         return job
 
     async def _put_back(
-        self, id_: bytes, holder: bytes, row: bytes, tries: Tries, transaction: Any
+        self, id_: bytes, holder: bytes, row: bytes, deliveries: Deliveries, transaction: Any
     ) -> None:
         """Undo _take(), if it did commit and this holder still has the lease."""
-        places = self._places
-        held = places.held_by(id_, tries)
+        keys = self._keys
+        held = keys.lease_key(id_, deliveries)
         if await done(transaction.get(held)) == holder:
-            transaction.delete(places.taken + id_)
+            transaction.delete(keys.taken + id_)
             transaction.delete(held)
-            transaction.put(places.ready + id_, row)
+            transaction.put(keys.ready + id_, row)
 
     def __repr__(self) -> str:
         return f"<marram.{type(self).__name__} {self.name!r} of {self._db!r}>"

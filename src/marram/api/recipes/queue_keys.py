@@ -30,7 +30,7 @@ _REASON_CHARS: Final = 500
 _numbers: Final = count()
 
 
-class Places:
+class QueueKeys:
     """The key prefixes of one queue."""
 
     __slots__ = ("dead", "delayed", "held", "job", "ready", "root", "taken")
@@ -47,16 +47,16 @@ class Places:
         self.held: bytes = root + b"held/"
         self.dead: bytes = root + b"dead/"
 
-    def held_by(self, id_: bytes, tries: Tries) -> bytes:
+    def lease_key(self, id_: bytes, deliveries: Deliveries) -> bytes:
         """Return a job's lease key. Each delivery has its own: an earlier worker may still run."""
-        return b"%s%s.%d" % (self.held, id_, tries.times)
+        return b"%s%s.%d" % (self.held, id_, deliveries.times)
 
     def delayed_until(self, time_ms: int, id_: bytes = b"") -> bytes:
         """Return the key of a delayed job; without `id_`, the prefix of all jobs due then."""
         return b"%s%015d/%s" % (self.delayed, time_ms, id_)
 
 
-class Tries(NamedTuple):
+class Deliveries(NamedTuple):
     """How often a job has been taken, and why it last failed ("" if it never has)."""
 
     times: int
@@ -68,10 +68,10 @@ class Tries(NamedTuple):
         return text.encode(errors="replace")
 
 
-def read_tries(value: bytes) -> Tries:
+def read_deliveries(value: bytes) -> Deliveries:
     """Decode the value of a state key."""
     number, _, reason = value.partition(b" ")
-    return Tries(int(number), reason.decode(errors="replace"))
+    return Deliveries(int(number), reason.decode(errors="replace"))
 
 
 def id_of(key: bytes) -> bytes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from marram.api.recipes.steps import done, growing, pause
+from marram.api.recipes.steps import backoff, done, pause
 from marram.errors import Conflict, InvalidArgument
 
 _PAUSE_S: Final = 0.001
@@ -29,7 +29,7 @@ async def run(db: Any, function: Callable[[Any], Any], attempts: int) -> Any:
         raise InvalidArgument(f"run() takes a function of a transaction, not {function!r}")
     if attempts < 1:
         raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
-    pause_s = growing(_PAUSE_S, _PAUSE_MAX_S)
+    pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
     while True:
         attempts -= 1
         transaction = await done(db.transaction())

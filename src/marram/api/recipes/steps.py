@@ -19,7 +19,7 @@ from marram.foundation.env import posix_env
 
 T = TypeVar("T")
 
-_LOOKS_S: Final = 0.02
+_POLL_S: Final = 0.02
 """The polling interval where there is no change feed."""
 _TRIES: Final = 5
 
@@ -69,12 +69,12 @@ async def changed(
     after: Any,
     wait_s: float,
     matters: Callable[[Event], bool] = lambda _: True,
-    look_s: float = _LOOKS_S,
+    poll_s: float = _POLL_S,
 ) -> None:
     """Wait until a key with `prefix` changes after position `after`, for `wait_s` at most.
 
     matters: selects the changes that end the wait.
-    look_s: how long to sleep instead if the change feed is not available. So the caller must check
+    poll_s: how long to sleep instead if the change feed is not available. So the caller must check
         its condition after every return.
     """
     now_ns = posix_env().monotonic_ns
@@ -89,7 +89,7 @@ async def changed(
         finally:
             watch.close()
     except (LogGone, Unsupported):
-        await pause(db, min(wait_s, look_s))
+        await pause(db, min(wait_s, poll_s))
 
 
 def finished(step: Awaitable[T]) -> T:
@@ -107,7 +107,7 @@ def finished(step: Awaitable[T]) -> T:
     raise InvalidArgument("this handle is for threads: the function must not wait for a loop")
 
 
-def growing(first_s: float, most_s: float) -> Callable[[], float]:
+def backoff(first_s: float, most_s: float) -> Callable[[], float]:
     """Return a function that gives the pauses between retries: exponential backoff with jitter.
 
     Each pause is random, so that callers that collided once do not collide again. Its upper limit

@@ -207,10 +207,10 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
 
         If the key does not exist, return `default`, or raise NotFound if none is given.
         """
-        place = self.key(key)
-        while (data := self._db.get(place)) is not None:
+        stored_key = self.key(key)
+        while (data := self._db.get(stored_key)) is not None:
             value = self._value(key, data)  # decode first, so that WrongType deletes nothing
-            if self._db.compare_and_set(place, data, None):
+            if self._db.compare_and_set(stored_key, data, None):
                 return value
         if default is _MISSING:
             raise NotFound(repr(key))
@@ -361,10 +361,10 @@ class AsyncTypedDB(AsyncTypedPart[K, V]):
 
         If the key does not exist, return `default`, or raise NotFound if none is given.
         """
-        place = self.key(key)
-        while (data := await self._db.get(place)) is not None:
+        stored_key = self.key(key)
+        while (data := await self._db.get(stored_key)) is not None:
             value = self._value(key, data)  # decode first, so that WrongType deletes nothing
-            if await self._db.compare_and_set(place, data, None):
+            if await self._db.compare_and_set(stored_key, data, None):
                 return value
         if default is _MISSING:
             raise NotFound(repr(key))
