@@ -21,7 +21,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup, extend
-from marram.storage.tools.restore import Moment, moment_of, restore, time_text
+from marram.storage.tools.restore import RestorePoint, moment_of, restore, time_text
 from marram.storage.tools.series import Backup, Series, backups_in, choose, outdated
 from marram.storage.tools.verify import verify_directory
 from tests.simulated.disk import MemoryEnv
@@ -59,7 +59,7 @@ class Written:
             self.store.wait(self.store.last)
             self.times[self.machine.wall_ms()] = self.store.last
 
-    def restored(self, source: str, to: Moment | None) -> dict[bytes, bytes]:
+    def restored(self, source: str, to: RestorePoint | None) -> dict[bytes, bytes]:
         """What a restored copy holds."""
         target = f"/restored/{self.machine.total_calls}"
         restore(self.machine, source, target, to=to)
@@ -92,20 +92,22 @@ def test_every_moment_since_the_backup_began_can_be_restored(written: Written) -
     written.write(1)  # of which the backup knows nothing
 
     for sequence in range(first, written.store.last - 2, 2):
-        assert written.restored("/copy", Moment(sequence=sequence)) == written.states[sequence]
+        assert (
+            written.restored("/copy", RestorePoint(sequence=sequence)) == written.states[sequence]
+        )
     moments = [time_ms for time_ms in written.times if time_ms >= begun_ms][:-1]
     for time_ms in moments:
         for late_ms in (0, 9) if time_ms != moments[-1] else (0,):
-            state = written.restored("/copy", Moment(time_ms + late_ms))
+            state = written.restored("/copy", RestorePoint(time_ms + late_ms))
             assert state == written.states[written.times[time_ms]]
     assert written.restored("/copy", None) == written.states[written.store.last - 3]
 
     for to, why in [
-        (Moment(begun_ms - 1), "it begins at position 9, 2023-11-14T22:13:20.030Z"),
-        (Moment(moments[-1] + 1), "it ends at"),
-        (Moment(sequence=first - 1), "it begins at position 9"),
-        (Moment(sequence=written.store.last), "it ends at position"),
-        (Moment(epoch=0, sequence=10**9), "it ends at position"),
+        (RestorePoint(begun_ms - 1), "it begins at position 9, 2023-11-14T22:13:20.030Z"),
+        (RestorePoint(moments[-1] + 1), "it ends at"),
+        (RestorePoint(sequence=first - 1), "it begins at position 9"),
+        (RestorePoint(sequence=written.store.last), "it ends at position"),
+        (RestorePoint(epoch=0, sequence=10**9), "it ends at position"),
     ]:
         with pytest.raises(InvalidArgument, match=why):
             written.restored("/copy", to)
@@ -119,7 +121,7 @@ def test_a_moment_is_by_the_wall_clock_that_people_read(written: Written) -> Non
     written.write(2)
     extend(written.store, "/copy")
     time_ms = written.machine.wall_ms() - 1
-    assert written.restored("/copy", Moment(time_ms)) == written.states[6]
+    assert written.restored("/copy", RestorePoint(time_ms)) == written.states[6]
 
 
 def test_a_crash_or_a_full_disk_leaves_what_the_backup_had(written: Written) -> None:
@@ -160,7 +162,7 @@ def test_a_backup_of_another_history_is_not_added_to(written: Written) -> None:
     backup(written.store, "/copy")
     written.write(2)
     extend(written.store, "/copy")
-    written.restored("/copy", Moment(sequence=7))
+    written.restored("/copy", RestorePoint(sequence=7))
     target = max(written.machine.list_dir("/restored"), key=int)
     with marram.open(f"/restored/{target}", env=written.machine) as db:
         for number in range(9):
@@ -199,10 +201,10 @@ def test_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -
     assert len(env.list_dir("/backups")) == len(found), "and so is what was left"
     for time_ms, sequence in written.times.items():
         if time_ms >= now_ms - 2 * DAY_MS:
-            chosen = choose(env, "/backups", Moment(time_ms))
-            assert written.restored(chosen.path, Moment(time_ms)) == written.states[sequence]
+            chosen = choose(env, "/backups", RestorePoint(time_ms))
+            assert written.restored(chosen.path, RestorePoint(time_ms)) == written.states[sequence]
     with pytest.raises(InvalidArgument, match="no backup in /backups holds 2023-11-1"):
-        choose(env, "/backups", Moment(min(written.times)))
+        choose(env, "/backups", RestorePoint(min(written.times)))
 
 
 def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Written) -> None:
@@ -213,7 +215,7 @@ def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Wr
     written.write(2)
     series.run()
     epoch, last = written.store.epoch, written.store.last
-    written.restored("/backups/" + env.list_dir("/backups")[0], Moment(sequence=7))
+    written.restored("/backups/" + env.list_dir("/backups")[0], RestorePoint(sequence=7))
     (target,) = env.list_dir("/restored")
     with marram.open(f"/restored/{target}", env=env) as db:
         for number in range(2 * last):  # another history, with backups in the same directory
@@ -222,11 +224,11 @@ def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Wr
                 env.advance(10)
                 Series(db._store, "/backups", keep_s=9 * DAY_MS).run()
 
-    to = Moment(epoch=epoch, sequence=last)
+    to = RestorePoint(epoch=epoch, sequence=last)
     assert written.restored(choose(env, "/backups", to).path, to) == written.state
     with pytest.raises(InvalidArgument, match="another history"):  # it began after that
-        choose(env, "/backups", Moment(epoch=epoch + 1000, sequence=8))
-    newest = choose(env, "/backups", Moment(sequence=last))
+        choose(env, "/backups", RestorePoint(epoch=epoch + 1000, sequence=8))
+    newest = choose(env, "/backups", RestorePoint(sequence=last))
     assert newest.epoch > epoch
 
 
@@ -242,7 +244,7 @@ def test_a_store_removes_no_backup_of_another_one(written: Written) -> None:
     for store in (written, quiet, other):
         newest = [each for each in backups_in(machine, "/backups") if each.store_id == store.id][-1]
         assert store.restored(newest.path, None) == store.state
-    for to in (None, Moment(machine.wall_ms() - DAY_MS // 2)):
+    for to in (None, RestorePoint(machine.wall_ms() - DAY_MS // 2)):
         with pytest.raises(InvalidArgument, match="backups of two stores: restore /backups/2"):
             choose(machine, "/backups", to)
 
@@ -323,16 +325,16 @@ def test_pruning_keeps_each_moment_that_is_to_stay(begun: list[int], now: int, k
     gone = outdated(backups, now - keep)
     kept = [each for each in backups if each not in gone]
     for moment in range(max(1, now - keep), now + 1):
-        was_there = any(each.holds(Moment(moment)) for each in backups)
-        assert any(each.holds(Moment(moment)) for each in kept) == was_there
+        was_there = any(each.holds(RestorePoint(moment)) for each in backups)
+        assert any(each.holds(RestorePoint(moment)) for each in kept) == was_there
     assert sum(each.stop_ms <= now - keep for each in kept) <= 1, "no more than that needs"
 
 
 def test_moments_are_times_or_positions() -> None:
-    assert moment_of("3-1234") == Moment(epoch=3, sequence=1234)
-    assert moment_of("1234") == Moment(sequence=1234)
-    assert moment_of("2023-11-14T23:13:20.5+01:00") == Moment(1_700_000_000_500)
-    assert moment_of(time_text(1_700_000_000_123)) == Moment(1_700_000_000_123)
+    assert moment_of("3-1234") == RestorePoint(epoch=3, sequence=1234)
+    assert moment_of("1234") == RestorePoint(sequence=1234)
+    assert moment_of("2023-11-14T23:13:20.5+01:00") == RestorePoint(1_700_000_000_500)
+    assert moment_of(time_text(1_700_000_000_123)) == RestorePoint(1_700_000_000_123)
     for text in ("", "yesterday", "3-", "1969-01-01T00:00Z", "99999-01-01"):
         with pytest.raises(InvalidArgument, match="neither a time"):
             moment_of(text)
@@ -368,7 +370,7 @@ def test_under_load_a_moment_has_what_was_acknowledged_before_it(
         for writer in writers:
             writer.join()
 
-    to = Moment(begun_ms + 250)
+    to = RestorePoint(begun_ms + 250)
     restore(env, choose(env, root, to).path, f"{tmp_path}/restored", to=to)
     found = set(held(env, f"{tmp_path}/restored"))
     assert {key for key, (_, ended) in written.items() if ended < to.time_ms - slack_ms} <= found

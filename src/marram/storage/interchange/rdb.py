@@ -50,7 +50,7 @@ _LIBRARY: Final = b"\xf5"
 _NODE_ENTRIES: Final = 100
 _SLICE: Final = 1000  # items that are written as one piece
 _DOUBLE: Final = struct.Struct("<d")
-_WORDS: Final = {253: nan, 254: inf, 255: -inf}
+_SPECIAL_SCORES: Final = {253: nan, 254: inf, 255: -inf}
 _DELETED, _SAME_FIELDS = 1, 2  # flags of a stream's entry
 
 
@@ -277,14 +277,14 @@ class Reader:
         if kind != 3:
             raise ValueError("no string")
         packed, size = self.length(), self.length()
-        return _unpacked(self.take(packed), size)
+        return _lzf_decompress(self.take(packed), size)
 
     def id(self) -> bytes:
         """Read a stream id, which is encoded as two lengths."""
         return b"".join(self.length().to_bytes(8, "big") for _ in range(2))
 
 
-def _unpacked(data: bytes, size: int) -> bytes:
+def _lzf_decompress(data: bytes, size: int) -> bytes:
     """Decompress LZF data, which must expand to `size` bytes."""
     out, at = bytearray(), 0
     while at < len(data):
@@ -393,7 +393,7 @@ def _with_texts(reader: Reader) -> bytes:
     items: list[bytes] = []
     for _ in range(reader.length()):
         member, size = reader.string(), reader.take(1)[0]
-        score = _WORDS[size] if size in _WORDS else float(reader.take(size))
+        score = _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else float(reader.take(size))
         items += (score_bytes(score), member)
     return step(ADD, items)
 

@@ -99,7 +99,7 @@ class _FileReader(Reader):
         self._checksum = 0
 
     @property
-    def place(self) -> int:
+    def offset(self) -> int:
         """The offset in the file of the next byte."""
         return self._before + self._at
 
@@ -115,7 +115,7 @@ class _FileReader(Reader):
 
     def _fill(self, size: int) -> None:
         """Buffer `size` bytes if the stream has them. A false length allocates nothing ahead."""
-        self._checksum, self._before = self.checksum(), self.place
+        self._checksum, self._before = self.checksum(), self.offset
         parts = [self._data[self._at :]]
         missing = size - len(parts[0])
         while missing > 0 and (more := self._stream.read(_READ_BYTES)):
@@ -140,7 +140,7 @@ def read_file(stream: BinaryIO) -> Iterator[Row | Library | Foreign]:
     try:
         yield from _read(reader)
     except (ValueError, struct.error) as error:
-        raise InvalidArgument(f"the file is damaged at byte {reader.place}: {error}") from error
+        raise InvalidArgument(f"the file is damaged at byte {reader.offset}: {error}") from error
 
 
 def _skip_module(reader: Reader) -> None:

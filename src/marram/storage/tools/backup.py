@@ -45,14 +45,14 @@ from marram.storage.store.store import Store
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.manifest import Listing
 
-_LEFT_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
+_RESERVE_BYTES = 4 * GROW_MAX  # disk space that a backup leaves free: a store may start two logs
 
 
 _Stamp = tuple[int, int]
 """Identifies a table or blob: its number, and its stamp (TableMeta.stamp)."""
 
 
-class End(NamedTuple):
+class LogEnd(NamedTuple):
     """The end of a log: its byte offset, the last batch, the chain checksum there, and the time."""
 
     offset: int
@@ -87,7 +87,7 @@ def extend(store: Store, target: str) -> Position:
     far, or the backup is of another history. After Locked, Corruption or OSError the backup is
     unchanged.
     """
-    with _had_alone(store.env, target) as env:
+    with _locked(store.env, target) as env:
         number, header = _last_log(env, target)
         file = env.open(layout.log_path(target, number), write=True)
         try:
@@ -117,7 +117,7 @@ def extend(store: Store, target: str) -> Position:
     return store.position_at(newest.sequence)
 
 
-def end_of_log(file: File, header: LogHeader) -> End:
+def end_of_log(file: File, header: LogHeader) -> LogEnd:
     """Find the end of a log that is not being written. Raises Corruption, OSError.
 
     If the log ends with a mark, as every backup's and every closed log does, only that is read.
@@ -125,24 +125,24 @@ def end_of_log(file: File, header: LogHeader) -> End:
     size = file.size()
     mark = mark_before(file, header, size)
     if mark is not None:
-        return End(size, mark.first_sequence - 1, mark.payload_checksum, mark.time_ms)
+        return LogEnd(size, mark.first_sequence - 1, mark.payload_checksum, mark.time_ms)
     reader = FrameReader(file, LOG, header)
     sequence, time_ms = header.base_sequence, header.time_ms
     for frame, _ in reader.frames():
         sequence, time_ms = frame.first_sequence + frame.batch_count - 1, frame.time_ms
-    return End(reader.end, sequence, reader.chain, time_ms)
+    return LogEnd(reader.end, sequence, reader.chain, time_ms)
 
 
 def check_room(env: Env, directory: str, size_bytes: int) -> None:
     """Raise OSError if writing `size_bytes` would leave the disk nearly full."""
     free_bytes = env.free_bytes(directory)
-    if free_bytes < size_bytes + _LEFT_BYTES:
-        needs = f"{size_bytes} bytes, and leaves {_LEFT_BYTES} free"
+    if free_bytes < size_bytes + _RESERVE_BYTES:
+        needs = f"{size_bytes} bytes, and leaves {_RESERVE_BYTES} free"
         raise OSError(ENOSPC, f"a backup needs {needs}: there are {free_bytes}", directory)
 
 
 @contextlib.contextmanager
-def _had_alone(env: Env, directory: str) -> Iterator[Env]:
+def _locked(env: Env, directory: str) -> Iterator[Env]:
     lock = DirectoryLock.acquire(env, directory, write=False)
     try:
         yield lock.env
@@ -235,10 +235,10 @@ def _link_listed(
     ]
     for name, size_bytes, stamp in files:
         path = f"{layout.tables_path(target)}/{name}"
-        places = [directory for directory, has in sources if has is None or stamp in has]
-        if not any(_link(env, f"{layout.tables_path(place)}/{name}", path) for place in places):
+        candidates = [directory for directory, has in sources if has is None or stamp in has]
+        if not any(_link(env, f"{layout.tables_path(place)}/{name}", path) for place in candidates):
             check_room(env, target, size_bytes)
-            layout.copy_file(env, f"{layout.tables_path(places[0])}/{name}", path)
+            layout.copy_file(env, f"{layout.tables_path(candidates[0])}/{name}", path)
         done += size_bytes
         if progress is not None:
             progress(done, total)

@@ -39,11 +39,11 @@ from marram.storage.tools.verify import verify_locked
 
 _POSITION = re.compile(r"(?:(\d{1,18})-)?(\d{1,18})\Z", re.ASCII)
 
-LATER: Final = 1000
+SKIPPED_EPOCHS: Final = 1000
 """The epochs that a restored store skips: the original may have used some since the backup."""
 
 
-class Moment(NamedTuple):
+class RestorePoint(NamedTuple):
     """The point to restore to: a time (ms since 1970 UTC) or a position. Epoch 0 matches any."""
 
     time_ms: int = 0
@@ -54,14 +54,14 @@ class Moment(NamedTuple):
         return time_text(self.time_ms) if self.time_ms else f"position {self.sequence}"
 
 
-def moment_of(text: str) -> Moment:
+def moment_of(text: str) -> RestorePoint:
     """Parse a time such as 2026-12-20T07:30:00, or a position such as 3-1234 or 1234.
 
     A time without an offset is local time. Raises InvalidArgument.
     """
     match = _POSITION.match(text)
     if match is not None:
-        return Moment(0, int(match[1] or 0), int(match[2]))
+        return RestorePoint(0, int(match[1] or 0), int(match[2]))
     try:
         time_ms = round(datetime.fromisoformat(text).timestamp() * 1000)
     except (ValueError, OverflowError, OSError):
@@ -71,7 +71,7 @@ def moment_of(text: str) -> Moment:
             f"{text!r} is neither a time, such as 2026-12-20T07:30:00 or 2026-12-20T07:30:00Z, nor "
             "a position, such as 3-1234"
         )
-    return Moment(time_ms)
+    return RestorePoint(time_ms)
 
 
 def time_text(time_ms: int) -> str:
@@ -85,7 +85,7 @@ def restore(
     source: str,
     target: str,
     progress: Progress | None = None,
-    to: Moment | None = None,
+    to: RestorePoint | None = None,
 ) -> None:
     """Verify the backup in `source`, then copy it into the new or empty directory `target`.
 
@@ -107,7 +107,7 @@ def restore(
         lock.release()
 
 
-def check_held(env: Env, source: str, to: Moment) -> None:
+def check_covered(env: Env, source: str, to: RestorePoint) -> None:
     """Check that a backup's log contains a point, in the same way as restore().
 
     Raises InvalidArgument if it does not; Corruption, OSError.
@@ -138,11 +138,11 @@ class _Cut(NamedTuple):
 
 
 def _copy_store(
-    env: Env, source: str, target: str, progress: Progress | None, to: Moment | None
+    env: Env, source: str, target: str, progress: Progress | None, to: RestorePoint | None
 ) -> None:
     generation = layout.read_version(env, source)
     headers = _headers(env, source, generation)
-    epoch = headers[-1].epoch + LATER
+    epoch = headers[-1].epoch + SKIPPED_EPOCHS
     origin, tables = engines.state_of(env, source, generation, headers[0].store_id)
     cut = None if to is None else _find_cut(env, source, headers, origin.sequence, to)
     if cut is not None:
@@ -154,7 +154,7 @@ def _copy_store(
         names += [f"{layout.TABLES}/{name}" for name in tables]
     total, done = sum(layout.size_of(env, f"{source}/{name}") for name in names), 0
 
-    def told(size: int) -> None:
+    def on_copied(size: int) -> None:
         nonlocal done
         done += size
         if progress is not None:
@@ -163,7 +163,7 @@ def _copy_store(
     for name in names:
         is_cut = cut is not None and name == f"logfile.{cut.header.number}"
         stop = cut.offset if cut is not None and is_cut else None
-        layout.copy_file(env, f"{source}/{name}", f"{target}/{name}", stop, told)
+        layout.copy_file(env, f"{source}/{name}", f"{target}/{name}", stop, on_copied)
     if cut is not None and cut.rest is not None:
         _write_rest(env, target, cut, cut.rest)
     _begin_epoch(env, target, headers[-1], epoch)
@@ -175,7 +175,7 @@ def _copy_store(
 
 
 def _find_cut(
-    env: Env, source: str, headers: list[LogHeader], base: int, to: Moment
+    env: Env, source: str, headers: list[LogHeader], base: int, to: RestorePoint
 ) -> _Cut | None:
     """Return where to cut the logs for the point `to`; None if it is their end.
 
@@ -187,7 +187,7 @@ def _find_cut(
     first = headers[0]
     sequence, epoch, last_ms = first.base_sequence, first.batch_epoch, first.time_ms
     if time_ms < last_ms if time_ms else to.sequence < base:
-        raise _not_held(source, to, "begins", base, wall_time(last_ms, ahead_ms))
+        raise _not_covered(source, to, "begins", base, wall_time(last_ms, ahead_ms))
     for header, following in zip(headers, [*headers[1:], None], strict=True):
         limit = None if following is None else following.previous_end
         file = env.open(layout.log_path(source, header.number))
@@ -197,7 +197,7 @@ def _find_cut(
                 last = frame.first_sequence + frame.batch_count - 1
                 if frame.time_ms > time_ms if time_ms else last > to.sequence:
                     if sequence < base:  # the checkpoint already has later batches
-                        raise _not_held(source, to, "begins", base, wall_time(last_ms, ahead_ms))
+                        raise _not_covered(source, to, "begins", base, wall_time(last_ms, ahead_ms))
                     rest = None
                     if not time_ms and frame.first_sequence <= to.sequence:
                         rest = _part_of(frame, payload, to.sequence)
@@ -208,17 +208,19 @@ def _find_cut(
         finally:
             file.close()
     if time_ms > last_ms or to.sequence > sequence:
-        raise _not_held(source, to, "ends", sequence, wall_time(last_ms, ahead_ms))
+        raise _not_covered(source, to, "ends", sequence, wall_time(last_ms, ahead_ms))
     _check_epoch(source, to, epoch, to.epoch)
     return None
 
 
-def _not_held(source: str, to: Moment, what: str, sequence: int, time_ms: int) -> InvalidArgument:
+def _not_covered(
+    source: str, to: RestorePoint, what: str, sequence: int, time_ms: int
+) -> InvalidArgument:
     where = f"at position {sequence}, {time_text(time_ms)}"
     return InvalidArgument(f"{source} does not hold {to}: it {what} {where}")
 
 
-def _check_epoch(source: str, to: Moment, epoch: int, following: int) -> None:
+def _check_epoch(source: str, to: RestorePoint, epoch: int, following: int) -> None:
     """Raise InvalidArgument if the position `to` belongs to another history.
 
     epoch: the epoch of the batch with its sequence number. following: that of the next frame.

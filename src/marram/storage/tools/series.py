@@ -37,7 +37,7 @@ from marram.storage.store.recovery import log_headers
 from marram.storage.store.store import Store
 from marram.storage.store.upgrade import readable
 from marram.storage.tools.backup import backup, end_of_log, extend
-from marram.storage.tools.restore import LATER, Moment, check_held, time_text
+from marram.storage.tools.restore import SKIPPED_EPOCHS, RestorePoint, check_covered, time_text
 from marram.storage.tools.verify import Report, verify_directory
 
 _logger = logging.getLogger("marram.backup")
@@ -84,15 +84,15 @@ class Backup(NamedTuple):
         """Whether run() made it, and may extend and remove it."""
         return _NAME.match(self.name) is not None
 
-    def holds(self, moment: Moment) -> bool:
+    def holds(self, point: RestorePoint) -> bool:
         """Return whether the backup can be restored to this point."""
-        if moment.time_ms:
-            return self.start_ms <= moment.time_ms <= self.stop_ms
-        return self.start <= moment.sequence <= self.stop
+        if point.time_ms:
+            return self.start_ms <= point.time_ms <= self.stop_ms
+        return self.start <= point.sequence <= self.stop
 
 
 def _history(store_id: bytes, epoch: int) -> tuple[bytes, int]:
-    return store_id, epoch // LATER
+    return store_id, epoch // SKIPPED_EPOCHS
 
 
 def backups_in(env: Env, root: str) -> list[Backup]:
@@ -167,7 +167,7 @@ def verify_series(env: Env, root: str, progress: Progress | None = None) -> Repo
     return total
 
 
-def choose(env: Env, root: str, to: Moment | None) -> Backup:
+def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
     """Return the newest backup that covers the point `to`; for None, the one that ends last.
 
     A position with an epoch is looked up in the backup's log, because after a restore two histories
@@ -184,18 +184,18 @@ def choose(env: Env, root: str, to: Moment | None) -> Backup:
             (each for each in found if each.history == found[-1].history),
             key=lambda each: (each.stop, each.begun_ms),
         )
-        _check_alone(newest, found, to)
+        _check_unambiguous(newest, found, to)
         return newest
     refusal: InvalidArgument | None = None
     for each in reversed(found):
         if each.holds(to):
             try:
                 if to.epoch:
-                    check_held(env, each.path, to)
+                    check_covered(env, each.path, to)
             except InvalidArgument as error:
                 refusal = refusal or error
                 continue
-            _check_alone(each, found, to)
+            _check_unambiguous(each, found, to)
             return each
     if refusal is not None:
         raise refusal
@@ -207,7 +207,7 @@ def choose(env: Env, root: str, to: Moment | None) -> Backup:
     raise InvalidArgument(f"no backup in {root} holds {to}; the newest hold {held}")
 
 
-def _check_alone(chosen: Backup, found: Sequence[Backup], to: Moment | None) -> None:
+def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint | None) -> None:
     """Raise InvalidArgument if a backup of another store covers the same point."""
     for each in found:
         if each.history == chosen.history:
@@ -315,5 +315,5 @@ def _remove(env: Env, path: str) -> None:
 
 
 def _name_of(time_ms: int) -> str:
-    moment = datetime.fromtimestamp(time_ms / 1000, UTC)
-    return f"{moment:%Y%m%dT%H%M%S}.{time_ms % 1000:03d}Z"
+    point = datetime.fromtimestamp(time_ms / 1000, UTC)
+    return f"{point:%Y%m%dT%H%M%S}.{time_ms % 1000:03d}Z"

@@ -68,13 +68,13 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
             log = store.group_commit.log
             limits = {log.number: log.end}
             known = store.engine.files() | store.arriving_files()
-            walk = _Walk(store.env, store.directory, progress, limits, None, known)
-            walk.run()
-        walk.tables()
+            verifier = _Verifier(store.env, store.directory, progress, limits, None, known)
+            verifier.run()
+        verifier.tables()
     finally:
         if pin is not None:
             store.release(pin)
-    return walk.report
+    return verifier.report
 
 
 def verify_directory(env: Env, directory: str, progress: Progress | None = None) -> Report:
@@ -89,13 +89,13 @@ def verify_directory(env: Env, directory: str, progress: Progress | None = None)
 def verify_locked(lock: DirectoryLock, directory: str, progress: Progress | None = None) -> Report:
     """Check the files of a store that is not open, and that the caller has locked."""
     env, note = readable(lock.env, directory, lock.read_note())
-    walk = _Walk(env, directory, progress, {}, note, frozenset())
-    walk.run()
-    walk.tables()
-    return walk.report
+    verifier = _Verifier(env, directory, progress, {}, note, frozenset())
+    verifier.run()
+    verifier.tables()
+    return verifier.report
 
 
-class _Walk:
+class _Verifier:
     """One pass over a store's files."""
 
     def __init__(
@@ -167,7 +167,7 @@ class _Walk:
             )
         for name in names:
             if layout.is_diverged(name):
-                self._check(f"{self._directory}/{name}", _read_aside)
+                self._check(f"{self._directory}/{name}", _read_diverged)
 
     def tables(self) -> None:
         """Check the tables and blobs that run() found in the manifest, if any."""
@@ -307,7 +307,7 @@ class _Walk:
             return 0  # reported where the file is checked
 
 
-def _read_aside(file: File) -> None:
+def _read_diverged(file: File) -> None:
     """Check a file of diverged batches (store/diverged.py). Raises Corruption."""
     header = read_header(file)
     if header is None:
