@@ -1,4 +1,4 @@
-"""RDB files (rdb_file.py E1, E2); in differential/test_copies.py Redis reads and writes them."""
+"""RDB files (rdb_file.py); in differential/test_copies.py Redis reads and writes them."""
 
 from __future__ import annotations
 

@@ -316,7 +316,7 @@ def test_a_backup_leaves_room_for_the_store(written: Written) -> None:
     keep=st.integers(0, 70),
 )
 def test_pruning_keeps_each_moment_that_is_to_stay(begun: list[int], now: int, keep: int) -> None:
-    # Each ends where the next one begins (A2), the last one now.
+    # Each ends where the next one begins, the last one now.
     ends = [*begun[1:], now]
     backups = [
         Backup(f"/{start}", b"", 1, start, stop, start, stop, 0, start)

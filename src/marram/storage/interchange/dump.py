@@ -36,7 +36,7 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import TYPE_NAMES, TYPE_NUMBERS, made_by
 
 Row = tuple[int, bytes, bytes, int, int]
-"""(keyspace, key, value, deadline_ms or 0, type), as Store.slices() yields them."""
+"""(keyspace, key, value, deadline_ms or 0, type), as in the lists that Store.rows() yields."""
 
 MAX_LINE_BYTES = 3 << 30
 """Longer lines are refused. It is four times the largest value, because escapes make text grow."""
@@ -44,7 +44,7 @@ MAX_LINE_BYTES = 3 << 30
 _FIELDS = frozenset(
     ("key", "key_base64", "value", "value_base64", "deadline_ms", "keyspace", "type")
 )
-# json escapes only the C0 controls; DEL and C1 would reach a terminal unescaped.
+# json escapes only the controls below 0x20; 0x7f to 0x9f would reach a terminal unescaped.
 _CONTROLS = re.compile("[\x7f-\x9f]")
 _PIECE_BYTES = 1 << 20
 

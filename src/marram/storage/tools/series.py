@@ -278,7 +278,7 @@ class Series:
         if self._env.wall_ms() - last.start_ms >= min(_RENEW_MS, self._keep_ms):
             return True
         if last.log_bytes <= _LONG_LOG or self._store.engine.name == LSM:
-            return last.log_bytes > _LONG_LOG  # a full backup is cheap: it links the old tables
+            return last.log_bytes > _LONG_LOG  # a new lsm backup is cheap: it links old tables
         return 2 * last.log_bytes > size_of(self._env, last)
 
     def _own(self) -> list[Backup]:
