@@ -1,4 +1,4 @@
-"""A counter by compare-and-set: read, compute, write only if nobody was faster."""
+"""A counter by compare-and-set: read, compute, write only if the value is unchanged."""
 
 import tempfile
 

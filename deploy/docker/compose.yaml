@@ -1,4 +1,4 @@
-# Three members of one group: any one may fail.
+# Three nodes of one shard: any one may fail.
 #
 #   MARRAM_PASSWORD=... docker compose -f deploy/docker/compose.yaml up -d
 #   docker compose -f deploy/docker/compose.yaml exec node2 marram cluster status --connect node2:7379
@@ -23,7 +23,7 @@ services:
   node1:
     <<: *node
     hostname: node1
-    # Should data1 be lost, name node2:7381 in place of new: else node1 founds an empty group.
+    # If data1 is lost, replace new by node2:7381, or node1 would found an empty cluster.
     command: [serve, --cluster, new, --announce, node1]
     environment: [MARRAM_PASSWORD]
     volumes: ["data1:/data"]

@@ -1,4 +1,4 @@
-# Three members of one group, each with a volume of its own: any one may fail.
+# Three nodes of one shard, each with a volume of its own: any one may fail.
 #
 #   kubectl create secret generic marram --from-literal=password=...
 #   kubectl apply -f marram.yaml
@@ -13,7 +13,7 @@ metadata:
   labels: {app: marram}
 spec:
   clusterIP: None  # each member has a name, marram-0.marram; clients and members need to tell them apart
-  publishNotReadyAddresses: true  # members find each other before they serve anybody
+  publishNotReadyAddresses: true  # nodes must find each other before they serve clients
   selector: {app: marram}
   ports:
     - {name: resp, port: 7379}
@@ -64,8 +64,8 @@ spec:
         - name: marram
           image: marram:latest
           imagePullPolicy: IfNotPresent
-          # marram-0 founds the group, the others join it. Where marram-0 has lost its volume the group is
-          # there already: then it joins, for a second group would be another store.
+          # marram-0 founds the cluster, and the others join it. If marram-0 has lost its volume, the cluster
+          # already exists. Then it joins too, because a second cluster would be another store.
           command:
             - /bin/sh
             - -c

@@ -29,14 +29,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: nobody leads the group"
+          summary: "{{ $labels.job }}: the shard has no leader"
           description: A majority of the members has to be there. See `marram cluster status`.
       - alert: MarramMemberMissing
         expr: marram_group_leads == 1 and marram_group_connected < marram_group_members
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a member of its group is silent"
+          summary: "{{ $labels.instance }}: a node of its shard does not answer"
           description: Start it again. See `marram cluster status`.
       - alert: MarramReplicaLags
         expr: marram_replica_lag_seconds > 30

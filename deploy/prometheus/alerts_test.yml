@@ -34,5 +34,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: m}
             exp_annotations:
-              summary: "m: nobody leads the group"
+              summary: "m: the shard has no leader"
               description: A majority of the members has to be there. See `marram cluster status`.
