@@ -75,7 +75,7 @@ class AsyncLock:
             while not queue or self.key != queue[0]:
                 if self.key not in queue:  # not queued yet, or expired: join at the end
                     await self._lease.end()
-                    token = await run(self._db, self._enqueue, _FOR_EVER)
+                    token = await run(self._db, self._enter, _FOR_EVER)
                     self._lease.keep(self.key)
                 else:
                     left_s = (until_ns - now_ns()) / 1e9
@@ -124,7 +124,7 @@ class AsyncLock:
         """Pickle as a new object for the same lock, which does not hold it."""
         return AsyncLock, (self._db, self.name, self._lease.ttl)
 
-    async def _enqueue(self, transaction: Any) -> int:
+    async def _enter(self, transaction: Any) -> int:
         """Append an entry to the queue, and return its token."""
         last = int(await done(transaction.get(self._queue)) or 0)
         token = max(last + 1, posix_env().wall_ms())

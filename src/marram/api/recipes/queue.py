@@ -186,9 +186,9 @@ class AsyncQueue(Generic[V]):
         found: list[Entry[V]] = []
         for name in _STATES if state is None else (state,):
             remaining = limit - len(found)
-            held = await rows(self._db.scan(getattr(self._keys, name), limit=remaining))
-            jobs = [self._keys.job + id_of(key) for key, _ in held]
-            for (key, row), data in zip(held, await done(self._db.get_many(jobs)), strict=True):
+            states = await rows(self._db.scan(getattr(self._keys, name), limit=remaining))
+            jobs = [self._keys.job + id_of(key) for key, _ in states]
+            for (key, row), data in zip(states, await done(self._db.get_many(jobs)), strict=True):
                 if data is not None:  # otherwise it was completed since the scan
                     id_ = id_of(key).decode()
                     value = decoded(self._values, data, id_)
@@ -256,8 +256,8 @@ class AsyncQueue(Generic[V]):
         while True:
             self._requeue_at_ns = now_ns + _REQUEUE_NS
             now_ms = posix_env().wall_ms()
-            taken, held, delayed, ready = await at_one_moment(self._db, self._read_state)
-            alive = {key for key, _ in held}
+            taken, leases, delayed, ready = await at_one_moment(self._db, self._read_state)
+            alive = {key for key, _ in leases}
             abandoned = [key for key, row in taken if self._lease_key(key, row) not in alive]
             due_ms = due_of(delayed[0][0]) - now_ms if delayed else int(_NEVER_S * 1000)
             if not abandoned and due_ms > 0:
@@ -275,9 +275,9 @@ class AsyncQueue(Generic[V]):
     ) -> tuple[list[Any], list[Any], list[Any], _ReadyJobs]:
         """Read the taken jobs, their leases, the next delayed job, and the oldest ready jobs."""
         taken = await rows(snapshot.scan(self._keys.taken))
-        held = await rows(snapshot.scan(self._keys.held)) if taken else []
+        leases = await rows(snapshot.scan(self._keys.held)) if taken else []
         delayed = await rows(snapshot.scan(self._keys.delayed, limit=1))
-        return taken, held, delayed, _ReadyJobs(await self._ready(snapshot), snapshot.position)
+        return taken, leases, delayed, _ReadyJobs(await self._ready(snapshot), snapshot.position)
 
     async def _ready(self, part: Any, start: bytes = b"") -> list[bytes]:
         """Return the ids of the oldest ready jobs, from id `start` on.
@@ -360,10 +360,10 @@ class AsyncQueue(Generic[V]):
     ) -> None:
         """Undo _take(), if it did commit and this holder still has the lease."""
         keys = self._keys
-        held = keys.lease_key(id_, deliveries)
-        if await done(transaction.get(held)) == holder:
+        lease_key = keys.lease_key(id_, deliveries)
+        if await done(transaction.get(lease_key)) == holder:
             transaction.delete(keys.taken + id_)
-            transaction.delete(held)
+            transaction.delete(lease_key)
             transaction.put(keys.ready + id_, row)
 
     def __repr__(self) -> str:

@@ -302,8 +302,8 @@ def _lzf_decompress(data: bytes, size: int) -> bytes:
         at += 1
         if start < 0 or len(out) > size:
             raise ValueError("damaged")
-        for place in range(start, start + length + 2):
-            out.append(out[place])
+        for source in range(start, start + length + 2):
+            out.append(out[source])
     if len(out) != size:
         raise ValueError("damaged")
     return bytes(out)

@@ -236,7 +236,7 @@ def _link_listed(
     for name, size_bytes, stamp in files:
         path = f"{layout.tables_path(target)}/{name}"
         candidates = [directory for directory, has in sources if has is None or stamp in has]
-        if not any(_link(env, f"{layout.tables_path(place)}/{name}", path) for place in candidates):
+        if not any(_link(env, f"{layout.tables_path(each)}/{name}", path) for each in candidates):
             check_room(env, target, size_bytes)
             layout.copy_file(env, f"{layout.tables_path(candidates[0])}/{name}", path)
         done += size_bytes

@@ -76,10 +76,10 @@ def _read(
 ) -> tuple[Engine, Origin, int]:
     """Recover a store without writing to it; return its engine, its position and its epoch."""
     generation = layout.read_version(env, directory)
-    held = engines.engine_of(env, directory, generation)
-    if held == other:
+    current = engines.engine_of(env, directory, generation)
+    if current == other:
         raise InvalidArgument(
-            f"{directory} is of engine {held!r} already; `marram backup` makes a plain copy"
+            f"{directory} is of engine {current!r} already; `marram backup` makes a plain copy"
         )
     numbers = layout.numbered(env.list_dir(directory))["logfile"]
     logs = [number for number in numbers if number >= generation]

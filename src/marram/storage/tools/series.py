@@ -199,12 +199,12 @@ def choose(env: Env, root: str, to: RestorePoint | None) -> Backup:
             return each
     if refusal is not None:
         raise refusal
-    held = "; ".join(
+    ranges = "; ".join(
         f"{each.name}: {time_text(each.start_ms)} to {time_text(each.stop_ms)}, "
         f"positions {each.start} to {each.stop}"
         for each in found[-3:]
     )
-    raise InvalidArgument(f"no backup in {root} holds {to}; the newest hold {held}")
+    raise InvalidArgument(f"no backup in {root} holds {to}; the newest hold {ranges}")
 
 
 def _check_unambiguous(chosen: Backup, found: Sequence[Backup], to: RestorePoint | None) -> None:
