@@ -3,7 +3,7 @@
     python -m benchmarks.gossip
 
 Owns the table of docs/placement.md. Measured, as processor time on this machine: what each server
-does ten times a second to stay connected to the other groups (neighbours.py); what a leader does
+does ten times a second to stay connected to the other groups (connections.py); what a leader does
 with what it tells and hears while slots move (shard.py: each second it asks one other group, and is
 asked by one; what it knows already costs it nothing); and CLUSTER SLOTS, which each client asks for
 when it connects. Counted, as the code has it: connections, and the servers that a PUBLISH goes to.
@@ -20,10 +20,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from marram.cluster.sharding.placement import plan
-from marram.cluster.sharding.slot_map import Atlas, Neighbour, decode
+from marram.cluster.sharding.slot_map import ShardInfo, SlotMap, decode
 from marram.foundation.coding.slots import ALL_SLOTS, SLOTS, Slots
 from marram.foundation.protocol.resp import encode
-from marram.server.cluster.shard_connections import Neighbours
+from marram.server.cluster.shard_connections import ShardConnections
 
 COUNTS = (2, 4, 10, 33, 100)
 SERVERS = 3  # of a group
@@ -38,7 +38,7 @@ def main() -> None:
         "| servers a PUBLISH reaches |\n"
         "|---|---|---|---|---|---|---|---|"
     )
-    known = Atlas().given(ALL_SLOTS, group_id(0))
+    known = SlotMap().given(ALL_SLOTS, group_id(0))
     for count in range(1, max(COUNTS) + 1):
         known = joined(known, count)
         if count not in COUNTS:
@@ -71,9 +71,9 @@ def members_of(group: int) -> tuple[tuple[str, str], ...]:
     )
 
 
-def joined(known: Atlas, count: int) -> Atlas:
+def joined(known: SlotMap, count: int) -> SlotMap:
     """The atlas once there are so many groups, and each has its share."""
-    groups = {group_id(number): Neighbour((3, 1), members_of(number)) for number in range(count)}
+    groups = {group_id(number): ShardInfo((3, 1), members_of(number)) for number in range(count)}
     taken: dict[bytes, list[int]] = {}
     for slot, _, target in plan(
         dict.fromkeys(groups, 1.0), [known.claim(slot).group for slot in range(SLOTS)]
@@ -85,26 +85,29 @@ def joined(known: Atlas, count: int) -> Atlas:
     return known
 
 
-def resting_ms(known: Atlas) -> float:
+def resting_ms(known: SlotMap) -> float:
     """What it takes a leader a second to see that it is connected to all other groups."""
     own, *others = known.groups
     groups = {group: known.groups[group] for group in others}
+    mesh = SimpleNamespace(
+        is_foreign=lambda peer: peer.shard_id != own, meet=lambda address, now_ns: None, peers=[]
+    )
     membership: Any = SimpleNamespace(
-        group_id=own, shard=SimpleNamespace(atlas=replace(known, groups=groups)),
-        is_foreign=lambda peer: peer.group_id != own, meet=lambda address, now_ns: None, peers=[],
+        shard=SimpleNamespace(slot_map=replace(known, groups=groups)), mesh=mesh,
+        addresses=SimpleNamespace(heard_of=lambda members: []),
     )  # fmt: skip
-    neighbours = Neighbours(membership, "")
-    neighbours.tick(0)  # chooses whom to connect to
+    connections = ShardConnections(membership, "")
+    connections.tick(0)  # chooses whom to connect to
     for group in others:
         peer = SimpleNamespace(
-            address=neighbours._chosen[group], group_id=group, node_id=b"member", is_open=True
+            address=connections._chosen[group], shard_id=group, node_id=b"member", is_open=True
         )
         theirs = SimpleNamespace(**{**vars(peer), "address": ""})
-        membership.peers += [peer, *[theirs] * SERVERS]
-    return 10 * cost_ms(lambda: neighbours.tick(0))
+        mesh.peers += [peer, *[theirs] * SERVERS]
+    return 10 * cost_ms(lambda: connections.tick(0))
 
 
-def map_of(known: Atlas) -> list[Any]:
+def map_of(known: SlotMap) -> list[Any]:
     """What CLUSTER SLOTS answers."""
     nodes = {
         group: [

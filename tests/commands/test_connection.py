@@ -416,7 +416,7 @@ def test_a_pause_of_writes_lets_reads_pass(world: World, client: Client) -> None
     assert client("CLIENT", "UNPAUSE") is OK
     assert other.result() is OK
     assert other.deferred is not None
-    assert other.deferred.waits_for > 0
+    assert other.deferred.reply_position > 0
     assert third.result() == [OK]
     assert client("GET", "k") == b"w", "in the order they came"
 

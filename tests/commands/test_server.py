@@ -283,7 +283,7 @@ def test_position_names_the_newest_commit_one_depends_on(world: World, client: C
     assert client("POSITION") == [0, 0]
     client("SET", "k", "v")
     assert client("POSITION") == [world.store.epoch, 1]
-    assert client.waits_for == 1
+    assert client.reply_position == 1
     other = world.client()
     assert other("POSITION") == [world.store.epoch, 0]
     assert other("GET", "k") == b"v"
@@ -295,7 +295,7 @@ def test_position_names_the_newest_commit_one_depends_on(world: World, client: C
 def test_wait_for_no_replica_is_for_the_local_log(world: World, client: Client) -> None:
     client("SET", "k", "v")
     assert client("WAIT", "0", "0") == 0
-    assert client.waits_for == world.store.last, "the reply is held until then"
+    assert client.reply_position == world.store.last, "the reply is held until then"
     client("SET", "k", "w")
     deferred: Any = world.node.execute(client.session, [b"WAIT", b"0", b"1000"])
     assert not deferred.done
@@ -475,7 +475,7 @@ def test_monitor_shows_commands_as_redis_does(world: World, client: Client) -> N
         f'{stamp} {where} "EXEC"',
     ], "administration and what is refused is not shown"
     spy.close()
-    assert not world.node.is_guarded
+    assert not world.node.needs_checks
 
 
 # -- DEBUG -----------------------------------------------------------------------------------------

@@ -61,9 +61,9 @@ def test_an_answer_waits_for_the_snapshot_s_position(world: World, client: Clien
     reader = world.client()
     snapshot_id, position = reader("SNAPSHOT", "OPEN")
     assert position == [world.store.epoch, world.store.last]
-    assert reader.waits_for == world.store.last
+    assert reader.reply_position == world.store.last
     assert reader("SNAPSHOT", "GET", snapshot_id, "k") == [b"v"]
-    assert reader.waits_for == world.store.last
+    assert reader.reply_position == world.store.last
 
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 7, 1000])
@@ -131,7 +131,7 @@ def test_a_commit_is_one_batch(world: World, client: Client) -> None:
         "PUT", "ttl", "v", world.store.now_ms() + 1000,
     )  # fmt: skip
     assert reply == [world.store.epoch, last + 1]
-    assert client.waits_for == world.store.last == last + 1
+    assert client.reply_position == world.store.last == last + 1
     assert client("MGET", "a", "b", "c1", "c2", "ttl") == [b"new", None, None, None, b"v"]
     assert client("PTTL", "ttl") == 1000
     assert client.error("SNAPSHOT", "GET", at, "a") == "ERR no such snapshot", "it has ended"

@@ -30,7 +30,6 @@ from marram.cli.serve import _parser
 from marram.grpc import marram_pb2
 from marram.server.commands.table import TABLE
 from marram.server.listeners.http.app import ROUTES
-from marram.server.listeners.http.bodies import Limits
 from marram.server.listeners.http.openapi import document
 
 ROOT = Path(__file__).parents[2]
@@ -69,7 +68,7 @@ def names(db: marram.DB) -> Iterator[tuple[str, Any]]:
     words = [*commands("marram", command_line)]
     words += [f"marram serve {flag}" for each in _parser()._actions for flag in each.option_strings]
     words += [f"RESP {name.decode().upper()}" for name in TABLE]
-    for path, methods in document(ROUTES, Limits(1, 1))["paths"].items():
+    for path, methods in document(ROUTES)["paths"].items():
         for method, about in methods.items():
             words.append(f"{method.upper()} {path}")
             words += [f"{words[-1]} {each['name']}" for each in about.get("parameters", ())]

@@ -15,7 +15,6 @@ from functools import partial
 from textwrap import wrap
 from typing import Any, Final
 
-from marram.commands.context import Context
 from marram.commands.spec import Arg, Args, Command, CommandError, Reply, flags
 from marram.foundation.protocol.replies import Simple
 
@@ -24,7 +23,7 @@ _HELP_COLUMNS: Final = 76
 
 def subcommand(
     name: str,
-    run: Callable[[Context, Args], Reply],
+    run: Callable[[Any, Args], Reply],
     arity: int,
     words: str,
     group: str,
@@ -46,7 +45,7 @@ def container(
     rows: tuple[Command, ...],
     *,
     since: str = "1.0.0",
-    bare: Callable[[Context, Args], Reply] | None = None,
+    bare: Callable[[Any, Args], Reply] | None = None,
     words: str = "",
     uses_data: bool = False,
     **facts: Any,
@@ -126,9 +125,9 @@ def _indented(text: str) -> list[str]:
     return ["    " + line for line in wrap(text, _HELP_COLUMNS)]
 
 
-def _help(lines: tuple[Simple, ...], context: Context, args: Args) -> Reply:
+def _help(lines: tuple[Simple, ...], context: Any, args: Args) -> Reply:
     return list(lines)
 
 
-def _unreachable(context: Context, args: Args) -> Reply:
+def _unreachable(context: Any, args: Args) -> Reply:
     raise AssertionError("a container's arity and dispatch leave nothing to run")

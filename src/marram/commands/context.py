@@ -10,13 +10,11 @@ Threading: the thread that owns the store, which is the server's event loop.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import NamedTuple, Protocol
 
-from marram.commands.spec import Args, Command, Reply
+from marram.commands.spec import Args, Reply
 from marram.foundation.coding.batch import Change
-from marram.foundation.coding.position import Position
-from marram.foundation.coding.slots import Slots
 from marram.storage.store.view import View
 
 
@@ -51,60 +49,3 @@ class BlockingContext(Protocol):
         It never waits in a transaction. timeout: seconds, as sent. Raises CommandError.
         """
         ...
-
-
-class _Table(Protocol):
-    def __iter__(self) -> Iterator[Command]: ...
-    def lookup(self, name: bytes) -> Command | None: ...
-
-
-class Context(Any):  # type: ignore[misc]
-    """Stands in annotations for the first argument of any control handler."""
-
-    table: _Table
-
-
-class GroupMember(NamedTuple):
-    """A node of a shard, as it is shown to clients.
-
-    node: its id, 32 hex digits.
-    host, port: where it serves RESP.
-    address: all its listeners, "resp=host:port ...".
-    role: leader, voter or learner.
-    is_own: it is this server.
-    is_heard: it is reachable, as far as this server knows.
-    lag: the number of batches that its disk lacks; None if this server does not know.
-    """
-
-    node: str
-    host: str
-    port: int
-    address: str
-    role: str
-    is_own: bool
-    is_heard: bool
-    lag: int | None
-
-
-class ShardMembers(NamedTuple):
-    """A shard with its slots and nodes. group: its id. members: the leader first."""
-
-    group: bytes
-    slots: Slots
-    members: list[GroupMember]
-
-
-class Standing(NamedTuple):
-    """What a change feed over all shards must know of one: its position, and its slots' sources.
-
-    ids: the shard's id, and its former ones.
-    position: that of its newest batch, committed or not. The other fields are as of that position.
-    origin, newest: where its slots came from, as in Sources (cluster/sharding/).
-    gone: the ids of shards that were removed.
-    """
-
-    ids: tuple[bytes, ...]
-    position: Position
-    origin: str
-    newest: Mapping[bytes, str]
-    gone: list[bytes]

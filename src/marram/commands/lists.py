@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from marram.commands.context import Awaited, Context
+from marram.commands.context import Awaited, BlockingContext
 from marram.commands.elements import (
     NOT_POSITIVE,
     add,
@@ -342,7 +342,7 @@ def lmpop(view: View, args: Args) -> Reply:
 # -- blocking --------------------------------------------------------------------------------------
 
 
-def _blpop(context: Context, args: Args, *, side: bytes) -> Reply:
+def _blpop(context: BlockingContext, args: Args, *, side: bytes) -> Reply:
     """BLPOP, BRPOP key [key ...] timeout."""
 
     def attempt(view: View, keys: Args) -> Reply:
@@ -355,21 +355,21 @@ def _blpop(context: Context, args: Args, *, side: bytes) -> Reply:
     return context.wait_for(Awaited(args[1:-1], LIST, attempt), args[-1])
 
 
-def _blmpop(context: Context, args: Args) -> Reply:
+def _blmpop(context: BlockingContext, args: Args) -> Reply:
     """BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]."""
     keys, side, count = mpop_options(args[2:], _SIDES)
     awaited = Awaited(keys, LIST, lambda view, keys: _pop_any(view, keys, side, count))
     return context.wait_for(awaited, args[1])
 
 
-def _blmove(context: Context, args: Args) -> Reply:
+def _blmove(context: BlockingContext, args: Args) -> Reply:
     """BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout."""
     target, sides = args[2], (_side(args[3]), _side(args[4]))
     awaited = Awaited(args[1:2], LIST, lambda view, keys: _move(view, keys[0], target, *sides))
     return context.wait_for(awaited, args[5])
 
 
-def _brpoplpush(context: Context, args: Args) -> Reply:
+def _brpoplpush(context: BlockingContext, args: Args) -> Reply:
     """BRPOPLPUSH source destination timeout."""
     return _blmove(context, [*args[:3], b"RIGHT", b"LEFT", args[3]])
 

@@ -12,7 +12,7 @@ from itertools import takewhile
 from math import isnan
 from typing import Any, Final
 
-from marram.commands.context import Awaited, Context
+from marram.commands.context import Awaited, BlockingContext
 from marram.commands.elements import (
     NOT_POSITIVE,
     adding,
@@ -372,7 +372,7 @@ def zmpop(view: View, args: Args) -> Reply:
     return _pop_any(view, *mpop_options(args[1:], _SIDES))
 
 
-def _bzpop(context: Context, args: Args, *, side: bytes) -> Reply:
+def _bzpop(context: BlockingContext, args: Args, *, side: bytes) -> Reply:
     """BZPOPMIN, BZPOPMAX key [key ...] timeout."""
 
     def attempt(view: View, keys: Args) -> Reply:
@@ -385,7 +385,7 @@ def _bzpop(context: Context, args: Args, *, side: bytes) -> Reply:
     return context.wait_for(Awaited(args[1:-1], SORTED_SET, attempt), args[-1])
 
 
-def _bzmpop(context: Context, args: Args) -> Reply:
+def _bzmpop(context: BlockingContext, args: Args) -> Reply:
     """BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]."""
     keys, side, count = mpop_options(args[2:], _SIDES)
     awaited = Awaited(keys, SORTED_SET, lambda view, keys: _pop_any(view, keys, side, count))

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from marram.commands import stream_info
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Context
+from marram.commands.context import BlockingContext
 from marram.commands.grammar import syntax
 from marram.commands.spec import (
     SYNTAX,
@@ -179,7 +179,7 @@ def _sub(
 def _on_view(run: Any) -> Any:
     """Wrap a pure handler as a control handler, which subcommand() expects."""
 
-    def handler(context: Context, args: Args) -> Reply:
+    def handler(context: BlockingContext, args: Args) -> Reply:
         reply = run(context.view, args)
         if not isinstance(reply, Batch):
             return reply

@@ -38,13 +38,14 @@ from marram.server import logs, screen, systemd
 from marram.server.cluster.figures import stats as replication_stats
 from marram.server.cluster.role import STRANGERS_MAX
 from marram.server.cluster.sockets import LinkShell
+from marram.server.commands.table import TABLE
 from marram.server.commit import Committer
 from marram.server.config import AUTO, OFF, ServerConfig, is_loopback
-from marram.server.listeners.connection import Clients
+from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.frames import FrameConnection
 from marram.server.listeners.local import LocalConnection
-from marram.server.listeners.resp import HAVE_EPOLL, RespConnection, Wires
-from marram.server.listeners.while_busy import Bystanders, Listener
+from marram.server.listeners.resp import HAVE_EPOLL, EpollListener, RespConnection
+from marram.server.listeners.while_busy import BusyResponder, Listener
 from marram.server.logs import event
 from marram.server.node.node import Node
 from marram.server.node.passwords import RANDOM_BYTES, Password
@@ -119,11 +120,11 @@ class Server:
         self.addresses: dict[str, str] = {}
         self.store: Store
         self.node: Node
-        self.clients: Clients
+        self.clients: ConnectionRegistry
         self._committer: Committer
         self._links: LinkShell
         self._recent: Recent
-        self._bystanders: Bystanders
+        self._busy_responder: BusyResponder
         self._local = local
         self._given = dict(given or {})
         self._listeners: list[Listener] = []
@@ -233,7 +234,7 @@ class Server:
         self.clients.closing = True
         for listener in self._listeners:
             listener.close()
-        self._bystanders.close()
+        self._busy_responder.close()
         self.node.feeds.stop()
         self.node.waiting.end_all()
         stopped = asyncio.gather(*[each.stop() for each in self._doors])
@@ -287,10 +288,10 @@ class Server:
         loop = asyncio.get_running_loop()
         has_port = "resp" in sockets and self._local is None
         settings = self._node_settings(sockets["resp"].getsockname()[1] if has_port else 0)
-        self.node = Node(self.store, settings, self.env, loop)
+        self.node = Node(self.store, settings, self.env, loop, TABLE.values())
         self._committer = Committer(self.store, self.env, loop)
-        self.clients = Clients(self.node, self._committer, config, loop)
-        self._bystanders = Bystanders(self.clients)
+        self.clients = ConnectionRegistry(self.node, self._committer, config, loop)
+        self._busy_responder = BusyResponder(self.clients)
         self._recent = Recent(self.store, self.node, self.clients, self.env, _TICK_S)
         self._links = LinkShell(self._committer, self.clients, loop, self.tls)
         self._connect_node()
@@ -313,14 +314,14 @@ class Server:
             sock = sockets[name]
             listener: Listener
             if name == "resp" and self.tls is None and HAVE_EPOLL:
-                listener = Wires(sock, factory, config.tcp_backlog, self._committer, loop)
+                listener = EpollListener(sock, factory, config.tcp_backlog, self._committer, loop)
             else:
                 is_local = sock.family == socket.AF_UNIX
                 create = loop.create_unix_server if is_local else loop.create_server
                 listener = await create(factory, sock=sock, backlog=config.tcp_backlog, **handshake)
             self._listeners.append(listener)
             if self.tls is None:
-                self._bystanders.add_listener(listener, factory)
+                self._busy_responder.add_listener(listener, factory)
         if "http" in sockets:
             await self._start_http(sockets["http"])
         if "grpc" in sockets:
@@ -347,7 +348,7 @@ class Server:
         node, replication, committer = self.node, self.node.replication, self._committer
         node.on_shutdown = self._shut_down  # for SHUTDOWN
         node.copies.connect = Target  # for MIGRATE
-        node.scripts.shell = self._bystanders  # answers other clients while a script is busy
+        node.scripts.shell = self._busy_responder  # answers other clients while a script is busy
         replication.shell = self._links  # connects to other servers
         replication.address = " ".join(
             f"{name}={self._announced(at)}" for name, at in self.addresses.items()
@@ -360,7 +361,8 @@ class Server:
             cluster, other_shard = "new", cluster
         replication.open(self.config.replica_of, cluster, other_shard)
         if replication.membership is not None:
-            committer.on_doubt = replication.membership.ask  # confirms leadership for reads
+            # This confirms leadership for reads.
+            committer.request_heartbeat = replication.membership.ask
 
     def _announced(self, address: str) -> str:
         """Return the address of a listener as it is announced to clients and other servers."""

@@ -2,7 +2,7 @@ cimport cython
 
 from marram.storage.store.group_commit cimport GroupCommit
 from marram.storage.store.positions cimport LogPositions
-from marram.storage.store.wait_queue cimport Waiter as LogWaiter
+from marram.storage.store.wait_queue cimport Waiter
 
 
 cdef class PendingReplies:
@@ -21,14 +21,14 @@ cdef class Committer:
     cdef public long long next_heartbeat
     cdef public long long confirmed
     cdef public long long leased_until_ns
-    cdef public object on_doubt
+    cdef public object request_heartbeat
     cdef object _store
     cdef object _loop
     cdef list _waiting
     cdef public bint in_turn
     cdef public bint is_armed
     cdef bint _writing
-    cdef LogWaiter _log_waiter
+    cdef Waiter _log_waiter
     cdef public object client
     cdef public bint is_alone
     cdef Py_ssize_t _alone_streak

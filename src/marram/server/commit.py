@@ -53,7 +53,7 @@ from marram.server.logs import event
 from marram.storage.store.group_commit import GroupCommit
 from marram.storage.store.positions import LogPositions
 from marram.storage.store.store import Store
-from marram.storage.store.wait_queue import Waiter as LogWaiter
+from marram.storage.store.wait_queue import Waiter
 
 _logger = logging.getLogger("marram.server")
 
@@ -75,20 +75,11 @@ class PendingReplies:
     waits_for_heartbeat: the heartbeat that a majority must have answered (ReadIndex); 0 for none.
     """
 
-    __slots__ = ("waits_for_heartbeat", "waits_for_position")[:]  # lets mypy accept waits_at
+    __slots__ = ("waits_for_heartbeat", "waits_for_position")
 
     def __init__(self, waits_for_position: int = 0, waits_for_heartbeat: int = 0) -> None:
         self.waits_for_position: int = waits_for_position
         self.waits_for_heartbeat: int = waits_for_heartbeat
-
-    @property
-    def waits_at(self) -> int:
-        """Another name for waits_for_position."""
-        return self.waits_for_position
-
-    @waits_at.setter
-    def waits_at(self, position: int) -> None:
-        self.waits_for_position = position
 
     def release(self, committed: int) -> None:
         """Send the replies up to `committed`. If some still wait, call Committer.hold() again."""
@@ -124,7 +115,7 @@ class Committer:
         "_alone_streak", "_jobs", "_log_waiter", "_loop", "_store", "_task", "_waiting",
         "_writers_streak", "_writing", "audience", "client", "confirmed", "group_commit",
         "has_answered", "in_turn", "is_alone", "is_armed", "leased_until_ns", "next_heartbeat",
-        "on_doubt", "positions",
+        "positions", "request_heartbeat",
     )  # fmt: skip
 
     def __init__(self, store: Store, env: Env, loop: asyncio.AbstractEventLoop) -> None:
@@ -133,7 +124,7 @@ class Committer:
         self.next_heartbeat: int = 0  # the heartbeat that a read has to wait for
         self.confirmed: int = 0  # the newest heartbeat that a majority has answered
         self.leased_until_ns: int = 0  # until then the leader's lease lets reads skip the wait
-        self.on_doubt: Callable[[], None] = _do_nothing
+        self.request_heartbeat: Callable[[], None] = _do_nothing
         """Called when a reply waits for a heartbeat, so that one is sent."""
         self.positions: LogPositions = store.positions  # HOT: connections read `committed`
         self.group_commit: GroupCommit = store.group_commit
@@ -143,7 +134,7 @@ class Committer:
         self.in_turn: bool = False  # a listener is running commands, and calls write() afterwards
         self.is_armed: bool = False  # write() is scheduled, or the turn's end will call it
         self._writing = False  # the sync thread has a job
-        self._log_waiter = LogWaiter(0, True)
+        self._log_waiter = Waiter(0, True)
         # What write() needs to choose the thread that syncs. Connections set the public ones.
         self.client: object = None  # the client that ran commands last
         self.is_alone: bool = False  # no other client has run any since the last group
@@ -152,15 +143,6 @@ class Committer:
         self._writers_streak = 0  # groups in a row without has_answered
         self._jobs: SimpleQueue[int | None] = SimpleQueue()
         self._task: Task = env.start("marram-commit", self._write_groups)
-
-    @property
-    def moment(self) -> int:
-        """Another name for next_heartbeat."""
-        return self.next_heartbeat
-
-    @moment.setter
-    def moment(self, heartbeat: int) -> None:
-        self.next_heartbeat = heartbeat
 
     def note_client(self, client: object) -> None:
         """Record whose commands run now, so that write() can tell whether a client is alone."""
@@ -224,7 +206,7 @@ class Committer:
     def hold(self, pending: PendingReplies) -> None:
         """Release `pending` once its position and heartbeat are reached, or fail it."""
         if pending.waits_for_heartbeat > self.confirmed:
-            self.on_doubt()
+            self.request_heartbeat()
         if (
             self.group_commit.failure is not None
             and pending.waits_for_position > self.positions.committed
@@ -339,7 +321,4 @@ class _PendingResponse(PendingReplies):
 
 
 def _do_nothing() -> None:
-    """The default for Committer.on_doubt."""
-
-
-Waiter = PendingReplies
+    """The default for Committer.request_heartbeat."""

@@ -28,7 +28,7 @@ from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.api import Env
 from marram.server.cluster.figures import stats as replication_stats
 from marram.server.cluster.membership import Membership
-from marram.server.listeners.connection import Clients
+from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.node import Node
 from marram.server.node.process import usage
 from marram.server.node.rows import Row
@@ -47,7 +47,7 @@ class Metrics:
         self,
         store: Store,
         node: Node,
-        clients: Clients,
+        clients: ConnectionRegistry,
         requests: Mapping[tuple[str, int], int],
         env: Env,
     ) -> None:

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
-from marram.server.listeners.connection import Clients
+from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.node import Node
 from marram.server.node.process import usage
 from marram.storage.log.figures import Figures
@@ -45,7 +45,9 @@ COLUMNS: Final = {
 class Recent:
     """The last KEPT samples."""
 
-    def __init__(self, store: Store, node: Node, clients: Clients, env: Env, tick_s: float) -> None:
+    def __init__(
+        self, store: Store, node: Node, clients: ConnectionRegistry, env: Env, tick_s: float
+    ) -> None:
         """tick_s: how often tick() is called."""
         self._store = store
         self._node = node

@@ -72,7 +72,7 @@ def open_db(
     from marram.api.client.url import Target
 
     connector, given = _connector(directory, durability=durability, **options)
-    db = handle(Target(connector.name, way=connector), None, _CONNECTIONS)
+    db = handle(Target(connector.name, connector=connector), None, _CONNECTIONS)
     try:
         db.ping()
         _agree_on_options(connector, given)
@@ -104,13 +104,13 @@ def open_async(
         from marram.api.embedded.aio import open_async as open_embedded_async
 
         return open_embedded_async(directory, durability=durability or "sync", **options)
-    from marram.api.client.aio import over_lines
+    from marram.api.client.aio import async_handle
     from marram.api.client.url import Target
     from marram.api.handles.opening import Opening
 
     async def opened() -> AsyncRemoteDB:
         connector, given = _connector(directory, durability=durability, **options)
-        db = over_lines(Target(connector.name, way=connector), None)
+        db = async_handle(Target(connector.name, connector=connector), None)
         try:
             await db.ping()
             _agree_on_options(connector, given)

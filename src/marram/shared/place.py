@@ -266,6 +266,3 @@ def _owned_by_another_user(directory: str, uid: int) -> Locked:
         f"{directory} is shared by processes of another user (uid {uid}): run `marram serve`, and "
         "connect(), if several users need it"
     )
-
-
-Place = OwnerConnector

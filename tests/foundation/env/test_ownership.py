@@ -17,7 +17,7 @@ import marram
 from marram.foundation.env import posix_env, processes
 from marram.foundation.env.ownership import admit_to_socket
 from marram.server.app import Server
-from marram.shared.place import Place
+from marram.shared.place import OwnerConnector
 from tests.api.client.faces import open_shared
 from tests.server.serving import DEADLINE_S, config_for
 
@@ -98,7 +98,7 @@ def test_files_of_another_user_say_what_to_do(site: Path) -> None:
         marram.open(site)
     (site / "owner.lock").touch(0o600)
     with as_site(), pytest.raises(PermissionError, match=rf"{hint}.*/owner.lock"):
-        Place(str(site), {}, 1.0, 0).connect()
+        OwnerConnector(str(site), {}, 1.0, 0).connect()
 
 
 def test_root_s_server_makes_room_for_the_directory_s_owner(site: Path) -> None:

@@ -97,7 +97,7 @@ class Client:
         self.messages: list[Any] = []  # pushed items, in order
         self.positions: list[int] = []  # what they wait for
         self.closed = False
-        self.waits_for = 0
+        self.reply_position = 0
         self.deferred: Deferred | None = None
         self.session: Session = world.node.open_session(
             address, "127.0.0.1:7379", self._push, self._close
@@ -108,7 +108,7 @@ class Client:
         self.world.node.begin_turn()
         args = [word if isinstance(word, bytes) else str(word).encode() for word in words]
         reply = self.world.node.execute(self.session, args)
-        self.waits_for = self.world.node.waits_for
+        self.reply_position = self.world.node.reply_position
         if isinstance(reply, Deferred):
             self.deferred = reply
             self.world.settle()

@@ -87,7 +87,7 @@ class Wire:
 class NetGate:
     """wire.Gate: clients of a World look by themselves, so only messages to servers wait here."""
 
-    moment = confirmed = leased_until_ns = 0
+    next_heartbeat = confirmed = leased_until_ns = 0
 
     def __init__(self) -> None:
         self._waiting: list[Any] = []
@@ -97,8 +97,10 @@ class NetGate:
 
     def release(self, committed: int) -> None:
         """Let go what waits for a position up to this one."""
-        due = [waiter for waiter in self._waiting if waiter.waits_at <= committed]
-        self._waiting = [waiter for waiter in self._waiting if waiter.waits_at > committed]
+        due = [waiter for waiter in self._waiting if waiter.waits_for_position <= committed]
+        self._waiting = [
+            waiter for waiter in self._waiting if waiter.waits_for_position > committed
+        ]
         for waiter in due:
             waiter.release(committed)
 
@@ -334,5 +336,5 @@ def state(world: World) -> str:
 def told(client: Client, *words: str | bytes) -> Any:
     """A command's reply; fails where it waits for a position that is not committed."""
     reply = client(*words)
-    assert client.waits_for <= client.world.store.committed, "the reply is held"
+    assert client.reply_position <= client.world.store.committed, "the reply is held"
     return reply

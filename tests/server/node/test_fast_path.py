@@ -83,7 +83,6 @@ def test_a_restricted_user_is_checked_from_the_next_command_on() -> None:
 
 
 GUARDED_FIELDS = {"authenticated", "user", "queue", "protocol", "reply_mode", "acks"}
-STILL_ASSIGN = {"backends.py", "calls.py"}
 
 
 def test_only_the_session_assigns_the_inputs_of_its_flag() -> None:
@@ -93,7 +92,6 @@ def test_only_the_session_assigns_the_inputs_of_its_flag() -> None:
         f"{path.relative_to(package)}:{node.lineno}"
         for part in ("server", "cli", "shared")
         for path in sorted((package / part).rglob("*.py"))
-        if path.name not in STILL_ASSIGN
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
         if isinstance(node, ast.Attribute)
         and isinstance(node.ctx, ast.Store)

@@ -193,7 +193,7 @@ def test_what_was_acknowledged_stays_whoever_fails(net: Net, seed: int) -> None:
             epoch, key = part.epoch, f"k{rng.randrange(9)}"
             client("SET", key, str(number))
             net.advance(rng.randrange(100, 1000))
-            is_told = client.waits_for <= net.worlds.get(at, client.world).store.committed
+            is_told = client.reply_position <= net.worlds.get(at, client.world).store.committed
             kept.pop(key, None)  # a write in doubt may be there, too
             if is_told and part.leads and part.epoch == epoch:
                 kept[key] = str(number)

@@ -66,15 +66,15 @@ def test_a_reply_waits_for_the_library_that_it_shows() -> None:
     assert client("FUNCTION", "LIST") == []
     client("FUNCTION", "LOAD", COUNTER)
     loaded = world.store.last
-    assert client.waits_for == loaded
+    assert client.reply_position == loaded
     for words in (["FCALL", "next", 0], ["FUNCTION", "LIST"], ["FUNCTION", "DUMP"]):
         other(*words)
-        assert other.waits_for == loaded
+        assert other.reply_position == loaded
     assert other.error("FCALL", "nosuch", 0)
-    assert other.waits_for == loaded
+    assert other.reply_position == loaded
     world.settle()
     assert other("FCALL", "next", 0) == 2
-    assert other.waits_for == 0
+    assert other.reply_position == 0
     world.close()
 
 

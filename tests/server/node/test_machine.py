@@ -196,7 +196,7 @@ class Sessions(RuleBasedStateMachine):
         else:
             last = self.world.store.last
             self.compare(client, reply, self.model.run(session, command))
-            assert client.waits_for <= last
+            assert client.reply_position <= last
 
     @rule(index=who)
     def multi(self, index: int) -> None:

@@ -36,7 +36,7 @@ def test_a_deferred_is_resolved_once_and_tells_everybody() -> None:
     deferred.resolve(b"second", 8)
     deferred.on_done(told.append)
     assert told == [b"first"] * 3
-    assert (deferred.done, deferred.reply, deferred.waits_for) == (True, b"first", 7)
+    assert (deferred.done, deferred.reply, deferred.reply_position) == (True, b"first", 7)
 
 
 # -- passwords -------------------------------------------------------------------------------------

@@ -197,9 +197,9 @@ def test_an_exception_in_the_middle_of_exec_leaves_the_others_alone(
 
 def test_a_write_waits_for_its_own_position(world: World, client: Client) -> None:
     client("SET", "k", "v")
-    assert client.waits_for == world.store.last == 1
+    assert client.reply_position == world.store.last == 1
     client("INCR", "n")
-    assert client.waits_for == 2
+    assert client.reply_position == 2
 
 
 def test_a_read_waits_for_the_unsettled_write_it_saw(world: World, client: Client) -> None:
@@ -207,19 +207,19 @@ def test_a_read_waits_for_the_unsettled_write_it_saw(world: World, client: Clien
     client("SET", "a", "1")
     client("SET", "b", "1")
     assert other("GET", "c") is None
-    assert other.waits_for == 0
+    assert other.reply_position == 0
     assert other("GET", "a") == b"1"
-    assert other.waits_for >= 1
-    assert other.session.depends_on == other.waits_for
+    assert other.reply_position >= 1
+    assert other.session.depends_on == other.reply_position
     world.settle()
     other("GET", "a")
-    assert other.waits_for == 0
+    assert other.reply_position == 0
 
 
 def test_an_error_that_tells_of_a_value_waits_too(world: World, client: Client) -> None:
     client("SET", "k", "text")
     assert client.error("INCR", "k") == "ERR value is not an integer or out of range"
-    assert client.waits_for >= 1
+    assert client.reply_position >= 1
 
 
 def test_the_deletion_of_an_expired_key_is_logged_and_waited_for(
@@ -231,7 +231,7 @@ def test_the_deletion_of_an_expired_key_is_logged_and_waited_for(
     last = world.store.last
     assert client("GET", "k") is None
     assert world.store.last == last + 1
-    assert client.waits_for == last + 1
+    assert client.reply_position == last + 1
     assert world.store.expiry.count == 1
     assert len(world.store.engine.spaces[0]) == 0
 
@@ -252,11 +252,11 @@ def test_exec_waits_for_its_batch_and_its_reads(world: World, client: Client) ->
     other("MULTI")
     other("GET", "a")
     assert other("EXEC") == [b"1"]
-    assert other.waits_for >= 1
+    assert other.reply_position >= 1
     other("MULTI")
     other("SET", "b", "1")
     other("EXEC")
-    assert other.waits_for == world.store.last
+    assert other.reply_position == world.store.last
 
 
 def test_a_spoiled_exec_waits_for_what_spoiled_it(world: World, client: Client) -> None:
@@ -266,7 +266,7 @@ def test_a_spoiled_exec_waits_for_what_spoiled_it(world: World, client: Client) 
     client("MULTI")
     client("GET", "z")
     assert client("EXEC") is NULL_ARRAY
-    assert client.waits_for >= 1
+    assert client.reply_position >= 1
 
 
 # -- a store that takes no writes ------------------------------------------------------------------
@@ -326,7 +326,7 @@ def test_a_failed_store_takes_no_writes_and_serves_settled_reads(
     assert client.error("SET", "a", "b").startswith("MISCONF ")
     assert client.error("EXEC").startswith("EXECABORT ")
     assert client("GET", "k") == b"v"
-    assert client.waits_for == 0
+    assert client.reply_position == 0
     world.machine.advance(10)
     assert client("GET", "gone") is None, "expired, and hidden though it cannot be deleted"
     world.node.tick()

@@ -475,7 +475,7 @@ def test_a_write_with_min_acks_is_committed_once_the_replicas_disk_has_it(net: N
     assert primary.store.positions.durable == 1
     assert primary.store.committed == 0
     reader("GET", "k")
-    assert reader.waits_for == 1, "nobody reads what is not committed"
+    assert reader.reply_position == 1, "nobody reads what is not committed"
     net.heal()
     primary.node.replication.tick()
     net.advance(3000)
@@ -527,9 +527,9 @@ def test_acks_holds_one_write_until_its_level_is_reached(net: Net) -> None:
     assert client("GET", "k") is None, "a read does not use it up"
     assert client("SET", "k", "v") == OK
     net.settle()
-    assert client.waits_for == 1 and primary.store.committed == 0
+    assert client.reply_position == 1 and primary.store.committed == 0
     other("GET", "k")
-    assert other.waits_for == 1
+    assert other.reply_position == 1
     net.heal()
     net.advance(3000)
     assert primary.store.committed == 1

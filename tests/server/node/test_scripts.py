@@ -22,7 +22,7 @@ return redis.call('get', KEYS[1])
 def test_a_script_is_one_batch_and_sees_its_own_writes(world: World, client: Client) -> None:
     before = world.store.last
     assert client("EVAL", TWICE, 2, "a", "n", "x") == b"x"
-    assert client.waits_for == world.store.last == before + 1
+    assert client.reply_position == world.store.last == before + 1
     for words in (["MULTI"], ["SET", "b", 1], ["EVAL", TWICE, 2, "a", "n", "y"], ["INCR", "b"]):
         client(*words)
     assert client("EXEC") == [OK, b"y", 2]

@@ -535,7 +535,7 @@ class Story:
             if not isinstance(reply, ErrorReply):
                 self.kept.pop(key, None)  # in doubt, until it is known to be committed
             if reply == OK:
-                sent.append((key, value, client.world, client.waits_for, epoch))
+                sent.append((key, value, client.world, client.reply_position, epoch))
         is_watched = self.watcher.has_begun
         self.net.advance(rng.choice((1, 10, 50, 300)))
         for key, value, world, position, epoch in sent:
@@ -719,7 +719,7 @@ def shows_what_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def reads_on_ahead_of_the_giver(monkeypatch: pytest.MonkeyPatch) -> None:
     """A watcher tells what a slot's new group wrote before the end of what the old one did."""
-    monkeypatch.setattr(Feed, "has_told", lambda feed, place: True)
+    monkeypatch.setattr(Feed, "has_delivered", lambda feed, place: True)
 
 
 PLANTS = {

@@ -16,8 +16,8 @@ def test_what_is_taken_or_shown_waits_for_whoever_wrote_it(world: World) -> None
     for command in (("RPUSH", "k", "x"), ("XADD", "s", "1-1", "f", "v")):
         writer(*command)
     assert taker.deferred is not None and reader.deferred is not None
-    assert taker.deferred.waits_for == 2, "the batch that took it"
-    assert reader.deferred.waits_for == 3, "the entry's"
+    assert taker.deferred.reply_position == 2, "the batch that took it"
+    assert reader.deferred.reply_position == 3, "the entry's"
     assert world.store.committed == 0
 
 
@@ -68,7 +68,7 @@ def test_ending_another_s_wait_takes_nothing_from_what_a_reply_waits_for(world: 
     killer("GET", "k")
     killer("CLIENT", "UNBLOCK", waiter.session.id)
     assert killer("EXEC") == [b"v", 1]
-    assert killer.waits_for == 1, "the write that it was shown"
+    assert killer.reply_position == 1, "the write that it was shown"
 
 
 @pytest.mark.parametrize("timeout", ["-1", "x", "nan", "1e300"])

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from marram.api.client.feeds import Feeds, Question, places_of
-from marram.api.client.route import Redirected, Route, read_told
-from marram.api.client.shards import Groups
+from marram.api.client.route import Redirected, Route, read_cluster_view
+from marram.api.client.shards import Shards
 from marram.api.client.url import parse_url
 from marram.errors import ConnectionLost, Error
 from marram.foundation.coding.event import Event
@@ -20,7 +20,7 @@ class Watcher:
     def __init__(self, net: Net, at: str, after: str = "", *, copies: bool = False) -> None:
         self.events: list[Event] = []
         self._net = net
-        self._groups = Groups(parse_url(f"marram://{at}:7379"))
+        self._groups = Shards(parse_url(f"marram://{at}:7379"))
         self._feeds = Feeds(
             self._groups, 0, b"", places_of(after), copies=copies, timeout_s=1_000_000
         )
@@ -64,7 +64,7 @@ class Watcher:
         client = self._clients.get(route)
         if client is None or client.world is not world:
             client = self._clients[route] = world.client()
-            told = read_told(
+            told = read_cluster_view(
                 {b"mode": b"cluster"}, client("CLUSTER", "MYID"), client("CLUSTER", "SLOTS")
             )
             part = world.node.replication.membership
@@ -74,7 +74,7 @@ class Watcher:
         replies = []
         for words in question.call.commands:
             replies.append(client(*words))
-            if replies[-1] is PENDING or client.waits_for > world.store.committed:
+            if replies[-1] is PENDING or client.reply_position > world.store.committed:
                 raise ConnectionLost("no answer")
         return replies
 

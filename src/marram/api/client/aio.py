@@ -83,9 +83,6 @@ def async_handle(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
     return AsyncRemoteDB(router, target.keyspace)
 
 
-over_lines = async_handle  # the name that shared/opening.py imports
-
-
 class AsyncRemoteDB(
     AsyncKeyMethods, AsyncRemoteElements, AsyncScans, AsyncRecipes[AsyncTransaction]
 ):

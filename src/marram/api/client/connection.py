@@ -132,11 +132,6 @@ class Connection:
             raise
 
     @property
-    def told(self) -> ClusterView | None:
-        """The name that the shell uses for `view`."""
-        return self.view
-
-    @property
     def quiet(self) -> bool:
         """Whether the socket is open, and nothing has arrived since the last reply."""
         return not self._poll.poll(0)
@@ -161,7 +156,7 @@ class Connection:
                 self._read(replies)
         except OSError as error:
             self.close()
-            is_unsent = self._target.way is not None and isinstance(error, BrokenPipeError)
+            is_unsent = self._target.connector is not None and isinstance(error, BrokenPipeError)
             lost = Unsent if is_unsent else ConnectionLost
             raise lost(f"the connection to {self.address} broke: {reason(error)}") from error
         except BaseException:
@@ -240,8 +235,8 @@ class Connection:
 
 
 def _connected(target: Target, timeout_s: float | None) -> socket.socket:
-    if target.way is not None:
-        return target.way.connect()
+    if target.connector is not None:
+        return target.connector.connect()
     try:
         return connected(target.host, target.port, target.tls, timeout_s)
     except OSError as error:

@@ -101,7 +101,7 @@ class Feed:
         """Whether the next reply is a part of the initial copy."""
         return not self.onward or self.onward.startswith(b"copy")
 
-    def has_told(self, place: FeedPosition) -> bool:
+    def has_delivered(self, place: FeedPosition) -> bool:
         """Return whether all events up to a place have been delivered, with its whole batch."""
         if self.route is None:
             return True
@@ -405,7 +405,7 @@ class Feeds:
         if event.kind == "taken":
             if other is None and name in self._removed:
                 raise LogGone(f"the shard {name} was removed before all its changes were read")
-            return other is not None and other.has_told(
+            return other is not None and other.has_delivered(
                 read_feed_position((event.value or b"").decode())
             )
         if other is not None or name in self._removed:

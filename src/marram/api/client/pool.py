@@ -114,7 +114,9 @@ class Pool:
             if self.closed:  # close() wakes waiting threads with an extra permit
                 self.check()
             # A dead Unix socket fails on the write itself (Unsent), so it needs no check before.
-            idle = None if fresh else self._pop(quiet=writes and self.route.target.way is None)
+            idle = (
+                None if fresh else self._pop(quiet=writes and self.route.target.connector is None)
+            )
             if idle is not None:
                 idle.permit = permit
                 return idle, True
@@ -272,9 +274,9 @@ class Pool:
     def _met(self, made: Connection) -> Connection:
         """Update the slot map and the client-side cache for a new connection, and return it."""
         self.shards.learn(made.view, self.route)
-        way = self.route.target.way
-        if way is not None:
-            self.near = way.near(self.near)
+        connector = self.route.target.connector
+        if connector is not None:
+            self.near = connector.near(self.near)
             made.versions = self._versions()
         return made
 

@@ -82,9 +82,6 @@ def read_cluster_view(hello: Reply, member: Reply, slots: Reply) -> ClusterView 
     return ClusterView(member, ranges)
 
 
-read_told = read_cluster_view  # the name that the node's tests import
-
-
 class Route:
     """The nodes of one shard.
 
@@ -107,7 +104,7 @@ class Route:
             return True
         others = self._targets
         if len(others) == 1 and not isinstance(error, Redirected):
-            return self.target.way is not None
+            return self.target.connector is not None
         addresses = [target.address for target in others]
         at = addresses.index(self.target.address) if self.target.address in addresses else -1
         self.target = others[(at + 1) % len(others)]

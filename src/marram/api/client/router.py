@@ -185,13 +185,6 @@ class Router:
             transport = self._transports.setdefault((route, keyspace), made)
         return transport
 
-    @property
-    def groups(self) -> Shards:
-        """The name that the shell uses for `shards`."""
-        return self.shards
-
-    link = transport  # the name that the shell uses
-
     async def close(self) -> None:
         """Close all transports."""
         for transport in list(self._transports.values()):
@@ -378,6 +371,3 @@ def answer_of(call: Call[T], replies: list[Reply]) -> T:
 def in_doubt(error: ConnectionLost) -> OutcomeUnknown:
     """Return the error for a write whose connection broke (rule write-sent-once)."""
     return OutcomeUnknown(f"{error}; the write may or may not have happened")
-
-
-Links = Router  # the name that the shell imports

@@ -159,9 +159,6 @@ class Shards:
         return known[0]
 
 
-Groups = Shards  # the name that the node's tests import
-
-
 # -- answers about all keys ------------------------------------------------------------------------
 
 

@@ -215,8 +215,8 @@ class SharedConnection:
             stream.close()
         else:
             self._stream = stream
-            way = self.route.target.way
-            self.near = None if way is None else way.near(self.near)
+            connector = self.route.target.connector
+            self.near = None if connector is None else connector.near(self.near)
 
 
 def _abandon(stream: Stream, opening: asyncio.Future[Part[Opened]]) -> None:

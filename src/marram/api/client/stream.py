@@ -71,7 +71,7 @@ class Stream(asyncio.Protocol):
         def made() -> Stream:
             return cls(target.address, timeout_s)
 
-        sock = None if target.way is None else await _connected(target.way)
+        sock = None if target.connector is None else await _connected(target.connector)
         try:
             async with asyncio.timeout(timeout_s):
                 if sock is not None:
@@ -239,9 +239,9 @@ class Stream(asyncio.Protocol):
                 each.future.exception()
 
 
-async def _connected(way: Connector) -> socket.socket:
+async def _connected(connector: Connector) -> socket.socket:
     """Run the connector's connect() on a thread, as it may take long. Raises what that raises."""
-    connecting = asyncio.get_running_loop().run_in_executor(None, way.connect)
+    connecting = asyncio.get_running_loop().run_in_executor(None, connector.connect)
     try:
         sock = await asyncio.shield(connecting)
     except asyncio.CancelledError:

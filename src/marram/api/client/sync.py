@@ -170,5 +170,5 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
 
     def __reduce__(self) -> Any:
         target = self._db.target
-        to = target if isinstance(target, Target) and target.way is not None else target.url
+        to = target if isinstance(target, Target) and target.connector is not None else target.url
         return handle, (to, self._db.timeout_s, self.max_connections)

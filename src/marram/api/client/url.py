@@ -73,7 +73,7 @@ class Target:
 
     others: (host, port) of more nodes, of the same shard or of others.
     tls: None for a connection without TLS.
-    way: the Connector that reaches the server, in place of host and port.
+    connector: what reaches the server, in place of host and port.
     """
 
     host: str
@@ -83,12 +83,14 @@ class Target:
     password: str = field(default="", repr=False)
     others: tuple[tuple[str, int], ...] = ()
     tls: Tls | None = None
-    way: Connector | None = field(default=None, repr=False)
+    connector: Connector | None = field(default=None, repr=False)
     address: str = field(init=False, repr=False, compare=False)
     """host:port, or the connector's name."""
 
     def __post_init__(self) -> None:
-        address = address_of(self.host, self.port) if self.way is None else self.way.name
+        address = (
+            address_of(self.host, self.port) if self.connector is None else self.connector.name
+        )
         object.__setattr__(self, "address", address)
         for _, port in self.hosts:
             if not 1 <= port <= 65535:
@@ -107,8 +109,8 @@ class Target:
         return self._url(quote(self.password, safe=""))
 
     def __str__(self) -> str:
-        if self.way is not None:
-            return f"{self.way.name}{f' keyspace {self.keyspace}' if self.keyspace else ''}"
+        if self.connector is not None:
+            return f"{self.connector.name}{f' keyspace {self.keyspace}' if self.keyspace else ''}"
         return self._url("***" if self.password else "")
 
     def _url(self, password: str) -> str:

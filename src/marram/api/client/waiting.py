@@ -61,9 +61,6 @@ def block_on(work: Awaitable[T]) -> T:
         _driven.blocks = before
 
 
-now = block_on  # the name that the shell imports
-
-
 def _blocks() -> bool:
     """Return whether the current coroutine is driven by block_on(), and so has to block."""
     return _get_running_loop() is None or _driven.blocks

@@ -19,9 +19,9 @@ from marram.api.client.calls import Call
 from marram.api.client.pool import Pool
 from marram.api.client.refusals import refusal
 from marram.api.client.route import LOST
-from marram.api.client.router import Links
+from marram.api.client.router import Router
 from marram.api.client.url import Target
-from marram.api.client.waiting import now
+from marram.api.client.waiting import block_on
 from marram.foundation.protocol.replies import ErrorReply, Reply
 
 
@@ -30,32 +30,34 @@ class AllShards:
 
     def __init__(self, target: Target, timeout_s: float) -> None:
         """target: any node of the cluster."""
-        self._links = Links(target, timeout_s, partial(Pool, size=1))
-        self._home = self._links.link(self._links.groups.home, target.keyspace)
+        self._router = Router(target, timeout_s, partial(Pool, size=1))
+        self._home = self._router.transport(self._router.shards.home, target.keyspace)
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run one of COMMANDS. Raises ConnectionLost; Unsupported for a keyspace other than 0."""
         name = args[0].upper()
         if name == b"SCAN" and len(args) > 1 and args[1].isdigit():
             return self._scan(args)
-        replies = now(self._links.everywhere(_call(args), self._home))
+        replies = block_on(self._router.everywhere(_call(args), self._home))
         errors = [reply for reply in replies if isinstance(reply, ErrorReply)]
         return errors[0] if errors else COMMANDS[name](args, replies)
 
     def close(self) -> None:
         """Close the connections; idempotent."""
-        now(self._links.close())
+        block_on(self._router.close())
 
     def _scan(self, args: Sequence[bytes]) -> Reply:
         """Run SCAN on one shard.
 
         The user's cursor is: the shard's own cursor * the number of shards + the shard's index.
         """
-        now(self._links.everywhere(_call([b"PING"]), self._home))  # refreshes the list of shards
-        routes = self._links.groups.routes
+        block_on(
+            self._router.everywhere(_call([b"PING"]), self._home)
+        )  # refreshes the list of shards
+        routes = self._router.shards.routes
         cursor, index = divmod(int(args[1]), len(routes))
-        link = self._links.link(routes[index], self._home.keyspace)
-        reply = now(link.run(_call([args[0], b"%d" % cursor, *args[2:]])))
+        transport = self._router.transport(routes[index], self._home.keyspace)
+        reply = block_on(transport.run(_call([args[0], b"%d" % cursor, *args[2:]])))
         if not isinstance(reply, list):
             return reply
         onward = int(reply[0]) * len(routes) + index

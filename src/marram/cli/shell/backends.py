@@ -36,6 +36,7 @@ from marram.foundation.options import Options
 from marram.foundation.protocol.replies import ErrorReply, Push, Reply
 from marram.foundation.protocol.resp import encode
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
+from marram.server.commands.table import TABLE
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
 from marram.server.node.settings import Settings
@@ -156,13 +157,14 @@ class Embedded:
         self.on_push: Callable[[Push], None] = lambda push: None
         self._store = Store.open(path, env, Options(create=create, engine=engine))
         self._loop = _EventLoop(env)
-        self._node = Node(self._store, Settings(busy_script_ms=100), env, self._loop)
+        self._node = Node(
+            self._store, Settings(busy_script_ms=100), env, self._loop, TABLE.values()
+        )
         self._node.scripts.shell = _Signals()
         self._session = self._node.open_session("shell:0", "shell:0", self._push, lambda: None)
         self._pushed: list[tuple[Push, int]] = []
         self._node.select(self._session, keyspace)
-        self._session.protocol = 3
-        self._session.update()
+        self._session.set_protocol(3)
 
     def run(self, args: Sequence[bytes]) -> Reply:
         """Run one command, and wait until what its reply depends on is committed."""
@@ -170,11 +172,11 @@ class Embedded:
         self._loop.turn(0)
         self._node.tick()
         reply = self._execute(list(args))
-        position = self._node.waits_for
+        position = self._node.reply_position
         if isinstance(reply, Deferred):
             deferred = reply
             self._wait_for(deferred)
-            reply, position = deferred.reply, deferred.waits_for
+            reply, position = deferred.reply, deferred.reply_position
         pushed, self._pushed = self._pushed, []
         try:
             self._store.wait(max([position, *(at for _, at in pushed)]))
@@ -275,7 +277,7 @@ class Remote:
 
     def _is_sharded(self) -> bool:
         """Whether the server's shard owns only some of the slots."""
-        if self._connect().told is None:
+        if self._connect().view is None:
             return False
         return self._run([b"CLUSTER", b"SHARE"]) != str(ALL_SLOTS).encode()
 

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 from marram.cluster.replication.primary import Phase
 from marram.cluster.replication.replica import State
-from marram.commands.context import GroupMember, ShardMembers, Standing
 from marram.foundation.coding.slots import Slots
 from marram.server.cluster.address import read_addresses
+from marram.server.cluster.descriptions import GroupMember, ShardMembers, Standing
 
 if TYPE_CHECKING:
     from marram.server.cluster.membership import Membership

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from marram.server.cluster.peers import Peer
     from marram.server.cluster.upstream_connection import UpstreamConnection
-    from marram.server.commit import Waiter
+    from marram.server.commit import PendingReplies
 
 
 class ReplyGate(Protocol):
@@ -25,11 +25,11 @@ class ReplyGate(Protocol):
     leased_until_ns: until then reads wait for no heartbeat (rule leader-lease).
     """
 
-    moment: int
+    next_heartbeat: int
     confirmed: int
     leased_until_ns: int
 
-    def hold(self, waiter: Waiter) -> None:
+    def hold(self, waiter: PendingReplies) -> None:
         """Release the waiter once its position is committed and its heartbeat confirmed."""
         ...
 
@@ -89,9 +89,9 @@ class ServerHooks(Protocol):
 
 
 class _NoGate:
-    moment = confirmed = leased_until_ns = 0
+    next_heartbeat = confirmed = leased_until_ns = 0
 
-    def hold(self, waiter: Waiter) -> None:
+    def hold(self, waiter: PendingReplies) -> None:
         """Do nothing: the node's owner checks `committed` itself."""
 
 

@@ -56,7 +56,6 @@ from marram.cluster.replication.member_messages import (
     Removed,
 )
 from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
-from marram.commands.context import GroupMember, ShardMembers, Standing
 from marram.commands.spec import CommandError
 from marram.errors import Error, InvalidArgument, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, put
@@ -66,6 +65,7 @@ from marram.server.cluster import figures
 from marram.server.cluster.address import split_address
 from marram.server.cluster.address_book import AddressBook
 from marram.server.cluster.broadcast import Broadcast
+from marram.server.cluster.descriptions import GroupMember, ShardMembers, Standing
 from marram.server.cluster.health import HealthReports
 from marram.server.cluster.mesh import Mesh
 from marram.server.cluster.peers import Peer
@@ -532,7 +532,7 @@ class Membership:
         """Set the heartbeat that reads must wait for, and release those that are confirmed."""
         election, gate = self.election, self.replication.hooks.gate
         is_alone = not self.replication.levels.rules.is_bounded
-        gate.moment = 0 if is_alone or not self._is_leader else election.last_heartbeat + 1
+        gate.next_heartbeat = 0 if is_alone or not self._is_leader else election.last_heartbeat + 1
         gate.leased_until_ns = election.leased_until_ns
         if gate.confirmed != election.confirmed:
             gate.confirmed = election.confirmed

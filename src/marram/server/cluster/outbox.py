@@ -12,13 +12,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from marram.server.commit import Waiter
+from marram.server.commit import PendingReplies
 
 if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
 
 
-class Outbox(Waiter):
+class Outbox(PendingReplies):
     """A queue of calls that wait for a position. It waits at the ReplyGate for the first one."""
 
     __slots__ = ("_replication", "_waiting")
@@ -52,5 +52,5 @@ class Outbox(Waiter):
 
     def _hold(self) -> None:
         if self._waiting:
-            self.waits_at: int = self._waiting[0][0]
+            self.waits_for_position: int = self._waiting[0][0]
             self._replication.hooks.gate.hold(self)

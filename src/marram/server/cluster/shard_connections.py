@@ -188,7 +188,7 @@ class ShardRequests:
             if isinstance(reply, Deferred):
                 reply.on_done(partial(self._came_later, peer, request.number, reply))
             else:
-                self._answer(peer, request.number, reply, node.waits_for)
+                self._answer(peer, request.number, reply, node.reply_position)
 
     def left(self, peer: Peer) -> None:
         """A connection has ended: close its session."""
@@ -210,7 +210,7 @@ class ShardRequests:
         return session
 
     def _came_later(self, peer: Peer, number: int, deferred: Deferred, reply: Any) -> None:
-        self._answer(peer, number, reply, deferred.waits_for)
+        self._answer(peer, number, reply, deferred.reply_position)
 
     def _answer(self, peer: Peer, number: int, reply: Any, position: int) -> None:
         response = Response(number, encode(reply, 2))

@@ -31,7 +31,7 @@ from marram.server.commit import Committer
 from marram.server.node.node import Node
 
 if TYPE_CHECKING:
-    from marram.server.listeners.connection import Clients
+    from marram.server.listeners.connection import ConnectionRegistry
     from marram.server.tls import Tls
 
 _logger = logging.getLogger("marram.server")
@@ -217,7 +217,7 @@ class EventLoopHooks:
     def __init__(
         self,
         committer: Committer,
-        clients: Clients,
+        clients: ConnectionRegistry,
         loop: asyncio.AbstractEventLoop,
         tls: Tls | None = None,
     ) -> None:

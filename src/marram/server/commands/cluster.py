@@ -16,7 +16,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import GroupMember, ShardMembers
 from marram.commands.spec import (
     Arg,
     Args,
@@ -29,6 +28,7 @@ from marram.commands.spec import (
 )
 from marram.foundation.coding.slots import SLOTS, Slots, slot_of
 from marram.foundation.protocol.replies import OK, wire_to_text
+from marram.server.cluster.descriptions import GroupMember, ShardMembers
 from marram.server.node.context import Context
 
 if TYPE_CHECKING:

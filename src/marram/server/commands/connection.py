@@ -25,8 +25,7 @@ from marram.commands.spec import (
 from marram.foundation.protocol.replies import OK, PONG, RESET
 from marram.server.commands import clients, introspection
 from marram.server.commands.clients import valid_name
-from marram.server.node.context import COMPATIBLE_VERSION as COMPATIBLE_VERSION  # noqa: PLC0414
-from marram.server.node.context import Context
+from marram.server.node.context import COMPATIBLE_VERSION, Context
 
 _HELLO_NOAUTH: Final = (
     "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH "

@@ -12,10 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache, partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from marram.commands.containers import container, subcommand
-from marram.commands.context import Context
 from marram.commands.glob import Glob
 from marram.commands.grammar import one_of
 from marram.commands.spec import (
@@ -30,6 +29,9 @@ from marram.commands.spec import (
     with_access,
 )
 from marram.foundation.protocol.replies import SetReply, Simple
+
+if TYPE_CHECKING:
+    from marram.server.node.context import Context
 
 _GROUP_CATEGORIES: Final = {
     "generic": "keyspace",
@@ -89,7 +91,7 @@ def categories(row: Command) -> list[str]:
 def find(context: Context, name: bytes) -> Command | None:
     """The row of "get", or of a subcommand written "client|list"."""
     first, _, second = name.partition(b"|")
-    row = context.table.lookup(first)
+    row = context.node.rows.lookup(first)
     if row is None or not second:
         return row
     wanted = name.lower().decode("latin-1")
@@ -136,11 +138,11 @@ def documentation(row: Command) -> dict[bytes, Any]:
 
 
 def _all(context: Context, args: Args) -> Reply:
-    return [entry(row) for row in context.table]
+    return [entry(row) for row in context.node.rows]
 
 
 def _count(context: Context, args: Args) -> Reply:
-    return sum(1 for _ in context.table)
+    return sum(1 for _ in context.node.rows)
 
 
 def _info(context: Context, args: Args) -> Reply:
@@ -152,12 +154,12 @@ def _info(context: Context, args: Args) -> Reply:
 
 def _docs(context: Context, args: Args) -> Reply:
     rows: Iterable[Command | None]
-    rows = (find(context, name) for name in args[2:]) if len(args) > 2 else context.table
+    rows = (find(context, name) for name in args[2:]) if len(args) > 2 else context.node.rows
     return {row.name.encode(): documentation(row) for row in rows if row is not None}
 
 
 def _list(context: Context, args: Args) -> Reply:
-    rows = [each for row in context.table for each in (row, *row.subcommands)]
+    rows = [each for row in context.node.rows for each in (row, *row.subcommands)]
     if len(args) == 2:
         return [row.name.encode() for row in rows]
     if len(args) != 5 or args[2].upper() != b"FILTERBY":
@@ -191,7 +193,7 @@ def _getkeys_and_flags(context: Context, args: Args) -> Reply:
 def _target(context: Context, args: Args) -> tuple[Command, Args]:
     """The row that `args[2:]` calls, and those arguments."""
     command = args[2:]
-    row = context.table.lookup(command[0])
+    row = context.node.rows.lookup(command[0])
     if row is not None and row.subcommands and len(command) > 1:
         row = find(context, command[0] + b"|" + command[1])
     if row is None:

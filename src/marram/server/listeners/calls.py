@@ -100,17 +100,16 @@ class Call:
             if self._is_ended:
                 raise _half_done() if replies else _ended()
             if self._acks is not None:
-                session.acks = self._acks
-                session.update()
+                session.set_acks(self._acks)
             reply: Any = node.execute(session, args)
-            self.position = max(self.position, node.waits_for)
+            self.position = max(self.position, node.reply_position)
             if isinstance(reply, Deferred):
                 later = reply
                 self._committer.wake()
                 self._awaited = _reply_of(later)
                 self.has_waited = True
                 reply = await self._awaited
-                self.position = max(self.position, later.waits_for)
+                self.position = max(self.position, later.reply_position)
                 self._committer.note_client(self._client)
                 node.begin_turn()
             replies.append(reply)
@@ -161,7 +160,7 @@ class Calls:
         session.is_connected = is_connected or session.is_connected
         node.logins.accept(session, current)
         session.lib_name = OWN_CLIENT
-        session.protocol = 3  # replies keep their types
+        session.set_protocol(3)  # replies keep their types
         session.is_readonly = ack_headers.is_local
         try:
             yield call

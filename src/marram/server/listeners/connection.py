@@ -709,5 +709,3 @@ def _address(transport: asyncio.BaseTransport, which: str) -> str:
 
 Factory = Callable[[], Connection]
 """A listener calls this to make the connection for a new client."""
-
-Clients = ConnectionRegistry

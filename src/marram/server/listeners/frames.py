@@ -137,12 +137,12 @@ class FrameConnection(Connection):
             login = [key, value] if value else [key]
             args = [b"AUTH", *login] if key else [b"PING"]
         reply = self._node.execute(self.session, args)
-        position = self._node.waits_for
+        position = self._node.reply_position
         if isinstance(reply, Deferred):
             if not reply.done:
                 self._defer(op, reply)
                 return None
-            position = reply.waits_for
+            position = reply.reply_position
             reply = reply.reply
         return self._encode(op, reply), position
 
@@ -159,7 +159,7 @@ class FrameConnection(Connection):
     def _defer(self, op: Op, deferred: Deferred) -> None:
         def answer(reply: Any) -> None:
             data = self._encode(op, reply)
-            self._add(data, deferred.waits_for, 1)
+            self._add(data, deferred.reply_position, 1)
             self.flush()
 
         self._defer_to(deferred, answer)

@@ -134,12 +134,12 @@ class RespConnection(Connection):
                 expected = session.view.expect(requests, at)
             reply: Any = node.execute(session, requests[at])
             at += 1
-            position = node.waits_for
+            position = node.reply_position
             if type(reply) is Deferred:
                 if not reply.done:
                     self._defer(reply)
                     break
-                position = reply.waits_for
+                position = reply.reply_position
                 reply = reply.reply
             if position > self._out_position:
                 if out and not self._out_position:
@@ -216,7 +216,7 @@ class RespConnection(Connection):
         self._close_if_done()
 
     def _defer(self, deferred: Deferred) -> None:
-        self._defer_to(deferred, lambda reply: self._reply(reply, deferred.waits_for))
+        self._defer_to(deferred, lambda reply: self._reply(reply, deferred.reply_position))
 
     def _reply(self, reply: Any, position: int) -> None:
         """Send or hold one reply outside of _run()."""
@@ -602,6 +602,3 @@ class EpollListener:
         if not self._is_open and not self._by_fd and not self._epoll.closed:
             self.loop.remove_reader(self._epoll.fileno())
             self._epoll.close()
-
-
-Wires = EpollListener

@@ -232,6 +232,3 @@ _adoptions: set[asyncio.Task[Any]] = set()  # the loop refers to its tasks only 
 
 def _bound(call: Callable[..., None], *args: Any) -> Callable[[], None]:
     return lambda: call(*args)
-
-
-Bystanders = BusyResponder

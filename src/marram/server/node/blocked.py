@@ -118,7 +118,7 @@ class BlockedCommands:
         if not self._ready or self._is_serving or self._node.transactions.execution is not None:
             return
         node = self._node
-        before = node.session, node.waits_for
+        before = node.session, node.reply_position
         self._is_serving = True
         try:
             while self._ready:  # serving BLMOVE can make another key ready
@@ -129,7 +129,7 @@ class BlockedCommands:
                         break  # HOT: thousands may wait for one element
         finally:
             self._is_serving = False
-            node.session, node.waits_for = before
+            node.session, node.reply_position = before
 
     def drop(self, session: Session) -> None:
         """Forget the blocked command of a session that ended."""
@@ -163,7 +163,7 @@ class BlockedCommands:
     def _serve(self, waiter: _Waiter, key: bytes) -> bool:
         """Retry one blocked command. Return whether the key existed, so that others may try too."""
         node, awaited, view = self._node, waiter.awaited, waiter.session.view
-        node.session, node.waits_for, node.notices.command = waiter.session, 0, waiter.command
+        node.session, node.reply_position, node.notices.command = waiter.session, 0, waiter.command
         view.begin(node.now_ms)
         stored = view.stored(key)
         if stored is not None and entry_of(stored).type == awaited.type:
@@ -178,7 +178,7 @@ class BlockedCommands:
         if not _is_nothing(reply):
             self._forget(waiter)
             node.depend_on(view.reads_at)
-            node.settle(waiter.deferred, reply, node.waits_for)
+            node.settle(waiter.deferred, reply, node.reply_position)
         return stored is not None
 
     def _try(self, session: Session, awaited: Awaited, keys: Args) -> Any:

@@ -16,7 +16,6 @@ from marram.commands.scan import ScanCursors
 from marram.commands.spec import CommandError
 from marram.foundation.coding.batch import DATABASES, Change
 from marram.foundation.protocol.replies import Push
-from marram.server.node.rows import Rows
 from marram.server.node.session import REPLY_ON, Session
 from marram.storage.store.view import View
 
@@ -33,7 +32,6 @@ class Context:
 
     def __init__(self, node: Node) -> None:
         self.node: Node = node
-        self.table: Rows = node.rows
         self.cursors: ScanCursors = ScanCursors(seed=node.env.random_bytes(32))
 
     @property

@@ -20,16 +20,16 @@ class Deferred:
     The listener runs no further command of the session until it is done, so replies stay in order.
 
     reply: once it is done, the reply.
-    waits_for: once it is done, the position to be committed before the reply is sent.
+    reply_position: once it is done, the position to be committed before the reply is sent.
     on_cancel: on_cancel(with_error) ends the wait early (CLIENT UNBLOCK); None if nothing can.
     """
 
-    __slots__ = ("_then", "done", "on_cancel", "reply", "waits_for")
+    __slots__ = ("_then", "done", "on_cancel", "reply", "reply_position")
 
     def __init__(self) -> None:
         self.done: bool = False
         self.reply: Any = None
-        self.waits_for: int = 0
+        self.reply_position: int = 0
         self.on_cancel: Callable[[bool], None] | None = None
         self._then: list[Callable[[Any], None]] = []
 
@@ -46,7 +46,7 @@ class Deferred:
             return
         self.done = True
         self.reply = reply
-        self.waits_for = position
+        self.reply_position = position
         then, self._then = self._then, []
         for callback in then:
             callback(reply)

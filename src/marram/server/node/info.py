@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from marram.foundation.coding.batch import DATABASES
 from marram.server.cluster import figures
-from marram.server.commands.connection import COMPATIBLE_VERSION
+from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.parameters import policy_name
 from marram.server.node.process import usage
 from marram.storage.tools import machine

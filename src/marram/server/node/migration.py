@@ -101,7 +101,7 @@ class Migration:
         """Delete keys by running DEL. Return the error, or "" on success."""
         node = self._node
         node.begin_turn()
-        node.session, node.waits_for = self._session, 0
+        node.session, node.reply_position = self._session, 0
         if not keys or node.replication.write_refusal:
             return node.replication.write_refusal if keys else ""
         row = node.rows.find(b"del")
@@ -113,7 +113,7 @@ class Migration:
     def _end(self, reply: Reply) -> None:
         if self._target is not None:
             self._work.do(self._target.close, lambda _: None)
-        self._node.settle(self.deferred, reply, self._node.waits_for)
+        self._node.settle(self.deferred, reply, self._node.reply_position)
 
     def _refusal(self, error: Exception) -> str:
         if isinstance(error, OSError | ProtocolError):

@@ -95,13 +95,9 @@ class Node(Pipeline):
 
     def __init__(
         self, store: Store, settings: Settings, env: Env, loop: Loop,
-        commands: Iterable[Command] | None = None,
+        commands: Iterable[Command],
     ) -> None:  # fmt: skip
         """commands: the command table (server/commands/table.py)."""
-        if commands is None:
-            from marram.server.commands.table import TABLE
-
-            commands = TABLE.values()
         Pipeline.__init__(self, store, settings, env, Rows(commands))
         self.loop: Loop = loop
         self.on_shutdown = None

@@ -9,7 +9,7 @@ from marram.storage.store.view cimport View
 
 cdef class Pipeline:
     cdef public Session session
-    cdef public long long waits_for
+    cdef public long long reply_position
     cdef public long long now_ms
     cdef readonly bint needs_checks
     cdef public bint is_member

@@ -5,7 +5,7 @@ once, and then execute() for each command:
 
     reply = node.execute(session, args)
     if type(reply) is Deferred: wait for it, and run nothing else of this session until then
-    else: send it, in order, once store.committed >= node.waits_for
+    else: send it, in order, once store.committed >= node.reply_position
 
 execute() has two paths. The full path makes the checks in Redis's order: the command exists, its
 arity is right, the session is logged in, MULTI and the ACL allow it, the store accepts writes,
@@ -102,7 +102,7 @@ class Pipeline:
     session: Session
     """The session whose command is running. The fast path does not set it."""
 
-    waits_for: int
+    reply_position: int
     """After execute(): the position to be committed before the reply is sent; 0 for none."""
 
     now_ms: int
@@ -135,7 +135,7 @@ class Pipeline:
         self.settings: Settings = settings
         self.env: Env = env
         self.rows: Rows = rows
-        self.waits_for = 0
+        self.reply_position = 0
         self.now_ms = store.now_ms()
         self.needs_checks = self.is_member = False
         self.closed: bool = False
@@ -159,7 +159,7 @@ class Pipeline:
         self.now_ms = self._clock.now_ms()
 
     def execute(self, session: Session, args: list[bytes]) -> Reply | Deferred:
-        """Run one command; args[0] is its name. Sets `waits_for`. Never raises."""
+        """Run one command; args[0] is its name. Sets `reply_position`. Never raises."""
         # HOT: every request. The full path costs 1 us more per command (CPython 3.11).
         row = self._spellings.get(args[0])
         if row is None or not row.plain or session.needs_checks or self.needs_checks:
@@ -189,9 +189,9 @@ class Pipeline:
                 batch: Batch = reply
                 reply = batch.reply
                 if type(batch) is not Batch or batch.changes:
-                    self.waits_for = 0
+                    self.reply_position = 0
                     self._write(view, batch)
-                    session.depends_on = self.waits_for
+                    session.depends_on = self.reply_position
                     if started_ns:
                         self._measure(session, row, args, started_ns)
                     return reply  # type: ignore[no-any-return]
@@ -199,10 +199,10 @@ class Pipeline:
                 row.count_misses(reply)
             if started_ns:
                 self._measure(session, row, args, started_ns)
-            self.waits_for = position = view.reads_at
+            self.reply_position = position = view.reads_at
             if view.expired:
                 self._delete_expired(view)
-                position = self.waits_for
+                position = self.reply_position
             if position > session.depends_on:  # noqa: PLR1730 - max() is a call
                 session.depends_on = position
             return reply  # type: ignore[no-any-return]
@@ -210,7 +210,7 @@ class Pipeline:
             row.calls -= 1
             return self._execute_fully(session, args)
         except Exception as error:  # whatever it is, the client gets a reply and the node goes on
-            self.waits_for = 0
+            self.reply_position = 0
             return self._failed(row, view, error)
 
     # -- the full path -----------------------------------------------------------------------------
@@ -219,21 +219,21 @@ class Pipeline:
         """The short form of _execute_fully() for EVAL and FCALL, while no checks are needed."""
         if len(args) < row.least or self.is_member:
             return self._execute_fully(session, args)
-        self.waits_for, self.session = 0, session
+        self.reply_position, self.session = 0, session
         reply = self.run(session, row, args)
-        session.depends_on = max(session.depends_on, self.waits_for)
+        session.depends_on = max(session.depends_on, self.reply_position)
         return reply
 
     def _execute_fully(self, session: Session, args: list[bytes]) -> Reply | Deferred:
         """The full path of execute()."""
-        self.waits_for, self.session = 0, session
+        self.reply_position, self.session = 0, session
         if session.acks is None:
             reply = self._check_and_run(session, args)
         else:
             reply = self.replication.waits.run_with_level(session, args)
         if session.reply_mode != REPLY_ON:
             reply = self._suppress(session, reply)
-        session.depends_on = max(session.depends_on, self.waits_for)
+        session.depends_on = max(session.depends_on, self.reply_position)
         self.waiting.serve()
         return reply
 
@@ -337,7 +337,7 @@ class Pipeline:
 
     def _reject(self, session: Session, row: Row | None, refusal: str) -> ErrorReply:
         """Refuse a command without running it. Inside MULTI, this makes EXEC fail."""
-        self.waits_for = 0
+        self.reply_position = 0
         if row is not None:
             row.rejected += 1
         if row is not None and row.name == "exec":
@@ -428,7 +428,7 @@ class Pipeline:
         if self._on_clear is not None and clears(batch):
             batch = self._on_clear(batch)
         if not (self.needs_checks or self._watched or self._check_values or view.expired):
-            self.waits_for = max(self.waits_for, self._writer.write(batch))
+            self.reply_position = max(self.reply_position, self._writer.write(batch))
             return  # HOT: no other client has to be notified
         notices = self.notices.of(batch) if self.needs_checks and self.notices.classes else ()
         touched: Iterable[Session] = ()
@@ -459,7 +459,7 @@ class Pipeline:
     def append(self, session: Session, changes: list[Change]) -> int:
         """Write a batch for a control handler. Return its position."""
         self._write(session.view, Batch(None, changes))
-        return self.waits_for
+        return self.reply_position
 
     def allows_own_writes(self) -> bool:
         """Whether the node may write on its own initiative, for example to delete expired keys."""
@@ -500,7 +500,7 @@ class Pipeline:
 
     def depend_on(self, position: int) -> None:
         """Hold the running command's reply until `position` is committed."""
-        self.waits_for = max(self.waits_for, position)
+        self.reply_position = max(self.reply_position, position)
 
     def refusal(self, error: Exception) -> str:
         """Return the error reply for an exception. Unexpected exceptions are logged.
@@ -581,11 +581,13 @@ class Pipeline:
         deferred.on_done(over)
 
     def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
-        """Resolve a deferred reply. Its callbacks also find `position` in `waits_for`."""
-        before = self.waits_for  # belongs to the running command, if that is what ends the wait
-        self.waits_for = position
+        """Resolve a deferred reply. Its callbacks also find `position` in `reply_position`."""
+        before = (
+            self.reply_position
+        )  # belongs to the running command, if that is what ends the wait
+        self.reply_position = position
         deferred.resolve(reply, position)
-        self.waits_for = before
+        self.reply_position = before
 
     def resume(self, session: Session, args: list[bytes], deferred: Deferred) -> None:
         """Run a held command from the start, and resolve the deferred with its reply."""
@@ -593,9 +595,9 @@ class Pipeline:
         reply = self.execute(session, args)
         if isinstance(reply, Deferred):
             later = reply
-            later.on_done(lambda value: self.settle(deferred, value, later.waits_for))
+            later.on_done(lambda value: self.settle(deferred, value, later.reply_position))
         else:
-            self.settle(deferred, reply, self.waits_for)
+            self.settle(deferred, reply, self.reply_position)
 
     # -- timing, and the fast path's flag ----------------------------------------------------------
 
@@ -631,11 +633,6 @@ class Pipeline:
             or self.closed
             or self.store.eviction.is_stuck(self.store.engine)
         )
-
-    @property
-    def is_guarded(self) -> bool:
-        """Another name for `needs_checks`."""
-        return self.needs_checks
 
 
 def _runs_during_script(row: Row, args: list[bytes]) -> bool:

@@ -374,14 +374,14 @@ class Scripts(Host):
             if self.shell is not None:
                 node = self._node
                 expiry, now_ms = node.store.expiry, node.now_ms
-                before = node.session, node.waits_for, now_ms
+                before = node.session, node.reply_position, now_ms
                 # Serving others advances the node's time. Keys that the script can still see must
                 # not be deleted as expired, so expiry keeps the script's time.
                 began_ms, expiry.began_ms = expiry.began_ms, partial(int, now_ms)
                 try:
                     self.shell.serve()
                 finally:
-                    node.session, node.waits_for, node.now_ms = before
+                    node.session, node.reply_position, node.now_ms = before
                     expiry.began_ms = began_ms
         return self._stop_reason
 

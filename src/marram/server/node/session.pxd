@@ -14,8 +14,8 @@ cdef class Session:
     cdef public object buffers
     cdef public object on_authenticated
     cdef public object is_connected
-    cdef public bint authenticated
-    cdef public object user
+    cdef readonly bint authenticated
+    cdef readonly object user
     cdef public Py_ssize_t failed_logins
     cdef public long long depends_on
     cdef public bytes lib_name
@@ -41,9 +41,9 @@ cdef class Session:
     cdef public Py_ssize_t keyspace
     cdef public View view
     cdef public bytes name
-    cdef public int protocol
+    cdef readonly int protocol
     cdef readonly int reply_mode
-    cdef public object acks
+    cdef readonly object acks
     cdef readonly bint needs_checks
 
     cpdef set_user(self, user)

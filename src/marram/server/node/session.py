@@ -232,10 +232,6 @@ class Session:
             or self.in_subscriber_mode
         )
 
-    def update(self) -> None:
-        """Recompute `needs_checks`, for the modules that still assign the fields themselves."""
-        self._update_needs_checks()
-
     # -- the rest ----------------------------------------------------------------------------------
 
     @property

@@ -170,6 +170,6 @@ class Transactions:
             return
         for other in execution.touched:
             other.touched = True
-        position = max(self._node.waits_for, session.depends_on)
+        position = max(self._node.reply_position, session.depends_on)
         for channels, channel, message in execution.messages:
             channels.publish(channel, message, position)

@@ -53,7 +53,7 @@ _WRITE_HEADERS: Final = [
 ]  # fmt: skip
 
 
-def document(routes: Iterable[Route], limits: object = None) -> dict[str, Any]:
+def document(routes: Iterable[Route]) -> dict[str, Any]:
     """Return the whole document, as values for json.dumps()."""
     paths: dict[str, dict[str, Any]] = {}
     schemas: dict[str, Any] = {}
