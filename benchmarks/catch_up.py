@@ -5,7 +5,7 @@
 
 For each size of values a primary and a replica are started, two processes on loopback. `log`: the
 replica is stopped, the primary takes SETs worth --mb of log over --keys keys, from 8 connections
-with 100 requests each under way, and the replica is started again. `copy`: an empty replica joins a
+with 100 requests each in flight, and the replica is started again. `copy`: an empty replica joins a
 primary that holds --mb of keys and values.
 
 Time runs from the first byte that the replica has from the primary until all is on its disk. Bytes

@@ -67,7 +67,7 @@ def doc_of(node: ast.ClassDef | Method) -> str:
 
 def for_threads(doc: str) -> str:
     """Turn `async with` and `async for` in a docstring into `with` and `for`."""
-    return re.sub(r" \([A-Z]\d+\)", "", doc.replace("async ", ""))
+    return doc.replace("async ", "")
 
 
 def passed(arguments: ast.arguments, first: str = "") -> str:

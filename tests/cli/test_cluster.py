@@ -132,7 +132,7 @@ def test_what_is_no_member_is_told_so(cli: Cli, tmp_path: Path) -> None:
         done = cli("cluster", "status", "--connect", at)
         assert (done.code, done.error) == (1, "Error: This instance has cluster support disabled")
     done = cli("cluster", "recover", "--dir", tmp_path / "db")
-    assert (done.code, done.error) == (1, f"Error: {tmp_path / 'db'} is no member of a group")
+    assert (done.code, done.error) == (1, f"Error: {tmp_path / 'db'} is no member of a cluster")
 
 
 def test_what_a_url_says_counts_for_every_server_that_is_asked(cli: Cli, tmp_path: Path) -> None:

@@ -78,7 +78,7 @@ def lose_backups(world: World) -> None:
     pass_time(world, 3 * 3_600_000)
 
 
-def set_aside(world: World) -> None:
+def save_diverged(world: World) -> None:
     world.machine.put_file("/data/diverged-1-2-3.log", b"")
 
 
@@ -109,7 +109,7 @@ def set_clock(world: World) -> None:
         (lambda world: setattr(world.node.upkeep.backups, "every_s", 0), "no backup"),
         (fail_backup, "backup fails"),
         (lose_backups, "old backup"),
-        (set_aside, "writes set aside"),
+        (save_diverged, "writes set aside"),
         (put("/proc/meminfo", "8000000", "5000"), "machine's memory"),
         (put("/proc/self/limits", "65536  65536", "1024  1024"), "file descriptors"),
         (put("/proc/self/status", "  0 kB", "  900000 kB"), "swap"),

@@ -80,7 +80,7 @@ def test_one_check_at_a_time(world: World, client: Client) -> None:
 
     refused = world.node.execute(other.session, [b"VERIFY"])
     assert isinstance(refused, ErrorReply)
-    assert refused.text == "ERR a verify is under way"
+    assert refused.text == "ERR a verify is already running"
 
     world.settle()
     assert first.reply[b"ok"] == 1

@@ -98,7 +98,7 @@ def test_status_says_what_is_owed_and_was_done(lsm: World, client: Client) -> No
 def test_one_at_a_time(lsm: World, client: Client) -> None:
     first = lsm.node.execute(client.session, [b"COMPACT"])
     assert isinstance(first, Deferred)
-    assert lsm.client().error("COMPACT") == "ERR a compact is under way"
+    assert lsm.client().error("COMPACT") == "ERR a compact is already running"
     lsm.settle()
     assert first.reply == OK
     assert client("COMPACT") == OK

@@ -14,7 +14,7 @@ import pytest
 
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import put_of
-from marram.storage.store.diverged import set_aside
+from marram.storage.store.diverged import save_diverged
 from marram.storage.store.history import Mark
 from marram.storage.store.install import Installation
 from marram.storage.store.rollback import truncate
@@ -283,12 +283,12 @@ def test_setting_aside_leaves_the_file_whole_or_the_log_that_it_is_made_of(engin
     state = state_of(store)
 
     def work() -> None:
-        assert set_aside(store, 5) is not None
+        assert save_diverged(store, 5) is not None
 
     def check(disk: MemoryEnv, survival: float) -> None:
         again = open_store(disk, engine)
         assert state_of(again) == state
-        assert set_aside(again, 5) is not None, "and once more"
+        assert save_diverged(again, 5) is not None, "and once more"
         assert DB(again).verify().ok
         again.close()
 

@@ -126,7 +126,7 @@ def make(root: Path, engine: str) -> None:
         before = db.position.sequence
         for n in range(5):
             db.put(b"late:%d" % n, b"%d" % n)
-        aside().set_aside(db.store, before + 2)
+        aside().save_diverged(db.store, before + 2)
         # Without LOCK, which names the machine.
         shutil.copytree(home, root / f"{engine}-killed", ignore=shutil.ignore_patterns("LOCK"))
         db.backup(str(root / f"{engine}-backup"))

@@ -56,7 +56,9 @@ def test_a_read_whose_leader_was_not_confirmed_is_not_answered(
     running, env = failing
     with running.connect() as client, running.connect() as writer:
         assert client.ask(b"SET", b"k", b"1") == OK
-        running.call(lambda server: setattr(server.node.replication.shell.gate, "moment", 1))
+        running.call(
+            lambda server: setattr(server.node.replication.hooks.gate, "next_heartbeat", 1)
+        )
         client.command(b"GET", b"k")  # as where others may have elected another leader
         env.add(Fault("sync_data", "*logfile*", times=None))
         assert in_doubt(writer.ask(b"SET", b"k", b"2"))

@@ -25,7 +25,7 @@ from marram.cluster.replication.member_messages import (
     Request,
     encode_message,
 )
-from marram.foundation.env.processes import read_all, start_beside
+from marram.foundation.env.processes import read_all, start_detached
 from marram.foundation.protocol.frames import (
     FrameParser,
     FrameReplyParser,
@@ -252,7 +252,7 @@ def test_a_process_of_an_earlier_release_starts_todays_owner(tmp_path: Path, rel
     listener = listening.detach()
     argument = {**about["argument"], "directory": directory, "listener": listener, "tells": tells}
     log = f"{directory}/owner.log"
-    start_beside(about["module"], json.dumps(argument), (listener, tells), log)
+    start_detached(about["module"], json.dumps(argument), (listener, tells), log)
     os.close(tells)
     os.close(listener)
     assert read_all(told) == READY, Path(log).read_text()

@@ -352,7 +352,7 @@ def test_a_request_that_does_not_arrive_ends_its_connection(
 
             def ticks(count: int) -> None:
                 for _ in range(count):
-                    running.call(lambda server: server._doors[0].tick())
+                    running.call(lambda server: server._request_listeners[0].tick())
 
             ticks(30)
             slow.send(b"" if not beginning else b"T" if b"\r\n" not in beginning else b"u")
@@ -394,9 +394,12 @@ def test_the_rest_of_a_refused_request_has_its_time(tmp_path: Path) -> None:
         assert client.read(12) == b"HTTP/1.1 413"
         for _ in range(6):
             client.send(bytes(100_000))
-            running.call(lambda server: server._doors[0].tick())
+            running.call(lambda server: server._request_listeners[0].tick())
         client.rest()
-        assert running.call(lambda server: len(server._doors[0].server_state.connections)) == 0
+        assert (
+            running.call(lambda server: len(server._request_listeners[0].server_state.connections))
+            == 0
+        )
 
 
 def test_an_answer_that_is_not_taken_ends_its_connection(tmp_path: Path) -> None:
@@ -406,7 +409,7 @@ def test_an_answer_that_is_not_taken_ends_its_connection(tmp_path: Path) -> None
             idler.send(b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n" * 3)
             assert idler.read(12) == b"HTTP/1.1 200"
             for _ in range(8):
-                running.call(lambda server: server._doors[0].tick())
+                running.call(lambda server: server._request_listeners[0].tick())
             assert len(idler.rest()) < 20 << 20
 
 

@@ -92,14 +92,14 @@ def test_errors_travel_with_what_they_know() -> None:
 def test_starting_an_owner_closes_no_descriptor_of_another_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    others: list[processes.Turn] = []
+    others: list[processes.LockFile] = []
 
     def read_all(fd: int) -> bytes:
         """What other threads open meanwhile has the numbers that were closed before."""
-        others.extend(processes.Turn(f"{tmp_path}/{number}") for number in range(4))
+        others.extend(processes.LockFile(f"{tmp_path}/{number}") for number in range(4))
         return place.READY
 
-    monkeypatch.setattr(place, "start_beside", lambda *about: None)
+    monkeypatch.setattr(place, "start_detached", lambda *about: None)
     monkeypatch.setattr(place, "read_all", read_all)
     place.OwnerConnector(str(tmp_path), {}, 1.0, 0)._start()
     for other in others:
@@ -145,7 +145,7 @@ def test_another_users_client_is_cut_off(tmp_path: Path, monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize(
     ("name", "code", "kind"),
-    [("Turn", errno.EROFS, marram.ReadOnly), ("listen", errno.EPERM, marram.Unsupported)],
+    [("LockFile", errno.EROFS, marram.ReadOnly), ("listen", errno.EPERM, marram.Unsupported)],
 )
 def test_a_directory_that_cannot_be_shared_says_what_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, code: int, kind: type[Exception]

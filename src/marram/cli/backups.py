@@ -69,13 +69,13 @@ def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
     from marram.foundation.env import posix_env
     from marram.foundation.options import Options
     from marram.storage.store.store import Store
-    from marram.storage.tools.series import Series
+    from marram.storage.tools.series import BackupSeries
 
     assert location.directory is not None
     directory = os.path.abspath(location.directory)
     store = Store.open(directory, posix_env(), Options(create=False))
     try:
-        made = Series(store, root, keep_days * _DAY_S).run()
+        made = BackupSeries(store, root, keep_days * _DAY_S).run()
     finally:
         store.close()
     return made.path, Position(made.epoch, made.stop)
@@ -120,13 +120,13 @@ def restore(location: Location, as_json: bool, moment: str | None, source: str) 
     backup is verified first. --dir must be new or empty.
     """
     from marram.foundation.env import posix_env
-    from marram.storage.tools.restore import moment_of
+    from marram.storage.tools.restore import parse_restore_point
     from marram.storage.tools.restore import restore as restore_backup
     from marram.storage.tools.series import choose, is_series
 
     assert location.directory is not None
     env, path, target = posix_env(), os.path.abspath(source), os.path.abspath(location.directory)
-    to = None if moment is None else moment_of(moment)
+    to = None if moment is None else parse_restore_point(moment)
     if is_series(env, path):
         path = choose(env, path, to).path
     with progress.show("restore", size=True) as on_progress:

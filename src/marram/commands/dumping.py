@@ -24,7 +24,7 @@ from marram.foundation.coding.batch import PUT, Batch, delete_of
 from marram.foundation.coding.collections import HASH, by_clock
 from marram.foundation.coding.entry import MAX_MS, flat
 from marram.foundation.protocol.replies import OK
-from marram.storage.interchange.rdb import NotWhole, payload_of, value_of
+from marram.storage.interchange.rdb import BadFooter, payload_of, value_of
 from marram.storage.store.clock import store_time
 from marram.storage.store.view import View
 
@@ -67,7 +67,7 @@ def restore(view: View, args: Args) -> Reply:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
     try:
         type_, value = value_of(args[3])
-    except NotWhole:
+    except BadFooter:
         raise CommandError("ERR DUMP payload version or checksum are wrong") from None
     except ValueError:
         raise CommandError("ERR Bad data format") from None

@@ -543,8 +543,3 @@ ROWS: Final = (
         categories="keyspace dangerous",
     ),
 )
-
-GROUP_HANDLERS: Final = {
-    row.name.encode(): row.run_in_cluster for row in ROWS if row.run_in_cluster
-}
-"""The handlers that replace those of these commands on the nodes of a cluster."""

@@ -36,8 +36,8 @@ from marram.foundation.env.layout import OWNER_SOCKET, TABLES
 from marram.foundation.protocol.resp import RespLimits
 from marram.server import logs, screen, systemd
 from marram.server.cluster.figures import stats as replication_stats
-from marram.server.cluster.role import STRANGERS_MAX
-from marram.server.cluster.sockets import LinkShell
+from marram.server.cluster.role import UNAUTHENTICATED_MAX
+from marram.server.cluster.sockets import EventLoopHooks
 from marram.server.commands.table import TABLE
 from marram.server.commit import Committer
 from marram.server.config import AUTO, OFF, ServerConfig, is_loopback
@@ -122,13 +122,13 @@ class Server:
         self.node: Node
         self.clients: ConnectionRegistry
         self._committer: Committer
-        self._links: LinkShell
+        self._links: EventLoopHooks
         self._recent: Recent
         self._busy_responder: BusyResponder
         self._local = local
         self._given = dict(given or {})
         self._listeners: list[Listener] = []
-        self._doors: list[RequestListener] = []
+        self._request_listeners: list[RequestListener] = []
         self.tls: Tls | None = None
         self._metrics: Metrics | None = None  # None if HTTP is off
         self._tick_timer: asyncio.TimerHandle | None = None
@@ -153,7 +153,7 @@ class Server:
             self.addresses["resp"] = f"unix:{self.directory}/{OWNER_SOCKET}"
         try:
             if self._local is not None:
-                self.store.tell_touches()
+                self.store.publish_key_versions()
             for name in ("resp", "http", "frame", "grpc"):
                 port = getattr(config, f"{name}_port")
                 if port == OFF or name in sockets:
@@ -237,7 +237,7 @@ class Server:
         self._busy_responder.close()
         self.node.feeds.stop()
         self.node.waiting.end_all()
-        stopped = asyncio.gather(*[each.stop() for each in self._doors])
+        stopped = asyncio.gather(*[each.stop() for each in self._request_listeners])
         await self._drain(deadline)
         await stopped
         await self._end_links()
@@ -293,7 +293,7 @@ class Server:
         self.clients = ConnectionRegistry(self.node, self._committer, config, loop)
         self._busy_responder = BusyResponder(self.clients)
         self._recent = Recent(self.store, self.node, self.clients, self.env, _TICK_S)
-        self._links = LinkShell(self._committer, self.clients, loop, self.tls)
+        self._links = EventLoopHooks(self._committer, self.clients, loop, self.tls)
         self._connect_node()
         max_frame = config.max_key_bytes + config.max_value_bytes + _FRAME_FIELDS_BYTES
         kind = RespConnection if self._local is None else LocalConnection
@@ -349,7 +349,7 @@ class Server:
         node.on_shutdown = self._shut_down  # for SHUTDOWN
         node.copies.connect = Target  # for MIGRATE
         node.scripts.shell = self._busy_responder  # answers other clients while a script is busy
-        replication.shell = self._links  # connects to other servers
+        replication.hooks = self._links  # connects to other servers
         replication.address = " ".join(
             f"{name}={self._announced(at)}" for name, at in self.addresses.items()
         )
@@ -382,7 +382,7 @@ class Server:
         self._metrics = Metrics(self.store, self.node, self.clients, api.requests, self.env)
         api.metrics = self._metrics.text
         listener = HttpListener(api.application(), self.config, self.tls)
-        self._doors.append(listener)
+        self._request_listeners.append(listener)
         await listener.start(sock)
 
     async def _start_grpc(self, sock: socket.socket) -> None:
@@ -394,7 +394,7 @@ class Server:
         listener = GrpcListener(self.config, self.why_not_ready, self.tls)
         if self._metrics is not None:
             self._metrics.grpc_requests = listener.requests
-        self._doors.append(listener)
+        self._request_listeners.append(listener)
         calls = Calls("grpc", self.node, self._committer)
         await listener.start(calls, self.store, self.addresses["grpc"])
 
@@ -409,7 +409,7 @@ class Server:
         if self._ticks % _TICKS_A_SECOND == 0:
             if self.tls is not None:
                 self.tls.check_files()
-            for listener in self._doors:
+            for listener in self._request_listeners:
                 listener.tick()
 
     # -- stopping ----------------------------------------------------------------------------------
@@ -628,7 +628,7 @@ def _raise_file_limit(config: ServerConfig) -> ServerConfig:
     import resource
 
     tables = config.max_open_tables if _may_have_tables(config) else 0
-    spare = _SPARE_FILES + config.max_replicas + STRANGERS_MAX
+    spare = _SPARE_FILES + config.max_replicas + UNAUTHENTICATED_MAX
     wanted = config.maxclients + config.http_max_connections + spare + tables
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:

@@ -37,7 +37,7 @@ from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 from marram.foundation.env.lock import is_shared
-from marram.foundation.env.processes import Turn, bound_log
+from marram.foundation.env.processes import LockFile, bound_log
 from marram.foundation.options import Options
 from marram.server.app import EXIT_FAILED, Server, collector_tuned, install_signals, serve
 from marram.server.config import AUTO, OFF, ServerConfig
@@ -87,7 +87,7 @@ class Owner:
         self._status_fd = tells
         self._linger_s = linger_s
         self._options = Options(**options)
-        self._lock = Turn(f"{directory}/{OWNER_LOCK}")
+        self._lock = LockFile(f"{directory}/{OWNER_LOCK}")
 
     def run(self) -> int:
         """Start, serve and end; return the process's exit code."""
@@ -154,7 +154,7 @@ class Owner:
         with suppress(FileNotFoundError):
             posix_env().remove(path)
         self._lock.close()
-        self._lock = Turn(path)
+        self._lock = LockFile(path)
         self._write_info(self._options.engine)
 
     async def _wait_for_end(self, server: Server) -> bool:

@@ -43,13 +43,13 @@ from marram.foundation.env.ownership import explain
 from marram.foundation.env.posix import stopped_owner
 from marram.foundation.env.processes import (
     Descriptor,
-    Turn,
+    LockFile,
     listen,
     owner_of,
     pipe,
     reach,
     read_all,
-    start_beside,
+    start_detached,
     uid_of,
 )
 from marram.foundation.options import Options
@@ -173,10 +173,10 @@ class OwnerConnector:
                 raise stopped(self.name, pid)
         return sock
 
-    def _open_lock(self) -> Turn:
+    def _open_lock(self) -> LockFile:
         path = f"{self.name}/{OWNER_LOCK}"
         try:
-            return Turn(path)
+            return LockFile(path)
         except OSError as error:
             if error.errno == errno.ENOENT:
                 why = "the directory was removed or moved; marram.open() makes a new one"
@@ -199,7 +199,7 @@ class OwnerConnector:
                 "linger_s": self.linger_s, "options": self.options,
             }  # fmt: skip
             inherited = (listener.fd, write_end.fd)
-            start_beside("marram.shared.owner", json.dumps(arguments), inherited, log)
+            start_detached("marram.shared.owner", json.dumps(arguments), inherited, log)
             # Close our copies, so that the pipe and the socket are closed if the owner dies.
             write_end.close()
             listener.close()

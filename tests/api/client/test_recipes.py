@@ -400,7 +400,7 @@ def test_a_waiter_that_gives_up_leaves_the_place_of_a_faster_one_alone(tmp_path)
             await db.put(b"marram-locks/{x}", b"%d" % 10**15)  # later than any clock
             slow, fast = db.lock("x"), db.lock("x")
             transaction = await db.transaction()
-            await slow._enter(transaction)
+            await slow._enqueue(transaction)
             await fast.acquire()
             assert slow.key == fast.key
             with pytest.raises(marram.Conflict):

@@ -24,7 +24,7 @@ from marram.api.client.shards import Shards
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.url import Target
 from marram.api.client.views import AsyncRemoteSnapshot
-from marram.api.recipes.steps import at_one_moment, finished, rows
+from marram.api.recipes.steps import finished, rows, with_snapshot
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.slots import ALL_SLOTS
 from marram.foundation.protocol.replies import OK
@@ -351,7 +351,7 @@ def test_what_only_read_runs_again_when_its_snapshot_is_gone(running):
                 lose()
             return list(snapshot.scan())
 
-        assert finished(at_one_moment(db, look)) == [(b"j", b"v"), (b"k", b"v")]
+        assert finished(with_snapshot(db, look)) == [(b"j", b"v"), (b"k", b"v")]
         assert len(seen) == 4
 
 

@@ -318,7 +318,7 @@ class ModelStore:
         if self.last and self.tip.epoch < self.epoch:
             self.write(Batch(None, []))
 
-    def set_aside(self, after: int) -> str | None:
+    def save_diverged(self, after: int) -> str | None:
         kept = Tail(self, max(after, self.oldest)).read(1 << 30)
         if not kept:
             return None
@@ -329,7 +329,7 @@ class ModelStore:
         """Take the batches after a position back."""
         if after < self.floor:
             raise LogGone(f"the state on disk is beyond {after}")
-        self.set_aside(after)
+        self.save_diverged(after)
         disk = self.disk
         kept: list[Frame] = []
         for frame in disk.log:

@@ -13,7 +13,7 @@ from marram.foundation.coding.batch import Batch
 from marram.foundation.options import Options
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
-from marram.storage.store.diverged import set_aside
+from marram.storage.store.diverged import save_diverged
 from marram.storage.store.install import Installation
 from marram.storage.store.rollback import truncate
 from marram.storage.store.store import Store
@@ -140,8 +140,8 @@ class RealStore:
         origin = Origin(store_id, mark.epoch, mark.sequence, time_ms, mark.chain)
         return Installation(self.store, origin, epoch)
 
-    def set_aside(self, after: int) -> str | None:
-        return set_aside(self.store, after)
+    def save_diverged(self, after: int) -> str | None:
+        return save_diverged(self.store, after)
 
     def truncate(self, after: int) -> None:
         truncate(self.store, after, is_committed=False)

@@ -218,7 +218,7 @@ class UpstreamConnection:
                 self.report(lambda: follower.epoch_raised(epoch, node.now))
             case fx.SaveDiverged(after):
                 node.flush()
-                if store.set_aside(after) is not None:
+                if store.save_diverged(after) is not None:
                     node.world.counts["set aside"] += 1
                 self.report(lambda: follower.diverged_saved(after, node.now))
             case fx.RollBack(after):

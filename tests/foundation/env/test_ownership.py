@@ -84,7 +84,7 @@ def test_nothing_is_given_away_that_was_there_or_is_elsewhere(site: Path) -> Non
     with pytest.raises(OSError, match="symbolic link"):
         env.open(f"{site}/soft", write=True, create=True)
     with pytest.raises(OSError, match="symbolic link"):
-        processes.Turn(f"{site}/soft")
+        processes.LockFile(f"{site}/soft")
     for name in ("hard", "soft"):
         admit_to_socket(f"{site}/{name}")
     assert (secret.stat().st_uid, stat.S_IMODE(secret.stat().st_mode)) == (0, 0o644)

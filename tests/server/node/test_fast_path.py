@@ -16,7 +16,7 @@ from marram.server.node.session import (
     REPLY_OFF,
     REPLY_ON,
     SHARD_CHANNEL,
-    AckWish,
+    AckRequest,
     Session,
 )
 from marram.server.node.settings import Settings
@@ -32,7 +32,7 @@ SESSION_CHANGES: dict[str, tuple[Step, Step]] = {
     "login": (lambda s: s.log_out(s.user), lambda s: s.log_in(s.user)),
     "multi": (lambda s: s.begin_multi(), lambda s: s.end_multi()),
     "reply mode": (lambda s: s.set_reply_mode(REPLY_OFF), lambda s: s.set_reply_mode(REPLY_ON)),
-    "acks": (lambda s: s.set_acks(AckWish(1, True, 0)), lambda s: s.set_acks(None)),
+    "acks": (lambda s: s.set_acks(AckRequest(1, True, 0)), lambda s: s.set_acks(None)),
     "channel": (
         lambda s: s.add_subscription(CHANNEL, b"c"),
         lambda s: s.remove_subscription(CHANNEL, b"c"),

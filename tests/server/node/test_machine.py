@@ -289,7 +289,7 @@ class Sessions(RuleBasedStateMachine):
 
     @rule(survival=st.sampled_from([0.0, 0.5, 1.0]), seed=st.integers(0, 1000))
     def what_a_crash_would_leave_is_what_was_committed(self, survival: float, seed: int) -> None:
-        if self.world.store.unsettled:
+        if self.world.store.has_uncommitted:
             return
         clone = self.world.machine.crash_clone(survival, seed)
         store = Store.open("/data", clone, Options())

@@ -397,15 +397,15 @@ def test_data_handlers_whose_keys_are_known_take_the_fast_path() -> None:
         shape = {"complexity": "O(1)", "keys": (1, 1, 1), "control": False, **changes}
         return Row(Command("x", broken, 2, flags(words), "string", "X.", **shape))
 
-    assert row().plain
-    assert not row(control=True).plain
-    assert row(keys=(1, -1, 1)).plain
-    assert not row(keys=(1, 2, 1)).plain
-    assert not row(keys=(2, 2, 1)).plain
-    assert row(complexity="O(N)").plain
-    assert row("write").plain
-    assert row("write", complexity="O(N)").plain
-    assert row(find_keys=lambda args: [1]).plain
+    assert row().fast_path
+    assert not row(control=True).fast_path
+    assert row(keys=(1, -1, 1)).fast_path
+    assert not row(keys=(1, 2, 1)).fast_path
+    assert not row(keys=(2, 2, 1)).fast_path
+    assert row(complexity="O(N)").fast_path
+    assert row("write").fast_path
+    assert row("write", complexity="O(N)").fast_path
+    assert row(find_keys=lambda args: [1]).fast_path
     assert row(find_keys=lambda args: [1]).many_keys
 
 

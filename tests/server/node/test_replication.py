@@ -13,7 +13,7 @@ from marram.errors import Corruption, InvalidArgument
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, ErrorReply, Push
 from marram.foundation.protocol.resp import encode
 from marram.server.cluster.record import Record, read_record, write_record
-from marram.server.cluster.role import STRANGERS_MAX
+from marram.server.cluster.role import UNAUTHENTICATED_MAX
 from marram.server.node.passwords import RANDOM_BYTES, Password, derive_secret
 from marram.server.node.settings import ReplicationSettings, Settings
 from tests.server.node.harness import PENDING, World
@@ -869,12 +869,12 @@ def test_strangers_keep_no_replica_out(net: Net) -> None:
     session = primary.client()
     primary.node.logins.accept(session.session)
     session("SET", "k", "v")
-    strangers = [Wire(net, primary) for _ in range(STRANGERS_MAX + 5)]
+    strangers = [Wire(net, primary) for _ in range(UNAUTHENTICATED_MAX + 5)]
     for number, wire in enumerate(strangers):
         wire.peer = Wire(net, primary)
         hello = Hello(1, 1, b"n" * 16, b"%16d" % number)
         primary.node.replication.accept(encode_hello(hello), wire, "stranger:1").hello(hello)
-    assert [wire.is_open for wire in strangers] == [False] * 5 + [True] * STRANGERS_MAX
+    assert [wire.is_open for wire in strangers] == [False] * 5 + [True] * UNAUTHENTICATED_MAX
     settings = Settings(replication=ReplicationSettings(password=b"sesame"))
     replica = net.world("b", "a", settings=settings)
     net.settle()

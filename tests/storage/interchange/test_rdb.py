@@ -24,7 +24,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, STREAM, number_bytes
-from marram.storage.interchange.rdb import VERSION, NotWhole, payload_of, value_of
+from marram.storage.interchange.rdb import VERSION, BadFooter, payload_of, value_of
 
 ID = (7).to_bytes(16, "big")
 GROUPED = [
@@ -60,7 +60,7 @@ def test_a_value_comes_back(type_: int) -> None:
     payload = payload_of(type_, VALUES[type_])
     assert value_of(payload) == (type_, VALUES[type_])
     for damaged in (payload[:-1], payload[:5], payload[:-8] + bytes(8), b"\xff" + payload[1:]):
-        with pytest.raises(NotWhole):
+        with pytest.raises(BadFooter):
             value_of(damaged)
 
 

@@ -15,8 +15,8 @@ from marram.foundation.coding.live import made_by
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb_file import (
     PIECE_BYTES,
-    Foreign,
     Library,
+    ModuleKey,
     pieces_of_file,
     read_file,
 )
@@ -63,4 +63,4 @@ def test_what_newer_servers_and_modules_add_is_passed_over() -> None:
         read_file(sealed(b"\xf7" + module + sizes + idle + often + fields + b"\x07\x01m" + module))
     )
     steps = step(ADD, [b"f", b"v", b"g", b"w"]) + step(UNTIL, [number(4), b"g"])
-    assert found == [(0, b"h", made_by(HASH, steps), 0, HASH), Foreign(0, b"m")]
+    assert found == [(0, b"h", made_by(HASH, steps), 0, HASH), ModuleKey(0, b"m")]

@@ -28,11 +28,11 @@ def test_committed_is_what_is_durable_and_within_the_bound() -> None:
 
     assert (store.positions.durable, store.committed, store.last) == (3, 1, 3)
     assert store.group_commit.set_bound(2), "committed moved"
-    assert (store.committed, store.unsettled) == (2, True)
+    assert (store.committed, store.has_uncommitted) == (2, True)
     assert not store.group_commit.set_bound(1)
     assert store.committed == 2, "never back"
     assert store.group_commit.set_bound(9)
-    assert (store.committed, store.unsettled) == (3, False)
+    assert (store.committed, store.has_uncommitted) == (3, False)
     put(store, b"d")
     assert store.committed == 4, "within the bound nothing waits"
 

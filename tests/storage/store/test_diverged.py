@@ -8,7 +8,7 @@ from marram.errors import Corruption
 from marram.foundation.coding.batch import put_of
 from marram.foundation.env import layout
 from marram.storage.log.reader import LogReader, read_header
-from marram.storage.store.diverged import set_aside
+from marram.storage.store.diverged import save_diverged
 from marram.storage.tools.verify import verify_directory
 from tests.simulated.disk import MemoryEnv
 from tests.storage.store.replicas import (
@@ -43,15 +43,15 @@ def test_the_batches_after_a_position_are_written_to_a_log_of_their_own(
     store.checkpoint()
     store.write(put_of(None, 0, b"mine too", b"v"))  # not durable yet
     before = state_of(store)
-    path = set_aside(store, 2)
+    path = save_diverged(store, 2)
 
     assert path == f"{DIRECTORY}/diverged-4-3-4.log"
     assert path in caplog.text
     assert "batches 3 to 4" in caplog.text
     assert read_aside(env.crash_clone(0.0, 0), path) == [(3, 4, b"mine"), (4, 4, b"mine too")]
     assert state_of(store) == before
-    assert set_aside(store, 2) == path, "again, as after a crash"
-    assert set_aside(store, 4) is None
+    assert save_diverged(store, 2) == path, "again, as after a crash"
+    assert save_diverged(store, 4) is None
     install_from_another(store)
     store.close()
     store = open_store(env, engine)
@@ -79,13 +79,13 @@ def test_what_the_log_has_no_more_is_left_out_and_that_is_said(
     put(store, b"a", b"b")
     store.checkpoint()
     put(store, b"c")
-    path = set_aside(store, 0)
+    path = save_diverged(store, 0)
     assert path == layout.diverged_path(DIRECTORY, 1, 3, 3)
     assert read_aside(env, path) == [(3, 1, b"c")]
     assert "those up to 2 are not in the log" in caplog.text
     store.checkpoint()
     caplog.clear()
-    assert set_aside(store, 0) is None, "nothing is left of them"
+    assert save_diverged(store, 0) is None, "nothing is left of them"
     assert "batches 1 to 3" in caplog.text
     assert "not in the log any more" in caplog.text
 
@@ -98,4 +98,4 @@ def test_it_is_checked_while_it_is_copied() -> None:
     data = env.contents(f"{DIRECTORY}/logfile.0")
     env.mutate(f"{DIRECTORY}/logfile.0", data.index(last[0][2]), b"\xff")
     with pytest.raises(Corruption):
-        set_aside(store, 0)
+        save_diverged(store, 0)

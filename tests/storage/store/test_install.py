@@ -221,7 +221,7 @@ def test_abort_and_a_closed_store_leave_nothing_behind(engine: str) -> None:
         assert names_of(env) > names
         report = DB(store).verify()
         assert report.ok and not report.orphans, "what arrives is expected"
-        with pytest.raises(InvalidArgument, match="under way"):
+        with pytest.raises(InvalidArgument, match="is running"):
             Installation(store, origin)
         installation.abort()
         installation.abort()

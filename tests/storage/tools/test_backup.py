@@ -21,8 +21,8 @@ from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.store.store import Store
 from marram.storage.tools.backup import backup, extend
-from marram.storage.tools.restore import RestorePoint, moment_of, restore, time_text
-from marram.storage.tools.series import Backup, Series, backups_in, choose, outdated
+from marram.storage.tools.restore import RestorePoint, parse_restore_point, restore, time_text
+from marram.storage.tools.series import Backup, BackupSeries, backups_in, choose, outdated
 from marram.storage.tools.verify import verify_directory
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
@@ -187,7 +187,7 @@ def test_a_position_after_the_backup_is_none_of_the_restored_store(written: Writ
 
 
 def test_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -> None:
-    series = Series(written.store, "/backups", keep_s=2 * DAY_MS // 1000)
+    series = BackupSeries(written.store, "/backups", keep_s=2 * DAY_MS // 1000)
     for _ in range(16):
         written.write(2, every_ms=DAY_MS // 8)
         made = series.run()
@@ -209,7 +209,7 @@ def test_a_series_restores_every_moment_of_the_days_it_keeps(written: Written) -
 
 def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Written) -> None:
     env = written.machine
-    series = Series(written.store, "/backups", keep_s=9 * DAY_MS)
+    series = BackupSeries(written.store, "/backups", keep_s=9 * DAY_MS)
     written.write(2)
     series.run()
     written.write(2)
@@ -222,7 +222,7 @@ def test_a_position_is_restored_from_the_backup_that_has_its_history(written: Wr
             db[b"another"] = b"%d" % number
             if number in (1, last):
                 env.advance(10)
-                Series(db._store, "/backups", keep_s=9 * DAY_MS).run()
+                BackupSeries(db._store, "/backups", keep_s=9 * DAY_MS).run()
 
     to = RestorePoint(epoch=epoch, sequence=last)
     assert written.restored(choose(env, "/backups", to).path, to) == written.state
@@ -238,7 +238,7 @@ def test_a_store_removes_no_backup_of_another_one(written: Written) -> None:
     quiet, other = (Written(machine, machine, Options(), name) for name in ("/quiet", "/other"))
     for each in (quiet, *[written, other] * 30):
         each.write(1, every_ms=DAY_MS // 4)
-        Series(each.store, "/backups", keep_s=DAY_MS // 1000).run()
+        BackupSeries(each.store, "/backups", keep_s=DAY_MS // 1000).run()
     quiet.store.close()
     other.store.close()
     for store in (written, quiet, other):
@@ -253,12 +253,12 @@ def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Writte
     # Once: each made a whole copy every time, which held one moment.
     machine = written.machine
     written.write(2)
-    Series(written.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
+    BackupSeries(written.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
     restore(machine, "/backups/" + machine.list_dir("/backups")[0], "/copy")
     copy = Written(machine, machine, Options(), "/copy")
     for each in [written, copy] * 20:
         each.write(1, every_ms=DAY_MS // 8)
-        Series(each.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
+        BackupSeries(each.store, "/backups", keep_s=2 * DAY_MS // 1000).run()
     copy.store.close()
     found = backups_in(machine, "/backups")
     assert len(found) <= 8
@@ -272,7 +272,7 @@ def test_a_store_and_its_restored_copy_do_not_disturb_each_other(written: Writte
 
 def test_what_is_restored_is_the_newest_state_not_the_newest_copy(written: Written) -> None:
     # Once: a copy made by hand hid what was written after it.
-    series = Series(written.store, "/backups", keep_s=DAY_MS)
+    series = BackupSeries(written.store, "/backups", keep_s=DAY_MS)
     written.write(1)
     series.run()
     written.write(1)
@@ -282,13 +282,16 @@ def test_what_is_restored_is_the_newest_state_not_the_newest_copy(written: Writt
     newest = choose(written.machine, "/backups", None)
     assert written.restored(newest.path, None) == written.state
     with pytest.raises(InvalidArgument, match="is a backup itself"):
-        Series(written.store, "/backups/before the upgrade", keep_s=DAY_MS).run()
+        BackupSeries(written.store, "/backups/before the upgrade", keep_s=DAY_MS).run()
 
 
 def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
     written: Written,
 ) -> None:
-    series, machine = Series(written.store, "/backups", keep_s=9 * DAY_MS // 1000), written.machine
+    series, machine = (
+        BackupSeries(written.store, "/backups", keep_s=9 * DAY_MS // 1000),
+        written.machine,
+    )
     for step_ms in (0, DAY_MS, -2 * DAY_MS - 5, 0, 0):
         machine.set_wall_ms(machine.wall_ms() + step_ms)
         written.store.watch_clocks()
@@ -300,7 +303,7 @@ def test_the_newest_backup_is_the_one_that_came_last_whatever_the_clock_said(
 
 def test_a_backup_leaves_room_for_the_store(written: Written) -> None:
     written.write(1)
-    series = Series(written.store, "/backups", keep_s=DAY_MS)
+    series = BackupSeries(written.store, "/backups", keep_s=DAY_MS)
     series.run()
     written.machine.free = 1 << 20
     written.write(1)
@@ -331,13 +334,13 @@ def test_pruning_keeps_each_moment_that_is_to_stay(begun: list[int], now: int, k
 
 
 def test_moments_are_times_or_positions() -> None:
-    assert moment_of("3-1234") == RestorePoint(epoch=3, sequence=1234)
-    assert moment_of("1234") == RestorePoint(sequence=1234)
-    assert moment_of("2023-11-14T23:13:20.5+01:00") == RestorePoint(1_700_000_000_500)
-    assert moment_of(time_text(1_700_000_000_123)) == RestorePoint(1_700_000_000_123)
+    assert parse_restore_point("3-1234") == RestorePoint(epoch=3, sequence=1234)
+    assert parse_restore_point("1234") == RestorePoint(sequence=1234)
+    assert parse_restore_point("2023-11-14T23:13:20.5+01:00") == RestorePoint(1_700_000_000_500)
+    assert parse_restore_point(time_text(1_700_000_000_123)) == RestorePoint(1_700_000_000_123)
     for text in ("", "yesterday", "3-", "1969-01-01T00:00Z", "99999-01-01"):
         with pytest.raises(InvalidArgument, match="neither a time"):
-            moment_of(text)
+            parse_restore_point(text)
 
 
 @pytest.mark.parametrize("engine", ENGINES)
@@ -362,7 +365,7 @@ def test_under_load_a_moment_has_what_was_acknowledged_before_it(
         writers = [threading.Thread(target=write, args=(name,)) for name in range(3)]
         for writer in writers:
             writer.start()
-        series = Series(db._store, root, DAY_MS)
+        series = BackupSeries(db._store, root, DAY_MS)
         begun_ms = series.run().stop_ms
         while series.run().stop_ms < begun_ms + 500:
             pass

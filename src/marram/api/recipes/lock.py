@@ -28,7 +28,7 @@ from urllib.parse import quote
 
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.running import run
-from marram.api.recipes.steps import at_one_moment, changed, done, rows
+from marram.api.recipes.steps import changed, done, rows, with_snapshot
 from marram.errors import Error, InvalidArgument, InvalidType, LockLost
 from marram.foundation.env import posix_env
 
@@ -75,7 +75,7 @@ class AsyncLock:
             while not queue or self.key != queue[0]:
                 if self.key not in queue:  # not queued yet, or expired: join at the end
                     await self._lease.end()
-                    token = await run(self._db, self._enter, _FOR_EVER)
+                    token = await run(self._db, self._enqueue, _FOR_EVER)
                     self._lease.keep(self.key)
                 else:
                     left_s = (until_ns - now_ns()) / 1e9
@@ -124,7 +124,7 @@ class AsyncLock:
         """Pickle as a new object for the same lock, which does not hold it."""
         return AsyncLock, (self._db, self.name, self._lease.ttl)
 
-    async def _enter(self, transaction: Any) -> int:
+    async def _enqueue(self, transaction: Any) -> int:
         """Append an entry to the queue, and return its token."""
         last = int(await done(transaction.get(self._queue)) or 0)
         token = max(last + 1, posix_env().wall_ms())
@@ -140,4 +140,4 @@ class AsyncLock:
             found = await rows(snapshot.scan(prefix=self._queue + b"/"))
             return [key for key, _ in found], snapshot.position
 
-        return await at_one_moment(self._db, look)
+        return await with_snapshot(self._db, look)

@@ -41,7 +41,7 @@ from marram.api.recipes.queue_keys import (
     read_deliveries,
 )
 from marram.api.recipes.running import run
-from marram.api.recipes.steps import at_one_moment, backoff, changed, done, rows
+from marram.api.recipes.steps import backoff, changed, done, rows, with_snapshot
 from marram.errors import Conflict, Error, InvalidArgument, InvalidType
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
@@ -256,7 +256,7 @@ class AsyncQueue(Generic[V]):
         while True:
             self._requeue_at_ns = now_ns + _REQUEUE_NS
             now_ms = posix_env().wall_ms()
-            taken, leases, delayed, ready = await at_one_moment(self._db, self._read_state)
+            taken, leases, delayed, ready = await with_snapshot(self._db, self._read_state)
             alive = {key for key, _ in leases}
             abandoned = [key for key, row in taken if self._lease_key(key, row) not in alive]
             due_ms = due_of(delayed[0][0]) - now_ms if delayed else int(_NEVER_S * 1000)

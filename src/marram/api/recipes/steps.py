@@ -39,7 +39,7 @@ async def rows(found: Any) -> list[Any]:
     return [row async for row in found] if hasattr(found, "__aiter__") else list(found)
 
 
-async def at_one_moment(db: Any, look: Callable[[Any], Awaitable[T]]) -> T:
+async def with_snapshot(db: Any, look: Callable[[Any], Awaitable[T]]) -> T:
     """Return look(snapshot). If the snapshot's server is lost, retry with a new snapshot."""
     for left in reversed(range(_TRIES)):
         snapshot = await done(db.snapshot())

@@ -52,7 +52,7 @@ class Moves:
     promised: Slots = NO_SLOTS
 
     @property
-    def unsettled(self) -> Slots:
+    def unconfirmed(self) -> Slots:
         """Slots that were given away, and that their target may not serve yet."""
         return union(self.leaving.values())
 

@@ -187,8 +187,3 @@ def _joined(runs: Sequence[tuple[int, Claim]], groups: Mapping[bytes, ShardInfo]
 
 def _plain(info: ShardInfo) -> list[Any]:
     return [info.stamp, info.members, [old.hex() for old in info.before]]
-
-
-# The names that benchmarks/gossip.py imports.
-Atlas = SlotMap
-Neighbour = ShardInfo

@@ -114,7 +114,7 @@ os.register_at_fork(
 # -- lock files ------------------------------------------------------------------------------------
 
 
-class Turn:
+class LockFile:
     """A small file that one process at a time can lock. Every process may read its text."""
 
     def __init__(self, path: str) -> None:
@@ -235,7 +235,7 @@ def read_all(fd: int) -> bytes:
     return b"".join(parts)
 
 
-def start_beside(module: str, argument: str, inherited: Sequence[int], log: str) -> None:
+def start_detached(module: str, argument: str, inherited: Sequence[int], log: str) -> None:
     """Start a detached process that runs main(argument) of `module`, and return.
 
     inherited: the descriptors that it gets, under the same numbers.

@@ -11,6 +11,7 @@ A primary and its replicas (docs/replication.md):
     record.py               the files in which role and vote survive a restart
     secrets.py              a cache of the secrets derived from the password
     address.py              the syntax of addresses
+    descriptions.py         shards and nodes, as they are described to clients
     figures.py              what INFO, ROLE and `marram cluster status` report
 
 A shard that elects its leader (docs/raft.md):

@@ -25,7 +25,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import ErrorReply
 from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.loop import Loop, Timer
-from marram.server.node.session import AckWish
+from marram.server.node.session import AckRequest
 from marram.server.node.work import Work
 from marram.storage.store.store import Store
 
@@ -248,7 +248,7 @@ class Waits:
 
     def ask_level(self, replicas: int, timeout_ms: int, *, on_disk: bool) -> None:
         """ACKS: have the next write of the current session wait for replicas."""
-        self._node.session.set_acks(AckWish(replicas, on_disk, timeout_ms) if replicas else None)
+        self._node.session.set_acks(AckRequest(replicas, on_disk, timeout_ms) if replicas else None)
 
     def run_with_level(self, session: Session, args: list[bytes]) -> Any:
         """Run a command of a session that has sent ACKS. The level applies if the command writes.

@@ -71,7 +71,7 @@ from marram.server.cluster.mesh import Mesh
 from marram.server.cluster.peers import Peer
 from marram.server.cluster.reconfiguration import Reconfiguration
 from marram.server.cluster.record import Ballot, copied_from, why_removed, write_ballot
-from marram.server.cluster.routing import is_elsewhere, refusal
+from marram.server.cluster.routing import refusal, uses_foreign_key
 from marram.server.cluster.shard import Shard
 from marram.server.node.deferred import Deferred
 from marram.server.node.work import Work
@@ -329,9 +329,9 @@ class Membership:
         """Why this node does not run a command; "" if it may. See routing.py."""
         return refusal(self, session, row, args)
 
-    def is_elsewhere(self, row: Row, args: list[bytes]) -> bool:
+    def uses_foreign_key(self, row: Row, args: list[bytes]) -> bool:
         """Whether a command in a script uses a key of another shard; see routing.py."""
-        return is_elsewhere(self, row, args)
+        return uses_foreign_key(self, row, args)
 
     def address_of(self, member: bytes) -> dict[str, str]:
         """Where a member is reached, by protocol."""

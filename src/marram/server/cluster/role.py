@@ -65,7 +65,7 @@ _PUSH_PAUSE_FACTOR: Final = 20
 """The pause between two such pushes is at least so many times as long as the last one took, up to
 _PUSH_PAUSE_MAX_NS. So a busy server spends about 5 % of its time on them at most."""
 _PUSH_PAUSE_MAX_NS: Final = 50_000_000
-STRANGERS_MAX: Final = 128
+UNAUTHENTICATED_MAX: Final = 128
 """The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
 """In place of an upstream's address: be the primary, whatever the file `role` says."""
@@ -190,15 +190,6 @@ class Replication:
     # -- queries -----------------------------------------------------------------------------------
 
     @property
-    def shell(self) -> ServerHooks:
-        """`hooks`, by the name that app.py uses."""
-        return self.hooks
-
-    @shell.setter
-    def shell(self, hooks: ServerHooks) -> None:
-        self.hooks = hooks
-
-    @property
     def is_replica(self) -> bool:
         """Whether the store follows another."""
         return bool(self._store.read_only)
@@ -209,7 +200,7 @@ class Replication:
         return self.membership
 
     @property
-    def is_elsewhere(self) -> bool:
+    def redirects_clients(self) -> bool:
         """Whether this node is in a cluster and does not lead, so that it redirects clients."""
         return self.membership is not None and not self.membership.leads
 
@@ -472,7 +463,7 @@ class Replication:
             refusal = Refusal(Code.BUSY, self._store.epoch, text)
         if refusal is not None:
             raise CommandError(refusal_line(refusal))
-        if len(unauthenticated) >= STRANGERS_MAX:
+        if len(unauthenticated) >= UNAUTHENTICATED_MAX:
             unauthenticated[0].stop(
                 Code.BUSY, "too many links have not logged in, and this is the oldest"
             )

@@ -60,7 +60,7 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     return redirect(slots.pop() if slots else 0, address)
 
 
-def is_elsewhere(membership: Membership, row: Row, args: list[bytes]) -> bool:
+def uses_foreign_key(membership: Membership, row: Row, args: list[bytes]) -> bool:
     """Whether a command in a script uses an undeclared key that another shard owns."""
     served = membership.shard.served
     if served is None:
@@ -80,7 +80,7 @@ def is_moving(membership: Membership, session: Session, row: Row, args: list[byt
 
 def _moved(membership: Membership, slot: int) -> str:
     shard = membership.shard
-    if slot in shard.moves.unsettled and membership.leads:
+    if slot in shard.moves.unconfirmed and membership.leads:
         return "" if shard.is_leaving(slot) else SLOT_IN_TRANSIT
     address = shard.address_of(slot, "resp")
     return redirect(slot, address) if address else NOT_SERVED

@@ -316,7 +316,7 @@ class Shard:
 
     def check_whole(self, slots: Slots) -> None:
         """Raise CommandError unless all keys of these slots are here, ready to be copied."""
-        if not slots <= self.own | self.moves.unsettled:
+        if not slots <= self.own | self.moves.unconfirmed:
             raise CommandError("TRYAGAIN not all keys of these slots are here")
 
     def give(self, slots: Slots, shard_id: bytes) -> Any:
@@ -393,7 +393,7 @@ class Shard:
 
     def is_leaving(self, slot: int) -> bool:
         """Whether commands on a slot wait until its target confirms that it has the slot."""
-        return slot in self.moves.unsettled and self.now_ns() - self._given_ns < _HOLD_NS
+        return slot in self.moves.unconfirmed and self.now_ns() - self._given_ns < _HOLD_NS
 
     def slots_of(self, shard_id: bytes) -> Slots:
         """The slots of another shard."""
@@ -417,8 +417,8 @@ class Shard:
             coming = NO_SLOTS if arrival is None else arrival.slots
             found["arriving"] = str(coming | self.moves.wanted)
             found["changes"] = self.importer.rows
-        if self.moves.unsettled:
-            found["leaving"] = str(self.moves.unsettled)
+        if self.moves.unconfirmed:
+            found["leaving"] = str(self.moves.unconfirmed)
         if self.moves.orphaned:
             found["swept"] = str(self.moves.orphaned)
         if self.trouble and found:

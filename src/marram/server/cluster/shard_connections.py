@@ -219,6 +219,3 @@ class ShardRequests:
 
 def _ignore_push(message: Any, position: int) -> None:
     """Ignore a push message: shards subscribe to nothing."""
-
-
-Neighbours = ShardConnections  # the name that benchmarks/gossip.py imports

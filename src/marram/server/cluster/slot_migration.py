@@ -138,7 +138,7 @@ class SlotImporter:
         """Choose the next wanted slots of one source, and record their import in the log."""
         shard, moves = self._shard, self._shard.moves
         wanted = moves.wanted - shard.own
-        if wanted & (moves.orphaned | moves.unsettled) or not wanted:  # old keys are swept first
+        if wanted & (moves.orphaned | moves.unconfirmed) or not wanted:  # old keys are swept first
             if wanted != moves.wanted:
                 shard.write(moves=replace(moves, wanted=wanted, promised=moves.promised & wanted))
             return

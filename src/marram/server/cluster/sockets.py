@@ -287,6 +287,3 @@ class EventLoopHooks:
         for link in list(self.links):
             link.abort()
         await asyncio.sleep(0)
-
-
-LinkShell = EventLoopHooks  # the name that app.py imports

@@ -44,7 +44,7 @@ from marram.server.cluster.hooks import LinkTransport
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Origin
 from marram.storage.log.tail import Frame
-from marram.storage.store.diverged import set_aside
+from marram.storage.store.diverged import save_diverged
 from marram.storage.store.frames import batches_of
 from marram.storage.store.install import Installation
 from marram.storage.store.rollback import truncate
@@ -372,7 +372,7 @@ class UpstreamConnection:
 
     def _save_diverged(self, effect: fx.SaveDiverged) -> None:
         self._report(
-            lambda: set_aside(self._store, effect.after),
+            lambda: save_diverged(self._store, effect.after),
             lambda _: self.follower.diverged_saved(effect.after, self._now()),
             self._replication.note_diverged_file,
         )
@@ -401,7 +401,7 @@ class UpstreamConnection:
                     batches.first, batches.count, batches.epoch, batches.time_ms, batches.payload,
                     batches.chain,
                 )  # fmt: skip
-                if node.is_heard:
+                if node.has_observers:
                     self._notify_clients(frame)
                 store.write_frame(frame)
                 self._received_frame(batches)

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from marram.server.listeners.refused import bad_request
-from marram.server.node.session import AckWish
+from marram.server.node.session import AckRequest
 
 MIN_POSITION: Final = "X-Marram-Min-Position"
 ACKS: Final = "X-Marram-Acks"
@@ -44,7 +44,7 @@ class AckHeaders(NamedTuple):
     """
 
     position: tuple[int, int] | None
-    acks: AckWish | None
+    acks: AckRequest | None
     wait_ms: int
     is_local: bool = False
 
@@ -60,7 +60,7 @@ def read_ack_headers(values_of: HeaderValues, *, writes: bool) -> AckHeaders:
         raise bad_request(f"{ACKS} is for writes; a read takes {MIN_POSITION}")
     if level and not replicas:
         raise bad_request(f"{ACK_LEVEL} needs {ACKS}: it says what those replicas must have done")
-    acks = AckWish(replicas, level != "received", wait_ms) if replicas else None
+    acks = AckRequest(replicas, level != "received", wait_ms) if replicas else None
     text = _once(values_of, MIN_POSITION)
     position = None if text is None else read_position(text, MIN_POSITION)
     consistency = _once(values_of, CONSISTENCY)

@@ -33,7 +33,7 @@ from marram.server.node.deferred import Deferred
 from marram.server.node.logins import WRONG
 from marram.server.node.node import Node
 from marram.server.node.rights import User
-from marram.server.node.session import AckWish, Session
+from marram.server.node.session import AckRequest, Session
 from marram.server.node.users import no_permission
 
 # HTTP's status and our error code, by an error reply's first word. Any other word is a bad request.
@@ -67,7 +67,7 @@ class Call:
         committer: Committer,
         session: Session,
         client: object,
-        acks: AckWish | None,
+        acks: AckRequest | None,
     ) -> None:
         """client: identifies the request's connection. acks: applies to each of its writes."""
         self.position: int = 0

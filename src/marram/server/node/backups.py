@@ -69,10 +69,10 @@ class Backups:
         pause_s = self.every_s
         started_ns = self._env.monotonic_ns()
         try:
-            from marram.storage.tools.series import Series
+            from marram.storage.tools.series import BackupSeries
 
             settings = self._settings
-            series = Series(self._store, settings.backup_dir, settings.backup_keep_s)
+            series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
             self._newest = series.run()
             self._count += 1
             self._last_error = ""

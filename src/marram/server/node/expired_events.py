@@ -24,20 +24,20 @@ class ExpiredEvents:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        node.store.eviction.tell = self.evicted
-        node.store.expiry.tell_fields = self.fields_expired
+        node.store.eviction.on_evict = self.evicted
+        node.store.expiry.on_expire_fields = self.fields_expired
 
     def listen(self) -> None:
         """Register for expired keys if notifications or client-side caches need them, else not."""
         node = self._node
         wanted = "x" in node.notices.classes or bool(node.tracking.by_session)
-        node.store.expiry.tell = self.expired if wanted else None
+        node.store.expiry.on_expire = self.expired if wanted else None
 
     def expired(self, keys: list[tuple[int, bytes]]) -> None:
         """Called before expired keys are deleted. keys: (keyspace, key) pairs."""
         node = self._node
         if "x" in node.notices.classes:
-            node.notices.gone("expired", keys)
+            node.notices.report_deletions("expired", keys)
         if node.tracking.by_session:
             node.tracking.expired(keys)
 
@@ -45,22 +45,24 @@ class ExpiredEvents:
         """Called before the deletions of evicted keys are written."""
         node = self._node
         if "e" in node.notices.classes:
-            node.notices.gone("evicted", [change[1:3] for change in changes])
+            node.notices.report_deletions("evicted", [change[1:3] for change in changes])
         self._touch(changes)
 
     def fields_expired(self, changes: list[Change]) -> None:
         """Called before the changes that remove expired hash fields are written."""
         node = self._node
         if "h" in node.notices.classes:
-            node.notices.gone("hexpired", [change[1:3] for change in changes])
+            node.notices.report_deletions("hexpired", [change[1:3] for change in changes])
         if "g" in node.notices.classes:
-            node.notices.gone("del", [change[1:3] for change in changes if change[0] == DELETE])
+            node.notices.report_deletions(
+                "del", [change[1:3] for change in changes if change[0] == DELETE]
+            )
         self._touch(changes)
 
     def _touch(self, changes: list[Change]) -> None:
         """Pass the changes on to WATCH now, and to blocked commands and caches soon."""
         node = self._node
-        if node.is_heard:
+        if node.has_observers:
             # WATCH can't wait for the loop: the next command may be EXEC.
             spaces, watches = node.store.engine.spaces, node.transactions.watches
             for session in watches.touched_by(changes, spaces, node.now_ms):

@@ -35,7 +35,7 @@ from marram.server.lua.runtime import (
 from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.scripts import Running, Scripts
 from marram.storage.engines.contract import Pin
-from marram.storage.interchange.rdb import NotWhole, libraries_of, libraries_payload
+from marram.storage.interchange.rdb import BadFooter, libraries_of, libraries_payload
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node
@@ -109,7 +109,7 @@ class Libraries:
         """
         try:
             texts = libraries_of(payload)
-        except NotWhole:
+        except BadFooter:
             raise CommandError("ERR DUMP payload version or checksum are wrong") from None
         except ValueError as error:
             raise CommandError(f"ERR {error}") from None

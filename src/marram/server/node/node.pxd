@@ -18,7 +18,7 @@ cdef class Node(Pipeline):
     cdef object _password
     cdef readonly object snapshots
     cdef readonly object feeds
-    cdef readonly object removals
+    cdef readonly object expired_events
     cdef readonly object libraries
     cdef readonly object copies
     cdef readonly object parameters

@@ -76,7 +76,7 @@ class Node(Pipeline):
         on_shutdown           stops the server; without it, SHUTDOWN is refused
         copies.connect        opens a connection to another server; without it, MIGRATE is refused
         scripts.shell         answers other clients while a script is busy; without it, they wait
-        replication.shell     connects to the primary, to replicas and to the other nodes
+        replication.hooks     connects to the primary, to replicas and to the other nodes
         replication.address   the addresses that this node announces to them
 
     In a cluster, the code in server/cluster/ also sets:
@@ -111,7 +111,7 @@ class Node(Pipeline):
         self.snapshots: Snapshots = Snapshots(store, settings)
         self.feeds: Feeds = Feeds(self)
         self.notices = Notices(self)
-        self.removals: ExpiredEvents = ExpiredEvents(self)
+        self.expired_events: ExpiredEvents = ExpiredEvents(self)
         self.scripts = Scripts(self, on_change)
         self.libraries: Libraries = Libraries(self)
         self.waiting = BlockedCommands(self, on_change)
@@ -239,7 +239,7 @@ class Node(Pipeline):
             view.served = self.store.served
 
     @property
-    def is_heard(self) -> bool:
+    def has_observers(self) -> bool:
         """Whether any client watches, is blocked on or caches keys, and so needs replicated()."""
         return bool(self._watched or self.waiting.by_key or self.tracking.by_session)
 

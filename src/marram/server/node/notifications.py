@@ -1,14 +1,14 @@
 """Keyspace notifications: Pub/Sub messages that report what happened to which key.
 
 Before a command's batch is written, of() derives the events from its changes and from the names
-in the command's row (Command.events). tell() then publishes them on Redis's channels, but not
-before the batch is committed. With notifications off, a write pays for one truth test.
+in the command's row (Command.events). publish_events() then publishes them on Redis's channels, but
+not before the batch is committed. With notifications off, a write pays for one truth test.
 
 A message is sent once, to the clients that are subscribed at that time. A client that must not miss
 a change reads the change feed instead (feeds.py).
 
 Not here: the subscriptions (pubsub.py).
-Threading: the thread that owns the node; gone() from any thread.
+Threading: the thread that owns the node; report_deletions() from any thread.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class Notices:
             chosen |= set(_ALL)
         is_enabled = chosen & {_BY_KEY, _BY_EVENT} and chosen & {*CLASSES, _MISSES}
         self.classes = frozenset(chosen if is_enabled else ())
-        self._node.removals.listen()
+        self._node.expired_events.listen()
 
     def of(self, batch: Batch) -> list[Notice]:
         """The events of the running command's batch. Call this before the batch is applied."""
@@ -121,7 +121,7 @@ class Notices:
             notices.sort(key=lambda notice: notice[0] != "new")
         return notices
 
-    def tell(self, notices: Iterable[Notice], position: int) -> None:
+    def publish_events(self, notices: Iterable[Notice], position: int) -> None:
         """Publish the events once `position` is committed; in a transaction, at its end."""
         execution = self._node.transactions.execution
         for event, keyspace, key in notices:
@@ -137,7 +137,7 @@ class Notices:
                 else:
                     execution.messages.append((self._node.channels, channel, message))
 
-    def gone(self, event: str, keys: Iterable[tuple[int, bytes]]) -> None:
+    def report_deletions(self, event: str, keys: Iterable[tuple[int, bytes]]) -> None:
         """Report keys that the store is about to delete by itself: by expiry or by eviction."""
         notices = [(event, keyspace, key) for keyspace, key in keys]
         if notices:
@@ -151,7 +151,7 @@ class Notices:
         view = self._node.session.view
         keys = [args[at] for at in _keymiss_indexes(row.command, args)]
         missing = [("keymiss", view.keyspace, key) for key in keys if not view.exists(key)]
-        self.tell(missing, view.reads_at)
+        self.publish_events(missing, view.reads_at)
 
     def _events_of(
         self, events: Events, change: Change, *, is_first: bool
@@ -177,4 +177,4 @@ class Notices:
         return found
 
     def _publish_at_newest(self, notices: list[Notice]) -> None:
-        self.tell(notices, self._node.store.last)
+        self.publish_events(notices, self._node.store.last)

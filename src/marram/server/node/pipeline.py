@@ -162,7 +162,7 @@ class Pipeline:
         """Run one command; args[0] is its name. Sets `reply_position`. Never raises."""
         # HOT: every request. The full path costs 1 us more per command (CPython 3.11).
         row = self._spellings.get(args[0])
-        if row is None or not row.plain or session.needs_checks or self.needs_checks:
+        if row is None or not row.fast_path or session.needs_checks or self.needs_checks:
             if row is None or not row.is_script or session.needs_checks or self.needs_checks:
                 return self._execute_fully(session, args)
             return self._execute_script(session, row, args)
@@ -446,7 +446,7 @@ class Pipeline:
         position = self._writer.write(batch)
         self.depend_on(position)
         if notices:
-            self.notices.tell(notices, position)
+            self.notices.publish_events(notices, position)
         if self.needs_checks and self.tracking.by_session:
             self.tracking.note_changes(changes_of(batch), self.session, position)
         execution = self.transactions.execution if touched else None
@@ -616,8 +616,8 @@ class Pipeline:
 
         A part that owns one of these inputs gets this method as its `on_change` callback, and
         changes the input only in its own methods. Changes of the settings and of the role go
-        through Node, which calls this too. So does every tick, because is_elsewhere and is_stuck()
-        are derived from state that can change without notice.
+        through Node, which calls this too. So does every tick, because redirects_clients and
+        is_stuck() are derived from state that can change without notice.
         """
         self.needs_checks = (
             self.clients.paused
@@ -625,7 +625,7 @@ class Pipeline:
             or bool(self.monitors.sessions)
             or bool(self.notices.classes)
             or bool(self.replication.read_refusal)
-            or self.replication.is_elsewhere
+            or self.replication.redirects_clients
             or self._time_all
             or self.scripts.is_busy
             or bool(self.waiting.by_key)

@@ -25,13 +25,13 @@ cdef class Row:
     cdef readonly bint many_keys
     cdef readonly bint fast
     cdef readonly bint timed
-    cdef readonly bint guarded
+    cdef readonly bint needs_checks
     cdef readonly bint has_keys
     cdef readonly bint measured_to_end
     cdef readonly dict subs
     cdef readonly bint reveals
-    cdef readonly bint may_be_plain
-    cdef public bint plain
+    cdef readonly bint may_take_fast_path
+    cdef public bint fast_path
     cdef public long long calls
     cdef public long long misses
     cdef public long long more_lookups

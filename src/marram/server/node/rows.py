@@ -4,7 +4,7 @@ A Row wraps a Command with the attributes that dispatch tests on every call, and
 
 * A name is found in any case. Only spellings of real commands are cached, so names that clients
   invent cost no memory.
-* A row is `plain` if the node's fast path may run it, which only data handlers can be. The fast
+* A row is `fast_path` if the node's fast path may run it, which only data handlers can be. The fast
   path checks the first argument as the key, or all keys if the row has `many_keys`.
 * Timing a command costs as much as running a short one. So a constant-time command is timed only
   once after each sample(), by sending that call down the slow path. Others are timed on every call.
@@ -43,24 +43,24 @@ class Row:
         "control",
         "failed",
         "fast",
-        "guarded",
+        "fast_path",
         "has_keys",
         "histogram_us",
         "is_script",
         "least",
         "lookup",
         "many_keys",
-        "may_be_plain",
+        "may_take_fast_path",
         "may_write",
         "measured_to_end",
         "misses",
         "more_lookups",
         "most",
         "name",
+        "needs_checks",
         "no_auth",
         "no_multi",
         "no_script",
-        "plain",
         "rejected",
         "reveals",
         "run",
@@ -119,14 +119,14 @@ class Row:
             or command.uses_data
         )
         self.many_keys: bool = command.keys[:2] == _MANY_KEYS or command.find_keys is not None
-        self.may_be_plain: bool = (
+        self.may_take_fast_path: bool = (
             not command.control
             and not self.subs
             and self.may_write == self.writes
             and (command.keys[:2] == _ONE_KEY or self.many_keys)
         )
-        self.guarded: bool = False
-        self.plain: bool = self.may_be_plain
+        self.needs_checks: bool = False
+        self.fast_path: bool = self.may_take_fast_path
         self.calls = self.misses = self.more_lookups = self.rejected = self.failed = 0
         self.timed_calls = self.usec = 0
         self.histogram_us: list[int] = []
@@ -142,18 +142,18 @@ class Row:
     def sample(self) -> None:
         """Send the next call down the slow path, where it is timed."""
         self.timed = True
-        self.plain = False
+        self.fast_path = False
 
-    def guard(self, guarded: bool) -> None:
+    def guard(self, needs_checks: bool) -> None:
         """Send all calls down the slow path, with its full checks, or stop doing so."""
-        self.guarded = guarded
-        self.plain = self.may_be_plain and not guarded
+        self.needs_checks = needs_checks
+        self.fast_path = self.may_take_fast_path and not needs_checks
 
     def record(self, elapsed_us: int) -> None:
         """Count a timed call."""
         if self.fast:
             self.timed = False
-            self.plain = self.may_be_plain and not self.guarded
+            self.fast_path = self.may_take_fast_path and not self.needs_checks
         self.timed_calls += 1
         self.usec += elapsed_us
         if not self.histogram_us:
@@ -205,10 +205,10 @@ class Rows:
         for row in self._all:
             row.run = row.command.run_in_cluster or row.run
 
-    def guard_writes(self, guarded: bool) -> None:
+    def guard_writes(self, needs_checks: bool) -> None:
         """Send all commands that write down the slow path, or stop doing so."""
         for row in self._all:
-            row.guard(guarded and row.writes)
+            row.guard(needs_checks and row.writes)
 
     def sample(self) -> None:
         """Time the next call of each constant-time command."""

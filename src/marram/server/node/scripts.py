@@ -306,7 +306,7 @@ class Scripts(Host):
             return ErrorReply("ERR This Redis command is not allowed from script")
         refusal = node.check_keys(row, words)
         membership = node.replication.membership if node.is_member else None
-        if membership is not None and membership.is_elsewhere(row, words):
+        if membership is not None and membership.uses_foreign_key(row, words):
             refusal = _NOT_HERE
         if not self._is_unrestricted:
             denied = session.user.denies(row.command, words)
@@ -341,7 +341,7 @@ class Scripts(Host):
         if self._stop_reason:
             return f"ERR {self._stop_reason}"
         if not execution.writes:
-            if row.guarded and node.replication.write_refusal:
+            if row.needs_checks and node.replication.write_refusal:
                 return node.replication.write_refusal
             if row.adds and node.needs_checks and node.upkeep.stalls.refusal:
                 return f"MISCONF {node.upkeep.stalls.refusal}"

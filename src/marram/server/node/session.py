@@ -47,7 +47,7 @@ PATTERN: Final = 1
 SHARD_CHANNEL: Final = 2
 
 
-class AckWish(NamedTuple):
+class AckRequest(NamedTuple):
     """The ack level requested for the next write (ACKS). timeout_ms: 0 for the server's default."""
 
     replicas: int
@@ -168,7 +168,7 @@ class Session:
         self.name: bytes = b""
         self.protocol: int = 2  # RESP2 or RESP3
         self.reply_mode: int = REPLY_ON
-        self.acks: AckWish | None = None
+        self.acks: AckRequest | None = None
         self.needs_checks: bool = True  # it is not logged in yet
 
     # -- changes that affect `needs_checks` --------------------------------------------------------
@@ -208,7 +208,7 @@ class Session:
         self.reply_mode = mode
         self._update_needs_checks()
 
-    def set_acks(self, acks: AckWish | None) -> None:
+    def set_acks(self, acks: AckRequest | None) -> None:
         """Set the ack level of the next write; None for the server's default."""
         self.acks = acks
         self._update_needs_checks()

@@ -71,7 +71,7 @@ class Tracking:
             self._by_session[session] = options
         if not self.by_session:
             self._readers.clear()
-        self._node.removals.listen()
+        self._node.expired_events.listen()
         self._on_change()
 
     def of(self, session: Session) -> TrackingOptions | None:

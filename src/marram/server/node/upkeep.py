@@ -146,7 +146,7 @@ class Upkeep:
     @property
     def all_synced(self) -> bool:
         """Whether all that was written is known to be on disk."""
-        return self._store.options.durability == "sync" and not self._store.unsettled
+        return self._store.options.durability == "sync" and not self._store.has_uncommitted
 
     # -- ticks -------------------------------------------------------------------------------------
 
@@ -267,7 +267,7 @@ class Upkeep:
     def _run(self, name: str, work: Callable[[], Any]) -> Deferred:
         """Run `work` in a thread, and reply with its result. One of each name runs at a time."""
         if name in self._running:
-            raise CommandError(f"ERR a {name} is under way")
+            raise CommandError(f"ERR a {name} is already running")
         self._running.add(name)
         deferred = Deferred()
 

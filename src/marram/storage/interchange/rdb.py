@@ -525,20 +525,20 @@ _FORMS: Final[dict[int, tuple[int, Callable[[Reader], bytes]]]] = {
 """For the number of each RDB form: marram's type, and the function that reads it."""
 
 
-class NotWhole(ValueError):
+class BadFooter(ValueError):
     """The payload's checksum is wrong, or its version is too new."""
 
 
 def _body_of(payload: bytes, newest: int = VERSION + 2) -> bytes:
-    """Check a payload's footer, and return the payload without it. Raises NotWhole."""
+    """Check a payload's footer, and return the payload without it. Raises BadFooter."""
     if len(payload) < _FOOTER.size:
-        raise NotWhole("too short")
+        raise BadFooter("too short")
     body, footer = payload[: -_FOOTER.size], payload[-_FOOTER.size :]
     version, checksum = _FOOTER.unpack(footer)
     if checksum != crc64(body + footer[:2]):
-        raise NotWhole("damaged")
+        raise BadFooter("damaged")
     if version > newest:
-        raise NotWhole("too new")
+        raise BadFooter("too new")
     return body
 
 
@@ -546,7 +546,7 @@ def value_of(payload: bytes, *, is_copy: bool = False) -> tuple[int, bytes]:
     """Decode a DUMP payload into (type, a row's value).
 
     is_copy: accept any RDB version, as long as the form is known.
-    Raises NotWhole if the footer is bad, and ValueError if the body is not a valid value.
+    Raises BadFooter if the footer is bad, and ValueError if the body is not a valid value.
     """
     body = _body_of(payload, 0xFFFF if is_copy else VERSION + 2)
     reader = Reader(body)
@@ -570,7 +570,7 @@ def read_value(form: int, reader: Reader) -> tuple[int, bytes]:
 
 
 def libraries_of(payload: bytes) -> list[bytes]:
-    """Decode a FUNCTION DUMP payload into source texts. Raises NotWhole, ValueError."""
+    """Decode a FUNCTION DUMP payload into source texts. Raises BadFooter, ValueError."""
     reader = Reader(_body_of(payload))
     texts = []
     while not reader.at_end():

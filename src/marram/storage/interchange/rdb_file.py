@@ -82,7 +82,7 @@ class Library(NamedTuple):
     text: bytes
 
 
-class Foreign(NamedTuple):
+class ModuleKey(NamedTuple):
     """A key whose value has the type of a Redis module, and cannot be imported."""
 
     database: int
@@ -124,7 +124,7 @@ class _FileReader(Reader):
         self._data, self._at = b"".join(parts), 0
 
 
-def read_file(stream: BinaryIO) -> Iterator[Row | Library | Foreign]:
+def read_file(stream: BinaryIO) -> Iterator[Row | Library | ModuleKey]:
     """Yield the rows, libraries and module keys of an RDB file, in the file's order.
 
     Raises InvalidArgument if it is not an RDB file; or, with the offset, if it is damaged or has an
@@ -171,7 +171,7 @@ _SKIPPED: Final[dict[int, Callable[[Reader], object]]] = {
 """For the opcode of each part that contains no data: the function that skips it."""
 
 
-def _read(reader: _FileReader) -> Iterator[Row | Library | Foreign]:
+def _read(reader: _FileReader) -> Iterator[Row | Library | ModuleKey]:
     database = deadline_ms = 0
     while (code := reader.take(1)[0]) != _END:
         if code == _DATABASE:
@@ -188,7 +188,7 @@ def _read(reader: _FileReader) -> Iterator[Row | Library | Foreign]:
             key = reader.string()
             if code == _MODULE:
                 _skip_module(reader)
-                yield Foreign(database, key)
+                yield ModuleKey(database, key)
             else:
                 type_, value = read_value(code, reader)
                 yield database, key, value, deadline_ms, type_

@@ -20,7 +20,7 @@ from marram.storage.store.store import Store
 _logger = logging.getLogger("marram.store")
 
 
-def set_aside(store: Store, after: int) -> str | None:
+def save_diverged(store: Store, after: int) -> str | None:
     """Write the batches after position `after` to a file, durably; return its path.
 
     Returns None if there are none. Batches that the log no longer has are skipped, with a warning.

@@ -12,7 +12,7 @@ cdef long long _most_added(Batch batch, long long key_bytes) except -1
 
 
 cdef class Eviction:
-    cdef public object rules, served, tell
+    cdef public object rules, served, on_evict
     cdef public KeyUsage usage
     cdef public long long max_bytes, count
     cdef public list planned

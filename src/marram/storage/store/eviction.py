@@ -140,10 +140,10 @@ class Eviction:
         "_spare_bytes",
         "count",
         "max_bytes",
+        "on_evict",
         "planned",
         "rules",
         "served",
-        "tell",
         "usage",
     )  # fmt: skip
 
@@ -155,7 +155,7 @@ class Eviction:
         self.count: int = 0
         self.served: bytes | None = None
         self.planned: list[Change] = []
-        self.tell: Callable[[list[Change]], None] | None = None
+        self.on_evict: Callable[[list[Change]], None] | None = None
         self._policy: Policy | None = None
         self._now_ms = now_ms
         self._granted = 0  # bytes that may be written before the store's size is counted again
@@ -301,8 +301,8 @@ class Eviction:
         """Write the deletions, if there are any and the log has room; return whether it did."""
         if not changes:
             return False
-        if self.tell is not None:
-            self.tell(changes)
+        if self.on_evict is not None:
+            self.on_evict(changes)
         try:
             writer.write(Batch(None, changes))
         except StoreFull:  # the disk is full; the next write that gets through tries again

@@ -42,7 +42,7 @@ class Expiry:
     """
 
     __slots__ = (
-        "_now_ms", "began_ms", "count", "field_count", "is_active", "tell", "tell_fields",
+        "_now_ms", "began_ms", "count", "field_count", "is_active", "on_expire", "on_expire_fields",
         "until_ms", "watch_clocks",
     )  # fmt: skip
 
@@ -54,8 +54,8 @@ class Expiry:
         self.field_count: int = 0
         self.is_active: bool = True
         self.until_ms: int = NEVER_MS
-        self.tell: Callable[[list[tuple[int, bytes]]], None] | None = None
-        self.tell_fields: Callable[[list[Change]], None] | None = None
+        self.on_expire: Callable[[list[tuple[int, bytes]]], None] | None = None
+        self.on_expire_fields: Callable[[list[Change]], None] | None = None
         self.watch_clocks: Callable[[], None] | None = watch_clocks
         self.began_ms: Callable[[], int] = now_ms
         self._now_ms = now_ms
@@ -134,10 +134,10 @@ class Expiry:
             if fields else expire_delete(keyspace, key)  # no field is left
             for keyspace, (key, fields, _) in hashes
         ]  # fmt: skip
-        if keys and self.tell is not None:
-            self.tell([(keyspace, key) for _, keyspace, key, *_ in keys])
-        if removals and self.tell_fields is not None:
-            self.tell_fields(removals)
+        if keys and self.on_expire is not None:
+            self.on_expire([(keyspace, key) for _, keyspace, key, *_ in keys])
+        if removals and self.on_expire_fields is not None:
+            self.on_expire_fields(removals)
         return keys + removals
 
     def _count(self, keys: list[Change], hashes: list[tuple[int, DueFields]]) -> int:

@@ -56,7 +56,7 @@ class Installation:
         self._is_over = False
         with store.lock:
             if store.installation is not None:
-                raise InvalidArgument("another installation is under way")
+                raise InvalidArgument("another installation is running")
             _check_origin(store, origin)
             self._number = store.group_commit.log.number + _ROOM
             self._replacement = store.engine.begin_replacement(

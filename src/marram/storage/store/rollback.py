@@ -27,7 +27,7 @@ from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import end_of
 from marram.storage.log.tail import Frame
 from marram.storage.log.writer import LogWriter
-from marram.storage.store.diverged import set_aside
+from marram.storage.store.diverged import save_diverged
 from marram.storage.store.invalidation import invalidating_all
 from marram.storage.store.recovery import continue_log, log_headers, replay_logs, uncollected
 from marram.storage.store.store import Store
@@ -52,7 +52,7 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
             )
         if after == store.last:
             return None
-        path = set_aside(store, after)
+        path = save_diverged(store, after)
         store.forget_note()
         _cut_logs(store, after, is_committed)
         store.recovered.last_sequence = min(store.recovered.last_sequence, after)

@@ -193,7 +193,7 @@ class Store:
         with contextlib.suppress(OSError):  # a courtesy: the lock itself does not depend on it
             self._directory_lock.write_owner(address)
 
-    def tell_touches(self) -> None:
+    def publish_key_versions(self) -> None:
         """From now on, invalidate changed keys for the processes that share the directory.
 
         Only for a store that one thread reads and writes (invalidation.py). Raises OSError.
@@ -251,7 +251,7 @@ class Store:
         return self.group_commit.failure
 
     @property
-    def unsettled(self) -> bool:
+    def has_uncommitted(self) -> bool:
         """Whether any batch is not committed yet."""
         return self.positions.committed != self.positions.last
 

@@ -54,7 +54,7 @@ class RestorePoint(NamedTuple):
         return time_text(self.time_ms) if self.time_ms else f"position {self.sequence}"
 
 
-def moment_of(text: str) -> RestorePoint:
+def parse_restore_point(text: str) -> RestorePoint:
     """Parse a time such as 2026-12-20T07:30:00, or a position such as 3-1234 or 1234.
 
     A time without an offset is local time. Raises InvalidArgument.
@@ -75,7 +75,7 @@ def moment_of(text: str) -> RestorePoint:
 
 
 def time_text(time_ms: int) -> str:
-    """Format a time in UTC, in a form that moment_of() accepts."""
+    """Format a time in UTC, in a form that parse_restore_point() accepts."""
     text = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return text.replace("+00:00", "Z")
 

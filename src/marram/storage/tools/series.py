@@ -228,7 +228,7 @@ def outdated(backups: Sequence[Backup], since_ms: int) -> list[Backup]:
     return list(backups[: begun[-1]]) if begun else []
 
 
-class Series:
+class BackupSeries:
     """Maintains the scheduled backups of one open store in a directory."""
 
     def __init__(self, store: Store, root: str, keep_s: int) -> None:

@@ -214,9 +214,9 @@ def test_get_many_waits_for_its_own_unsettled_keys(engine: str) -> None:
         db.store.write(Batch(None, [put(0, b"key", b"2")]))
 
         assert db.get_many([b"settled", b"none"]) == [b"1", None]
-        assert db.store.unsettled
+        assert db.store.has_uncommitted
         assert db.get_many([b"settled", b"key"]) == [b"1", b"2"]
-        assert not db.store.unsettled
+        assert not db.store.has_uncommitted
 
 
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
