@@ -1,4 +1,4 @@
-"""log: what is written is read back, and how a log may end (R1, R2, R3)."""
+"""log: what is written is read back, and how a log may end."""
 
 from __future__ import annotations
 

@@ -1,5 +1,11 @@
-"""Where the map lives: in memory, or in sorted tables on disk.
+"""Storage engines, which keep the map from keys to values: in memory, or in sorted tables on disk.
 
-Read contract.py first: what every engine can do. entry.py says how a value is held. Then memory/,
-sstable/ (the files of both engines) and lsm/. choice.py opens whichever engine a directory has.
+contract.py  what the store asks of an engine; read this first
+engine.py    the base class of both engines, for fast calls from compiled code
+memory/      the memory engine: the whole map in memory, and checkpoints of it on disk
+sstable/     sorted tables, the file format that both engines write
+lsm/         the lsm engine: a log-structured merge tree, for data larger than memory
+choice.py    finding out which engine a directory has, and loading it
+
+How a value is represented, with its deadline and type, is in foundation/coding/entry.py.
 """

@@ -1,9 +1,11 @@
-"""The engines there are: which one a directory holds, making it, loading it.
+"""Choosing the engine: which one a directory has, loading it, and creating a new store's files.
 
-Owns the choice; not what an engine does. An existing store says itself which engine it is of, by
-what its checkpoint is. The lsm engine is imported where a store needs it: others open without.
+An existing store's engine is recognised by its checkpoint file, which is a sorted table for the
+memory engine and a manifest for the lsm engine. The lsm engine is imported only when a store needs
+it, so that other stores open faster.
 
-Threading: runs alone, under the directory's lock.
+Not here: what an engine does (contract.py).
+Threading: one thread, which holds the directory's lock.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ LSM = "lsm"
 
 
 def engine_of(env: Env, directory: str, generation: int) -> str:
-    """The name of the engine that checkpoint.N is of. Raises Corruption, OSError."""
+    """Return the name of the engine that wrote checkpoint.N. Raises Corruption, OSError."""
     file = checkpoint.open_checkpoint(env, layout.checkpoint_path(directory, generation))
     try:
         if file.read(len(MAGIC), 0) == MAGIC:
@@ -41,9 +43,9 @@ def engine_of(env: Env, directory: str, generation: int) -> str:
 def state_of(
     env: Env, directory: str, generation: int, store_id: bytes
 ) -> tuple[Origin, list[str] | None]:
-    """What checkpoint.N holds, and the names of the tables and blobs it lists; None: it lists none.
+    """Return the origin of checkpoint.N, and the file names of the tables and blobs it lists.
 
-    Raises Corruption, UnsupportedFormat, OSError.
+    The names are None for the memory engine. Raises Corruption, UnsupportedFormat, OSError.
     """
     if engine_of(env, directory, generation) != LSM:
         path = layout.checkpoint_path(directory, generation)
@@ -64,9 +66,9 @@ def state_of(
 def load(
     env: Env, directory: str, generation: int, store_id: bytes, options: Options
 ) -> tuple[Engine, Origin]:
-    """The engine as generation N begins with it; changes nothing.
+    """Load the engine with the state at the start of a generation. No file is changed.
 
-    Raises Corruption, UnsupportedFormat; InvalidArgument: options.engine is another one.
+    Raises Corruption, UnsupportedFormat; InvalidArgument if options.engine names the other engine.
     """
     found = engine_of(env, directory, generation)
     if options.engine not in (None, found):
@@ -86,7 +88,7 @@ def load(
 def write_first(
     env: Env, directory: str, options: Options, origin: Origin, slices: Iterable[list[Row]]
 ) -> None:
-    """Write checkpoint.0, and what it names, from rows in table order. Raises OSError."""
+    """Write checkpoint.0, and the files it lists, from rows in table order. Raises OSError."""
     if options.engine == LSM:
         from marram.storage.engines.lsm.loading import write_store
 

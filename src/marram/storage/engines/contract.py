@@ -1,13 +1,33 @@
-"""What the store asks of an engine: where the map lives, and how a generation of it is written.
+"""The interface between the store and its engine: the memory engine (memory/) or the lsm engine.
 
-Owns the protocols that the memory engine (memory/) and the lsm engine (lsm/) keep, and streaming a
-snapshot; everything above knows no more of an engine than is said here.
+The store owns the log and decides the order of writes. The engine owns the map from keys to values,
+and the files from which that map is loaded. Code outside engines/ relies only on what is said here.
 
-N1  state is a function of the batches applied, in order; an engine reads no clock.
-N2  apply() applies a whole batch; whatever may fail is done by prepare(), which changes nothing.
-N3  a pin shows the state at its position until it is released, whatever is written meanwhile.
+    Engine          the whole map: it applies batches, and is the way to everything below
+    Space           reads the newest state of one keyspace
+    Pin             reads a snapshot: the state at one position, the sequence number of a batch
+    NewGeneration   saves a snapshot to disk, so that recovery no longer needs the older logs
+    Replacement     replaces the whole map by another store's, as in a replica's full sync
+    BackgroundWork  controls compactions
 
-Threading: changes, pins and releases under the store's lock; Space.get and Pin.get need none.
+A *generation* N is a saved state, checkpoint.N, and the logs after it. The file `version` names the
+current one. Recovery loads its checkpoint (choice.py), passes the logs to replay(), and calls
+end_replay(), resume() and open(). From then on each write is a prepare() and an apply(). Whenever
+generation_due() says so, the store calls begin_generation(). close() comes last.
+
+Every engine keeps these rules:
+
+* Its state depends only on the batches that were applied, and their order; it reads no clock. So an
+  expired key stays in the map until it is removed, and a reader must check the deadline.
+* apply() applies a whole batch and cannot fail. All that can fail is done by prepare(), which
+  changes nothing. The store's rule refuse-before-apply depends on this.
+* A pin shows the state at its position until it is released, whatever is written meanwhile.
+
+In these protocols a *deadline* is an expiry time in ms since 1970, or 0 for none. *Table order* is
+by keyspace, then by key.
+
+Threading: apply(), snapshot() and release() are called under the store's lock. Space.get() and
+Pin.get() need no lock.
 """
 
 from __future__ import annotations
@@ -26,37 +46,37 @@ from marram.foundation.options import Options
 from marram.storage.engines.sstable.block import Row
 
 Progress = Callable[[int, int], None]
-"""progress(done, total): called now and then, from the working thread."""
+"""progress(done, total): called from time to time, on the thread that does the work."""
 
 Lock = AbstractContextManager[Any]
 Rows = list[tuple[bytes, Stored]]
-"""(key, what it holds), in key order."""
+"""Pairs of a key and its stored value, in key order."""
 
 Range = tuple[int, bytes, bytes | None]
-"""(keyspace, start, stop): the keys of [start, stop), stop None for no bound."""
+"""(keyspace, start, stop): the keys in [start, stop). A stop of None means no upper bound."""
 
 ANY, VOLATILE = range(2)
-"""What Space.some() draws from: all keys, or those with a deadline."""
+"""Which keys Space.some() samples: all keys, or only those with a deadline."""
 
 SLICE_KEYS = 256
-"""Keys that a long scan takes at a time: well under a millisecond of the lock."""
+"""How many keys a long scan reads at a time, so that it holds the lock for well under 1 ms."""
 
 
 SPACE_ERRORS = (
     errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE, errno.ENOMEM,
 )  # fmt: skip
-"""Errors that say that there is no room now: on the disk, for another open file, in memory.
+"""The errors that mean a resource has run out for now: disk space, file descriptors or memory.
 
-Where the store made something new, or asked for room, nothing it stands on was touched, and it
-tries again later. They are as final as any other error (P4) from a write, sync or rename of what it
-stands on: the live log, the manifest, `version`."""
+If one comes from creating a file or reserving space, no existing data was touched, and the store
+tries again later. If it comes from a write, sync or rename of the live log, the manifest or
+`version`, it stops the store like any other error (P4)."""
 
 
 class Origin(NamedTuple):
-    """Whose state a generation starts from, and as of when.
+    """The state that a generation starts from: which store's, and at which position.
 
-    sequence: the last batch it holds; epoch: of that batch; chain: the history checksum after it,
-    0 where it is not known; time_ms: the store's clock then, so that time never goes back past it.
+    sequence, epoch: those of the last batch in it. chain: the history checksum after that batch, or
+    0 if unknown. time_ms: the store's clock at that point; it never goes back before this.
     """
 
     store_id: bytes
@@ -67,11 +87,11 @@ class Origin(NamedTuple):
 
 
 class EngineContext(NamedTuple):
-    """Where an engine's files are, and what it shares with the store: its lock, its clock.
+    """What the store gives its engine: the directory, the options, its lock and three callbacks.
 
-    now_ms: the deadline up to which rows are gone for everybody.
-    written_bytes: how much was written to the log since the store was opened; it only grows.
-    flush: begin a new generation in the background though none is due; whether it could.
+    now_ms(): rows with deadlines up to this time have expired for every reader.
+    written_bytes(): how much was written to the log since the store was opened; it only grows.
+    flush(): start a new generation in the background, even if none is due; False if it cannot.
     """
 
     env: Env
@@ -84,10 +104,10 @@ class EngineContext(NamedTuple):
 
 
 class DueFields(NamedTuple):
-    """Fields of a hash whose deadlines have come.
+    """The expired fields of one hash, and what to do about them.
 
-    fields: those to remove now; none: the key goes with all it has. gone: how many fields go; 0:
-    the key itself is past its deadline.
+    fields: the fields to remove now; if empty, the whole key is to be deleted.
+    gone: how many fields that removes; 0 if the key itself has expired.
     """
 
     key: bytes
@@ -96,7 +116,10 @@ class DueFields(NamedTuple):
 
     @classmethod
     def of(cls, key: bytes, held: Stored, now_ms: int, limit: int) -> DueFields | None:
-        """Up to `limit` of a key's hash, or all if it has no others; None: none is due."""
+        """Return up to `limit` expired fields of a hash, or None if it has none.
+
+        If all of its fields have expired, the result deletes the key, regardless of `limit`.
+        """
         live = live_in(held, HASH)
         fields = decoded(held, HASH, 0) if live is None else live
         assert isinstance(fields, Hash)
@@ -109,11 +132,11 @@ class DueFields(NamedTuple):
 
 
 class Space(Protocol):
-    """One keyspace at its newest state."""
+    """The newest state of one keyspace. Expired keys count as present until they are removed."""
 
     @property
     def volatile(self) -> int:
-        """Keys that have a deadline, about; 0 only where there is none."""
+        """An estimate of how many keys have a deadline; 0 only if none has."""
         ...
 
     @property
@@ -123,90 +146,89 @@ class Space(Protocol):
 
     @property
     def data_bytes(self) -> int:
-        """Keys and values held, bytes; about, where tables hold them."""
+        """The size of all keys and values; an estimate for those that are in tables."""
         ...
 
     def __len__(self) -> int:
-        """Keys held, expired ones included; exact, which may take a while."""
+        """The exact number of keys. Counting them may take a while."""
         ...
 
     def about(self) -> int:
-        """Keys held, about; quick."""
+        """Return a quick estimate of the number of keys."""
         ...
 
     def get(self, key: bytes) -> Stored | None:
-        """The newest value, expired or not."""
+        """Return the key's value, even if it has expired; None if the key is missing."""
         ...
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
-        """get() of each, in their order; what is on disk is read once for neighbours."""
+        """Return get() of each key. A block on disk is read once for all keys that share it."""
         ...
 
     def keys(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[bytes]:
-        """Up to `limit` keys of [start, stop) in order, expired ones included."""
+        """Return up to `limit` keys in [start, stop), in order, including expired ones."""
         ...
 
     def rows(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> Rows:
-        """keys(), with what they hold."""
+        """Like keys(), but with their values."""
         ...
 
     def key_at(self, index: int) -> bytes:
-        """A key about at `index` in key order, in [0, len)."""
+        """Return a key whose rank in key order is roughly `index`, which is in [0, len)."""
         ...
 
     def some(
         self, count: int, random_below: Callable[[int], int], among: int
     ) -> list[tuple[bytes, int]]:
-        """About `count` keys drawn by chance, with their deadlines, 0 for none; some may come
-        twice.
+        """Return a random sample of about `count` keys, as (key, deadline). Keys may repeat.
 
-        All there are, if there are no more; an empty list only if there are none. random_below(n):
-        a number in [0, n); among: ANY or VOLATILE.
+        If there are no more than `count`, all are returned; the list is empty only if there are
+        none. random_below(n) returns a random number in [0, n). among: ANY or VOLATILE.
         """
         ...
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
-        """The keys whose deadlines are next, in that order, with these; [] if it does not know."""
+        """Return the keys that expire next, in that order, as (key, deadline); [] if unknown."""
         ...
 
     def weigh(self, key: bytes) -> tuple[int, int] | None:
-        """(what it counts in bounded_bytes(), about; its deadline, 0 for none); None: no such key.
+        """Return (size, deadline) of a key without reading its value; None if it is missing.
 
-        Its value is not read.
+        The size is an estimate of what the key adds to Engine.bounded_bytes().
         """
         ...
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
-        """Up to `limit` keys known to be past their deadlines; takes nothing out."""
+        """Return up to `limit` keys that are known to have expired. It does not remove them."""
         ...
 
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
-        """Up to `limit` fields known to be past their deadlines, by hash; takes nothing out."""
+        """Return up to `limit` hash fields that are known to have expired, without removing any."""
         ...
 
     def expired_count(self, now_ms: int) -> int:
-        """How many keys are held past their deadline; exact."""
+        """Return exactly how many keys have expired, but have not been removed."""
         ...
 
 
 class Pin(Protocol):
-    """The state at one position."""
+    """A snapshot: the state at one position. Engine.snapshot() takes it, release() ends it."""
 
     @property
     def position(self) -> int:
-        """The sequence number of the last batch it shows."""
+        """The sequence number of the last batch that it includes."""
         ...
 
     def __len__(self) -> int:
-        """About how many keys it shows."""
+        """An estimate of the number of keys in it."""
         ...
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
-        """What the key held at the position, expired or not; needs no lock."""
+        """Return the key's value at the position, even if it has expired. Needs no lock."""
         ...
 
     def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
-        """get() of each, in their order; what is on disk is read once for neighbours."""
+        """Return get() of each key. A block on disk is read once for all keys that share it."""
         ...
 
     def chunk(
@@ -219,10 +241,10 @@ class Pin(Protocol):
         *,
         reverse: bool = False,
     ) -> tuple[Rows, bytes | None]:
-        """One slice of a range: (at most `limit` rows not expired, where the next one goes on).
+        """Read one slice of a range; return up to `limit` unexpired rows, and where to continue.
 
-        The second value is None at the end, else the next start (or, in reverse, the next stop).
-        Under the store's lock, or on the one thread that writes.
+        Where to continue is the next call's `start`, or its `stop` in reverse; None at the end.
+        Call it under the store's lock, or on the one thread that writes.
         """
         ...
 
@@ -237,143 +259,156 @@ class Pin(Protocol):
         chunk: int,
         lock: Lock,
     ) -> Iterator[Rows]:
-        """All rows of a range not expired at now_ms, in lists of 1 to `chunk`.
+        """Yield all rows of a range that have not expired at now_ms, in lists of 1 to `chunk`.
 
-        Without the lock, which is taken for moments.
+        Call it without the store's lock: it takes `lock` briefly, when it needs it.
         """
         ...
 
 
 class NewGeneration(Protocol):
-    """The next generation being made from a pinned state; single use, in this order."""
+    """The next generation, while it is being written from a snapshot.
+
+    The store calls write(), switching() and end(), once each and in that order. It calls end() also
+    after an error.
+    """
 
     @property
     def position(self) -> int:
-        """The last batch it will hold."""
+        """The sequence number of the last batch that it will include."""
         ...
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
-        """Write what may take long. check: raises where the store is closing. Raises OSError."""
+        """Write the snapshot to disk, which may take long. Raises OSError.
+
+        check() is called from time to time; it raises if the store is closing.
+        """
         ...
 
     def switching(self) -> AbstractContextManager[None]:
-        """Around the switch of `version`: checkpoint.N is durable within.
+        """Return the context in which the store switches `version` to this generation.
 
-        Where the switch succeeds, the engine goes on in the new generation. An OSError from within
-        says that `version` is as it was; any other error that this is not known.
+        On entry checkpoint.N is durable. If the block succeeds, the engine continues in the new
+        generation. If it raises OSError, `version` is unchanged. After any other error it is
+        unknown whether the switch happened.
         """
         ...
 
     def end(self) -> None:
-        """Let go of the pinned state, and of files that did not become a generation."""
+        """Release the snapshot. Remove the new files, unless they became a generation."""
         ...
 
 
 class Replacement(Protocol):
-    """The state of another store on its way to take this one's place; single use, in this order."""
+    """Another store's state, while it is being written to replace this store's.
+
+    The store calls add() repeatedly, then finish(), switching() and end(), once each.
+    """
 
     def add(self, rows: list[Row]) -> None:
-        """Write the next rows, in table order. Raises InvalidArgument: they are not; OSError."""
+        """Write the next rows. Raises InvalidArgument if they are not in table order; OSError."""
         ...
 
     def finish(self) -> None:
-        """There are no more: do what may take long. Raises OSError, Corruption."""
+        """Complete the files after the last row, which may take long.
+
+        Raises OSError, Corruption.
+        """
         ...
 
     def switching(self) -> AbstractContextManager[Callable[[], None]]:
-        """Around the switch of `version`: checkpoint.N is durable within.
+        """Like NewGeneration.switching(), but the context yields a function.
 
-        What it gives changes the map; called once, under the store's lock, after the switch.
-        Errors from within mean what they do for a NewGeneration.
+        That function replaces the map. The store calls it once, under its lock, after the switch.
         """
         ...
 
     def files(self) -> frozenset[str]:
-        """Names of tables and the like that were begun, and that nothing lists yet."""
+        """Return the names of the new tables and blobs, which no checkpoint lists yet."""
         ...
 
     def end(self) -> None:
-        """Remove files that did not become a generation."""
+        """Remove the new files, unless they became a generation."""
         ...
 
 
 class BackgroundWork(Protocol):
-    """What an engine does of its own accord, and can be told to leave for a while."""
+    """The compactions that an engine runs on its own. They can be paused."""
 
     @property
     def paused(self) -> bool:
-        """Whether it was told to pause."""
+        """Whether pause() is in effect."""
         ...
 
     def poke(self) -> None:
-        """See, in the background, whether there is anything to do."""
+        """Check in the background whether there is any work."""
         ...
 
     def await_rest(self) -> None:
-        """The log has grown: see, once nobody writes any more, whether there is anything to do."""
+        """Like poke(), but only once writes have stopped. Called when the log has grown."""
         ...
 
     def try_again(self) -> None:
-        """Go on with what found no room on disk, if it is time."""
+        """Retry work that failed for lack of disk space, if its retry delay has passed."""
         ...
 
     def pause(self) -> None:
-        """Start nothing further, and cancel what runs."""
+        """Cancel the running work, and start no more."""
         ...
 
     def resume(self) -> None:
-        """Go on."""
+        """Undo pause()."""
         ...
 
 
 class Engine(Protocol):
-    """Where the map lives."""
+    """The map from keys to values, in all keyspaces, and the files from which it is loaded."""
 
     @property
     def name(self) -> str:
-        """Its name in the options."""
+        """The value of options.engine that selects it."""
         ...
 
     @property
     def spaces(self) -> Sequence[Space]:
-        """The keyspaces by number; their places change with SWAP and clearing."""
+        """The keyspaces, by number. Don't keep one: SWAP and clearing replace the items."""
         ...
 
     def prepare(self, batch: Batch) -> int:
-        """Do for apply() what may fail, before the batch has a number.
+        """Do the part of apply() that can fail. Called before the batch gets its sequence number.
 
-        Returns about how much memory apply() allocates at once beyond what the batch brings, bytes.
-        Raises Corruption, OSError: nothing was changed.
+        Returns an estimate of the bytes that apply() will allocate at once, beyond the batch's own.
+        Raises Corruption, OSError; nothing has changed then.
         """
         ...
 
     @property
     def compactor(self) -> BackgroundWork | None:
-        """Its compactions; None where it has none."""
+        """The engine's compactions; None if it has none."""
         ...
 
     def apply(self, batch: Batch, sequence: int) -> None:
-        """Apply a batch that prepare() was given. sequence: of the batch, or a later one."""
+        """Apply a batch that passed prepare(). sequence: the batch's number, or a later one."""
         ...
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
-        """Apply what recovery gathered from a log. sequence: of the last one."""
+        """Apply batches that recovery read from a log. sequence: the last one's number."""
         ...
 
     def end_replay(self) -> None:
-        """Recovery replayed all logs: do what was left for later."""
+        """Do the work that replay() deferred. Called after the last log."""
         ...
 
     def keep_expired(self, since_ms: int) -> None:
-        """Take no row away by itself whose deadline is later than that."""
+        """Forbid the engine to drop, on its own, rows whose deadline is later than since_ms."""
         ...
 
     def snapshot(self, position: int) -> Any:
-        """Pin the present state, which is the state at `position`."""
+        """Return a Pin of the current state, which is the state at `position`."""
         ...
 
     def release(self, snapshot: Any) -> list[dict[bytes, Any]]:
-        """Unpin; returns retired versions, which the caller may free at leisure."""
+        """Release a Pin. Returns old versions of values, so the caller can free them later."""
         ...
 
     def changed_since(
@@ -385,114 +420,114 @@ class Engine(Protocol):
     ) -> bool:
         """Whether any of the keys, or any key in the ranges, was written after the snapshot.
 
-        has_expired: whether a change of a key is only that it was deleted past its deadline, which
-        does not count.
+        has_expired(keyspace, key): whether the key's only change is that it expired and was
+        deleted. Such a change does not count.
         """
         ...
 
     def resume(self) -> list[str]:
-        """All was read and found good: begin to change files; returns names it removed."""
+        """Start changing files, once recovery has succeeded. Returns the orphans it removed."""
         ...
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """Start background work. fail: latches the store (P4)."""
+        """Start the background work. On a fatal error it calls fail(), to stop the store (P4)."""
         ...
 
     def begin_generation(self, context: EngineContext, number: int, position: int) -> NewGeneration:
-        """Pin the present state, which generation `number` will start from."""
+        """Take a snapshot of the current state, from which generation `number` will start."""
         ...
 
     def go_back(self, earlier: Any) -> None:
-        """Hold what another engine holds, which loaded an earlier state of this directory.
+        """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
 
-        With held(), under the store's lock; the other one is closed after that. Snapshots taken
-        before show what they showed; whatever they read counts as changed.
+        Call it within held() and under the store's lock, and close `earlier` afterwards. Existing
+        snapshots keep their contents, but changed_since() reports all of their keys as changed.
         """
         ...
 
     def begin_replacement(self, context: EngineContext, number: int, origin: Origin) -> Replacement:
-        """Make generation `number` from the rows of another store. Raises OSError.
+        """Start writing generation `number` from the rows of another store. Raises OSError.
 
-        Snapshots taken before show what they showed; whatever they read counts as changed.
+        The effect on existing snapshots is that of go_back().
         """
         ...
 
     def generation_bytes(self) -> int:
-        """About how much a new generation would write, bytes."""
+        """Return an estimate of how many bytes a new generation would write."""
         ...
 
     def growth_bytes(self) -> int:
-        """How much memory its indexes may allocate at once when keys come, at the most."""
+        """Return the most memory that its indexes may allocate at once when keys are added."""
         ...
 
     def reserve_bytes(self) -> int:
-        """How much of the disk what adds data has to leave, so that the engine can make room."""
+        """Return the disk space that new data must leave free, so that the engine can free more."""
         ...
 
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
-        """Whether a new generation should be begun. log_bytes: in the live logs."""
+        """Whether it is time for a new generation. log_bytes: the size of the live logs."""
         ...
 
     def compact(self, where: Range | None, progress: Progress | None) -> None:
-        """Take out of its files what is of no use any more; where: only in that range.
+        """Drop deleted and overwritten data from its files: in the range `where`, or everywhere.
 
-        Raises Interrupted: compactions are paused; StoreFailed, Corruption, OSError, Closed.
+        Raises Interrupted if compactions are paused; StoreFailed, Corruption, OSError, Closed.
         """
         ...
 
     def wait(self, timeout_s: float) -> None:
-        """Wait for background work, but not longer than that."""
+        """Wait for the background work, for timeout_s seconds at most."""
         ...
 
     @property
     def log_step_bytes(self) -> int:
-        """How much the log may grow before the store looks whether a generation is due."""
+        """How much the log may grow before the store asks generation_due() again."""
         ...
 
     @property
     def replay_bytes(self) -> int:
-        """How much of a log recovery gathers for each replay()."""
+        """How many bytes of a log recovery collects for one call of replay()."""
         ...
 
     @property
     def key_bytes(self) -> int:
-        """What a key counts in bounded_bytes() beyond its own bytes and those of its value."""
+        """The overhead that bounded_bytes() counts for a key, besides the key and its value."""
         ...
 
     def bounded_bytes(self) -> int:
-        """What options.max_bytes is the bound of."""
+        """Return the size that options.max_bytes limits."""
         ...
 
     def is_full(self) -> bool:
-        """Whether what adds data has to be refused, for memtables fill the memory."""
+        """Whether writes that add data must be refused, because memtables fill the memory."""
         ...
 
     def throttle(self) -> float:
-        """How much writers should be held back: 0.0 not at all, 1.0 until it is less."""
+        """Return how much to slow writers down: from 0.0, not at all, to 1.0, stop them."""
         ...
 
     def data_bytes(self) -> int:
-        """Keys and values held, bytes, without overhead; about, where tables hold them."""
+        """Return the size of all keys and values, without overhead; an estimate for tables."""
         ...
 
     def memory_bytes(self) -> int:
-        """About what it takes in memory, bytes."""
+        """Return an estimate of the memory that it uses."""
         ...
 
     def held(self) -> AbstractContextManager[None]:
-        """Keep files from changing for a while, but for the log."""
+        """Return a context during which none of the engine's files change. The log still may."""
         ...
 
     def files(self) -> Set[str]:
-        """Names of files that are there though no generation names them, for now."""
+        """Return the names of files that no generation lists, but that are still in use."""
         ...
 
     def stats(self) -> dict[str, Any]:
-        """What this engine alone has to tell, nested, units in the names."""
+        """Return this engine's own statistics, as nested dicts with units in the names."""
         ...
 
     def close(self) -> None:
-        """End its background work and close its files; idempotent."""
+        """Stop the background work and close the files; idempotent."""
         ...
 
 
@@ -503,9 +538,9 @@ def rows_of(
     check: Callable[[], None],
     progress: Progress | None = None,
 ) -> Iterator[list[Row]]:
-    """A pin's rows not expired at now_ms, in table order, some at a time.
+    """Yield all rows of a snapshot that have not expired at now_ms, in table order, in lists.
 
-    check: called before each list; raises to end it.
+    check() is called before each list; it may raise to cancel the scan.
     """
     total = len(pin)
     done = 0

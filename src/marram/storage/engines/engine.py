@@ -1,8 +1,8 @@
-"""Base of both engines, so that compiled code can call apply() directly.
+"""The base class of both engines, through which compiled code calls prepare() and apply() in C.
 
-Owns that one call; what else an engine is, contract.py says. Apart from both, because a store of
-the one engine never loads the other (choice.py).
+It is a module of its own because a store imports only the engine that it uses (choice.py).
 
+Not here: the rest of an engine's interface (contract.py).
 Threading: under the store's lock.
 """
 
@@ -13,14 +13,14 @@ from typing import Final
 from marram.foundation.coding.batch import Batch
 
 GROWTH_BYTES: Final = 40 * 1024 * 1024
-"""A region of native/slabs.pxd, and a little for all else that grows."""
+"""What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
 
 LARGE_BYTES: Final = 1024 * 1024
-"""Less than that, apply() finds: it is looked after in advance (store/commit.py C10)."""
+"""apply() may allocate less than this unannounced: store/writer.py checks for it ahead of time."""
 
 
 class EngineBase:
-    """The base of the engines."""
+    """The base class of the engines, with defaults for some of contract.Engine's methods."""
 
     __slots__ = ()
 
@@ -44,4 +44,4 @@ class EngineBase:
         """See contract.Engine; nothing is left to do."""
 
     def keep_expired(self, since_ms: int) -> None:
-        """See contract.Engine; this one takes nothing away by itself."""
+        """See contract.Engine; by default, an engine never drops expired rows by itself."""

@@ -1,6 +1,7 @@
-"""What a store counts about its writers.
+"""Counters of the write path: how long syncs took, and how long writers were stalled.
 
-Threading: counted by whoever has the lock or the log; read at any time, about right.
+Threading: updated by the thread that holds the store's lock or the log. Any thread may read them
+without a lock, and may then see an update half done.
 """
 
 from __future__ import annotations
@@ -9,8 +10,8 @@ from __future__ import annotations
 class Figures:
     """Counters since the store was opened.
 
-    sync_counts: how long write-and-sync took, in buckets that double, from 32 microseconds up;
-    recent_sync_ns: on average, the last ones counting most.
+    sync_counts: a histogram of sync times; its buckets double, from 32 microseconds up.
+    recent_sync_ns: a moving average of sync times, in which the latest count most.
     """
 
     BOUNDS_US = tuple(32 << shift for shift in range(17))  # 32 us .. 2.1 s
@@ -21,8 +22,8 @@ class Figures:
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.stalls: int = 0  # how often writers were held back, ...
-        self.stall_ns: int = 0  # ... and how long
+        self.stalls: int = 0  # how often writers were stalled
+        self.stall_ns: int = 0  # for how long in all
         self.sync_counts: list[int] = [0] * (len(self.BOUNDS_US) + 1)
         self.syncs: int = 0
         self.sync_sum_ns: int = 0

@@ -1,17 +1,19 @@
 """The log's bytes (docs/formats/log.md): one file header, then frames.
 
-Owns the layout of headers, and reading and checking them; not files (writer.py, reader.py) and not
-what a batch means (coding/batch.py). A manifest is framed in the same way (lsm/manifest.py): what
-differs is its FileKind.
+A frame is a header and a payload, each with its own checksum, so that the payload's length is
+verified before it is used. The lsm engine's manifest is framed in the same way, with another
+FileKind.
 
-F1  a header's checksum covers its place: store id, file number and offset are mixed in, and the
-    kind of file too, so a frame of another file, another store or another offset fails.
-F2  a frame's header is checked before its length is believed.
-F3  a payload's checksum goes on from that of the payload before, and the file's header says where
-    it began. So it is the history checksum, the CRC-32 over the bytes of all batches since the
-    store began: stores that hold the same batches have the same one, however they got them, and
-    logs that do not belong together are found out by their borders.
+The checksum of a frame header is seeded with the frame's place: the store id, the kind of file, the
+file number and the offset. So a frame fails its check in any other store, file or offset.
 
+The checksum of a payload continues that of the payload before it, and the file header records where
+this chain starts. That makes it the *history checksum*: the CRC-32 over all batches since the store
+was created. Stores with the same batches have the same one, however they got them. Two logs that do
+not belong together are detected, because the second does not start with the checksum at which the
+first ends.
+
+Not here: files (writer.py, reader.py), and what a batch means (coding/batch.py).
 Threading: pure functions.
 """
 
@@ -37,21 +39,21 @@ FRAME_MAGIC = b"\xf5mF\x01"
 FRAME: Final = struct.Struct("<4sIBBHIQQQQII")
 FRAME_HEADER_SIZE = FRAME.size
 FRAME_CHECKED = FRAME_HEADER_SIZE - 4
-"""Bytes of a frame's header that its own checksum covers; it comes right behind them."""
+"""How many bytes of a frame header its checksum covers; the checksum follows them."""
 
 _U32 = struct.Struct("<I")
 
 # Frame kinds, of all files together. Never reuse a number; 3 and 4 are the manifest's.
 KIND_BATCHES = 1
-KIND_MARK = 2  # holds nothing: it promises that everything before it is synced
+KIND_MARK = 2  # a frame without a payload; it promises that everything before it is synced
 
 
 class FileKind(NamedTuple):
-    """What tells one kind of framed file from another.
+    """A kind of framed file: a log or a manifest.
 
-    name: in messages. magic: the file's first 8 bytes. version: the newest format version that is
-    known. frames: the frame kinds it may have. scope: mixed into its frames' checksums, behind the
-    store id, so that a frame of another kind of file fails (F1).
+    name: used in messages. magic: the file's first 8 bytes. version: the newest format version that
+    this release knows. frames: the frame kinds that it may contain. scope: mixed into its frames'
+    checksums after the store id, so that a frame from another kind of file fails its check.
     """
 
     name: str
@@ -65,12 +67,12 @@ LOG = FileKind("log", b"marramLG", 1, (KIND_BATCHES, KIND_MARK), b"")
 
 
 class LogHeader(NamedTuple):
-    """What the start of a log file says; a manifest has the same fields.
+    """The file header of a log; a manifest has the same fields.
 
-    previous_end: length of the previous log, bytes, all of it synced before this one was made; 0
-    where there is none. base_sequence: the last sequence number before this log; batch_epoch and
-    chain: that batch's epoch, and the history checksum after it, both 0 before the first batch.
-    epoch: the store's; time_ms: its clock when the file was made.
+    previous_end: the previous log's length in bytes, all of which was synced before this log was
+    created; 0 if there is none. base_sequence: the last sequence number before this log.
+    batch_epoch, chain: that batch's epoch, and the history checksum after it; both are 0 before the
+    first batch. epoch, time_ms: the store's epoch and clock when the file was created.
     """
 
     store_id: bytes
@@ -84,7 +86,7 @@ class LogHeader(NamedTuple):
 
 
 class FrameHeader(NamedTuple):
-    """What the start of a frame says. synced: the file was durable up to this offset, bytes."""
+    """The header of a frame. synced: the offset up to which the file was durable by then."""
 
     payload_size: int
     kind: int
@@ -103,10 +105,10 @@ def pack_header(header: LogHeader, kind: FileKind = LOG) -> bytes:
 
 
 def unpack_header(data: bytes, file_kind: FileKind = LOG) -> LogHeader | None:
-    """The header that `data` begins with; None where that is damaged, or another kind of file.
+    """Return the header at the start of `data`; None if it is damaged or of another kind of file.
 
-    Its length and its checksum are the same in every version, so a damaged version field reads as
-    damage. Raises LaterFormat: it is intact, and of a format that this release does not know.
+    The header's length and checksum are the same in every version, so a damaged version field reads
+    as damage. Raises LaterFormat if it is intact, but of a format that this release does not know.
     """
     if len(data) < FILE_HEADER_SIZE:
         return None
@@ -127,14 +129,14 @@ def unpack_header(data: bytes, file_kind: FileKind = LOG) -> LogHeader | None:
 
 
 def place_of(header: LogHeader, kind: FileKind) -> tuple[int, bytes]:
-    """What the frames of a file mix into their checksums beside their offset (F1)."""
+    """Return what seeds the header checksums of a file's frames, apart from their offsets."""
     return header.number, header.store_id + kind.scope
 
 
 def unpack_frame_header(
     data: bytes, at: int, offset: int, seed: int, kinds: tuple[int, ...] = LOG.frames
 ) -> FrameHeader | None:
-    """The frame header at data[at:], which lies at `offset` of its file; None where none is intact.
+    """Return the frame header at data[at:], from `offset` of its file; None if it is not intact.
 
     seed: place_seed of that offset; kinds: the frame kinds that its file may have.
     """

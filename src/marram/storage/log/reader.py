@@ -1,19 +1,22 @@
-"""Reading a log back: every whole frame in order, then the verdict on how it ends.
+"""Reading a log back: every intact frame in order, then the verdict on how the file ends.
 
-Owns frame validation and the verdict (FrameReader: a manifest is read by it as well), and taking
-the log's frames apart; not what is done about a verdict (store/recovery.py).
+FrameReader checks frames. It is the only reader of them: the manifest and tail.py use it too.
+LogReader adds splitting the frames into batches.
 
-R1  a batch is returned only if both checksums of its frame match and it continues the sequence.
-R2  bytes that some promise says were synced are never taken for a torn tail: a promise is a later
-    frame's `synced`, the next log's `previous_end`, or the clean close noted in LOCK. Damage there
-    is Corruption with file and offset.
-R3  memory is bounded by the largest intact frame; a length is believed only after its checksum.
-R4  a mark's checksum is what all batches before it come to: where they differ, that is Corruption.
+Reading stops at the first frame that is not intact. That is either a *torn tail*, left by a crash
+during a write and safe to cut off, or damage to data that was synced. The difference is decided by
+*promises*, which are records that the file was synced up to some offset: a later frame's `synced`,
+the next log's `previous_end`, or the note of a clean close in LOCK. (The idea is that of Pebble's
+sync chunks.) A bad frame below a promised offset raises Corruption, with file and offset; any other
+is a torn tail. So only damage to the very last group before a crash goes unnoticed.
 
-Source of R2: Pebble's sync chunks. Without a promise a bad last frame is a torn tail, so damage
-to the very last group before a crash is the one case that cannot be told apart.
+* A batch is returned only if both checksums of its frame match and it continues the sequence.
+* A length is used only after its checksum matched, so memory is bounded by the largest frame that
+  was really written.
+* A mark repeats the checksum of all batches before it. If they differ, that is Corruption.
 
-Threading: one reader, of a file nobody writes (or of its prefix below `limit`).
+Not here: acting on the verdict (store/recovery.py).
+Threading: one thread. The file must not change meanwhile, except beyond `limit`.
 """
 
 from __future__ import annotations
@@ -68,7 +71,7 @@ _SEQUENCE_LIMIT = 2**63  # sequence numbers are below it
 
 
 class Logged(NamedTuple):
-    """One batch out of the log."""
+    """One batch that was read from the log."""
 
     sequence: int
     epoch: int
@@ -77,17 +80,17 @@ class Logged(NamedTuple):
 
 
 def read_header(file: File, kind: FileKind = LOG) -> LogHeader | None:
-    """The header of a framed file, or None for one that was never finished: it is all zeros.
+    """Return the header of a framed file; None if the file's creation was never finished.
 
-    Raises Corruption: a damaged header over frames; UnsupportedFormat: a newer version.
+    Raises Corruption if the header is damaged and data follows; UnsupportedFormat if it is newer.
     """
     try:
         header = unpack_header(file.read(FILE_HEADER_SIZE, 0), kind)
     except UnsupportedFormat as error:
         raise UnsupportedFormat(f"{file.path}: {error}") from None
     if header is None:
-        # The header is durable before the first frame is written: so a file without one holds
-        # nothing unless it was damaged.
+        # The header is durable before the first frame is written. So a file without a header has
+        # only zeros after it, unless it was damaged.
         if _all_zero(file, FILE_HEADER_SIZE):
             return None
         raise Corruption(f"the {kind.name}'s header is damaged", file.path, 0)
@@ -95,10 +98,10 @@ def read_header(file: File, kind: FileKind = LOG) -> LogHeader | None:
 
 
 class FrameReader:
-    """A file's frames; then `end` and `tail` tell how it ended, `chain` what the payloads come to.
+    """Reads the frames of a file. Afterwards `end`, `tail` and `chain` describe how it ends.
 
-    promised: the offset some promise from outside says was synced, bytes.
-    limit: read no further than this (a file still being written), bytes.
+    promised: the offset up to which the file was synced, according to a record outside it.
+    limit: the offset at which to stop, for a file that is still being written.
     """
 
     def __init__(
@@ -116,11 +119,11 @@ class FrameReader:
         self._number, self._owner = place_of(header, kind)
         self._file_seed = place_start(self._number, self._owner)
         self._promised = promised
-        self._window = b""
-        self._window_at = 0
-        self.end: int = FILE_HEADER_SIZE  # the end of the last whole frame
-        self.tail: int = 0  # bytes that are not zero after it: what a cut takes away
-        self.chain: int = header.chain  # the checksum of the payload before `end`
+        self._window = b""  # the part of the file that was read last
+        self._window_at = 0  # its offset
+        self.end: int = FILE_HEADER_SIZE  # the offset after the last intact frame
+        self.tail: int = 0  # the torn tail's size: from `end` to the last byte that is not zero
+        self.chain: int = header.chain  # the checksum of all payloads before `end`
         # The current frame, which starts at `end`. _read_header() sets these:
         self._payload_size = 0
         self._frame_kind = 0
@@ -135,9 +138,9 @@ class FrameReader:
         self._payload_stop = 0
 
     def frames(self) -> Iterator[tuple[FrameHeader, bytes]]:
-        """Whole frames in order, each with its payload, then the verdict. Raises Corruption.
+        """Yield each intact frame's header and payload, then check the tail. Raises Corruption.
 
-        While a frame is out, `end` is where it starts.
+        While the caller has a frame, `end` is the offset at which that frame starts.
         """
         while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
             header = FrameHeader(
@@ -151,7 +154,7 @@ class FrameReader:
     # -- how it ends -----------------------------------------------------------------------------
 
     def _check_tail(self) -> None:
-        """Decide what the first bad frame is (R2). Raises Corruption."""
+        """Raise Corruption if a promise covers the bytes at `end`; else measure the torn tail."""
         if self._promised > self.end:
             raise Corruption(
                 f"a frame is damaged or missing; the {self._kind.name} was synced "
@@ -162,7 +165,7 @@ class FrameReader:
         at = self.end
         last_nonzero = at
         while at < self._limit:
-            # Overlap the reads by a header, so that none is missed at a seam.
+            # Overlap the reads by a header's size, to find a header that straddles two of them.
             data = self.file.read(min(_READ_SIZE, self._limit - at) + FRAME_HEADER_SIZE, at)
             stripped = data.rstrip(b"\0")
             if stripped:
@@ -172,6 +175,7 @@ class FrameReader:
         self.tail = max(0, min(last_nonzero, self._limit) - self.end)
 
     def _search_promise(self, data: bytes, base: int) -> None:
+        """Raise Corruption if a frame header in `data`, read at `base`, promises beyond `end`."""
         found = data.find(FRAME_MAGIC)
         while found >= 0:
             offset = base + found
@@ -293,11 +297,11 @@ class FrameReader:
 
 
 class LogReader(FrameReader):
-    """Iterate a log's batches, or replay() them; then `end` and `tail` tell how it ended.
+    """Reads a log's batches: iterate over it, or call replay(). See FrameReader.
 
-    promised, limit: as FrameReader has them. chain_at: the history checksum after that batch is
-    wanted as well, in `noted_chain`; None there where the log has not got it. Raises Corruption:
-    the header's sequence number is beyond all.
+    chain_at: a sequence number. The history checksum after that batch is left in `noted_chain`,
+    which stays None if the log does not have it.
+    Raises Corruption if the header's sequence number is out of range.
     """
 
     def __init__(
@@ -331,17 +335,17 @@ class LogReader(FrameReader):
     def replay(
         self, apply: Callable[[list[Batch], int], object], after: int, step_bytes: int
     ) -> int:
-        """Hand what comes after sequence number `after` to `apply`, in order, in few batches.
+        """Pass the batches after sequence number `after` to `apply`, merged into a few large ones.
 
-        apply(batches, sequence): of the last one. step_bytes: how much of the log is gathered
-        before it is applied. Returns how many batches there were in the log. Raises Corruption, and
-        what `apply` raises.
+        apply(batches, sequence) also gets the last one's sequence number. It is called after about
+        every `step_bytes` of the log, and at the end. Returns how many of the log's batches were
+        passed on. Raises Corruption, and whatever `apply` raises.
         """
         count = 0
         gatherer, window = Gatherer(), self._window
         while self._read_header(_READ_SIZE) and self._read_payload(_READ_SIZE):
             if window is not self._window and step_bytes > _READ_SIZE:
-                gatherer.batches = by_column(gatherer.batches)  # which keep no window
+                gatherer.batches = by_column(gatherer.batches)  # copies: the old window is freed
             window = self._window
             if self._note_frame():
                 count += self._read_batches(gatherer, after, None)
@@ -354,7 +358,10 @@ class LogReader(FrameReader):
         return count
 
     def _note_frame(self) -> bool:
-        """Note what the present frame says; whether there are batches in it."""
+        """Record the current frame's time and epoch, and check its sequence number.
+
+        Returns whether it has batches. Raises Corruption.
+        """
         self.time_ms = max(self.time_ms, self._frame_ms)
         # A replica's frames have their own epoch, and may follow a mark of a higher one.
         self.epoch = max(self.epoch, self._frame_epoch)
@@ -368,16 +375,17 @@ class LogReader(FrameReader):
         wanted = self._chain_at - self._first + 1
         if 0 < wanted <= self._count:
             payload = self._window[self._payload_start : self._payload_stop]
-            with suppress(ValueError):  # what is wrong is told where the frame is taken apart
+            with suppress(ValueError):  # _read_batches() reports it, with the offset
                 self.noted_chain = crc32(payload[: end_of(payload, wanted)], self.chain)
         return True
 
     def _read_batches(
         self, gatherer: Gatherer | None, after: int, found: list[Logged] | None
     ) -> int:
-        """Add a frame's batches to one of the two; returns how many came after `after`.
+        """Add the current frame's batches to `gatherer` or to `found`.
 
-        Its checksums match, so anything odd in it is Corruption.
+        The gatherer gets only those after sequence number `after`; their count is returned. The
+        frame's checksums matched, so it is not torn: a malformed batch is Corruption.
         """
         sequence = self.last_sequence
         window, at, stop = self._window, self._payload_start, self._payload_stop
@@ -408,9 +416,10 @@ class LogReader(FrameReader):
 
 
 def ends_before(file: File, header: LogHeader, following: LogHeader) -> bool:
-    """Whether a log, by its last frame, ends where `following` says that it begins.
+    """Whether a log ends where `following`, the next log's header, says that it does.
 
-    Reads that frame only, but for a log whose end was taken back (storage/store/rollback.py).
+    This reads only the mark at the log's end. A log that was rolled back (store/rollback.py) may
+    have none, and is then read whole.
     Raises Corruption, OSError.
     """
     end = following.previous_end
@@ -441,7 +450,7 @@ def mark_before(file: File, header: LogHeader, end: int) -> FrameHeader | None:
 
 
 def end_of(payload: bytes, count: int) -> int:
-    """Where the first `count` batches of a frame's payload end. Raises ValueError: it has less."""
+    """Return where a payload's first `count` batches end. Raises ValueError if it has fewer."""
     at = 0
     for _ in range(count):
         at = batch_end(payload, at, len(payload))

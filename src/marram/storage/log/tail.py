@@ -1,12 +1,13 @@
-"""Reading a log beside its writer: frame after frame, up to where it is known to be whole.
+"""Reading a log while it is being written, up to an offset that is known to be complete.
 
-Owns validation without a verdict: below its limit everything was promised, so whatever is wrong
-there is damage; not which logs there are and how far they reach (store/history.py).
+LogScan is a FrameReader for replicas and the change feed. Everything below its limit was written
+completely, so there is no torn tail to consider: any bad frame is Corruption.
 
-L1  a frame is returned only if both checksums match and it continues the sequence.
-L2  nothing beyond the limit is read, and no more at a time than was asked for, or one frame.
+* A frame is returned only if both checksums match and it continues the sequence.
+* Nothing beyond the limit is read. One read takes what the caller expects to need, or one frame.
 
-Threading: one reader; the file may grow meanwhile.
+Not here: which logs there are, and how far each one reaches (store/history.py).
+Threading: one thread at a time; the file may grow meanwhile.
 """
 
 from __future__ import annotations
@@ -26,14 +27,13 @@ _DAMAGED = "a frame is damaged, in a part of the log that was synced"
 
 
 class Frame(NamedTuple):
-    """Batches that shared a sync. payload: their bytes (coding/batch.py), one after another.
+    """The batches of one commit group. payload: their bytes (coding/batch.py), concatenated.
 
-    chain: the history checksum behind them, by somebody who compared it with the payload; None:
-    nobody has.
+    chain: the history checksum after them, if it was verified against the payload; else None.
     """
 
     first_sequence: int
-    count: int  # type: ignore[assignment]  # of tuple, which a frame is not used as
+    count: int  # type: ignore[assignment]  # hides tuple.count(), which is not needed
     epoch: int
     time_ms: int
     payload: bytes
@@ -41,12 +41,12 @@ class Frame(NamedTuple):
 
     @property
     def last_sequence(self) -> int:
-        """Of its batches."""
+        """The sequence number of its last batch."""
         return self.first_sequence + self.count - 1
 
 
 class LogOffset(NamedTuple):
-    """Between two frames of a log: the offset there, and the last batch before it."""
+    """An offset between two frames of a log, with the last batch before it."""
 
     offset: int
     sequence: int
@@ -114,7 +114,7 @@ class LogScan(FrameReader):
 
 
 def rest_of(frame: Frame, sequence: int) -> Frame:
-    """The part of a frame behind that batch, which is before its last. Raises ValueError."""
+    """Return the part of a frame after batch `sequence`, not its last one. Raises ValueError."""
     skipped = sequence - frame.first_sequence + 1
     if skipped <= 0:
         return frame
@@ -123,9 +123,9 @@ def rest_of(frame: Frame, sequence: int) -> Frame:
 
 
 def chain_within(frame: Frame, sequence: int, chain: int) -> int:
-    """The history checksum after that batch of a frame; chain: before the frame.
+    """Return the history checksum after batch `sequence` of a frame.
 
-    Raises ValueError.
+    chain: the history checksum before the frame. Raises ValueError.
     """
     end = end_of(frame.payload, sequence - frame.first_sequence + 1)
     folded: int = crc32(frame.payload[:end], chain)

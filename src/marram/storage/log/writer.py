@@ -1,24 +1,27 @@
-"""The log being written: preallocated space, frames, syncs.
+"""Writing the log: reserving disk space, appending frames, syncing.
 
-Owns one open file of frames, where its next frame goes and up to where it is synced (FrameWriter:
-a manifest is written by it as well), and the log's space; not the order of commits
-(store/commit.py), and not when to start the next log.
+FrameWriter appends frames to one open file and tracks how far it is synced; the lsm engine's
+manifest uses it too. LogWriter adds preallocated space, and writing through mapped memory.
 
-W1  space is reserved before a frame is written, so a full disk refuses a write and never tears it.
-W2  after sync() every frame written before it is durable; `synced` says up to where.
-W3  after an OSError from write() or sync() the log is in doubt: the caller must stop (P4).
-W4  `end`, `chain` and `batch_epoch` change once a frame's bytes are stored, and not before: what
-    was interrupted is written again, to the same place.
-W5  a window (env/api.py) lies within reserved space and behind `end`, and is given up before the
-    file is cut or closed: memory whose file has ended is death by SIGBUS. `_memory` is the same
-    window for compiled code, where it is a machine's: a view of it, so that it cannot be given up
-    while that is there.
-W6  if somebody removed, moved or replaced the file, or its directory, a write fails, within
-    LOOK_MS of the frames' time: nobody would find what is written there.
-W7  what adds data leaves room behind it, in the space reserved: RESERVE bytes, and an eighth of the
-    log. On a full disk deletions may use that, but for LAST_RESERVE, and clearing a keyspace all.
+Space is reserved before a frame is written, so a full disk refuses a write and never tears one.
+A batch that adds data must also leave reserved space behind it: RESERVE bytes plus an eighth of the
+log. On a full disk, deletions may use that space except for LAST_RESERVE, and clearing a keyspace
+may use all of it.
 
-Threading: write() by one thread at a time; reserve() by another at the same time; sync() by any.
+* After sync(), every frame written before it is durable; `synced` says up to which offset.
+* After an OSError from write() or sync(), the file's contents are unknown: the caller must stop
+  (P4).
+* `end`, `chain` and `batch_epoch` change only once a frame's bytes are stored. So a frame that was
+  interrupted is written again at the same offset.
+* The window, a memory mapping of a part of the file (env/api.py), lies in reserved space and is
+  mapped from `end` on. It is released before the file is truncated or closed, because touching
+  mapped memory beyond the end of a file kills the process with SIGBUS.
+* If the file or its directory was removed, moved or replaced, writes fail within LOOK_MS, by the
+  frames' timestamps. Recovery would never find what is written to such a file.
+
+Not here: the order of commits (store/group_commit.py), and when to start the next log.
+Threading: one thread at a time calls write(). Another may call reserve() meanwhile, and any thread
+may call sync().
 """
 
 from __future__ import annotations
@@ -61,34 +64,34 @@ if not cython.compiled:  # else they are C's
     from marram.foundation.coding.checksum import crc32_run
     from marram.foundation.coding.raw import blank, place, put_bytes, put_u32, put_u64
 
-LOOK_MS = 1000  # how often W6 is looked after
+LOOK_MS = 1000  # how often a writer checks that its file is still at its path
 
 GROW_MIN = 64 * 1024
 GROW_MAX = 16 * 1024 * 1024
 RESERVE = 64 * 1024
 LAST_RESERVE = 24 * 1024  # enough for the checkpoint that follows, too
 
-# Beside batches: two frames' headers, of the group being written and the open one, and a mark.
+# Room besides the batches, for three frame headers: the group in flight, the open group, a mark.
 _SPARE = 3 * FRAME_HEADER_SIZE
 _BLOCK = 4096
 
-# Again, as compiled code has them without a look-up by name.
+# The same constants under names that have C types, which avoids a lookup by name (writer.pxd).
 _FRAME_SIZE, _CHECKED = FRAME_HEADER_SIZE, FRAME_CHECKED
 _MAGIC = int.from_bytes(FRAME_MAGIC, "little")
 _CHECKSUM_KIND = KIND_CRC32
 _SIZE_MAX = 0xFFFFFFFF
 _RESERVE, _GROW_MAX = RESERVE, GROW_MAX
 
-# Hot: a record of 192 bytes is stored through a window in 0.1 us, by pwrite() in 1.5, which lets go
-# of the interpreter as well: beside a busy thread it gets that back a time slice later.
+# Hot: storing a record of 192 bytes through a window takes 0.1 us. pwrite() takes 1.5 us, and it
+# releases the GIL: beside a busy thread, the writer gets that back only a time slice later.
 _WINDOW = 1024 * 1024
 _WINDOW_MIN = 8 * 1024
-_STORED_MAX = 64 * 1024  # no thread of the interpreter runs while a frame is stored
+_STORED_MAX = 64 * 1024  # larger frames are written by a call: storing one holds the GIL
 _LAST_BUCKET = len(Figures.BOUNDS_US)
 
 
 class FrameWriter:
-    """A file of frames, open for appending. chain: of its last payload (format.py F3)."""
+    """A file of frames, open for appending. chain: the checksum of its last payload."""
 
     __slots__ = (
         "_is_lost", "_look_ms", "_memory", "_place", "_syncing", "_window", "_window_start",
@@ -104,12 +107,14 @@ class FrameWriter:
         self.synced: int = end
         self._place = place_start(*place_of(header, kind))
         self._window: Window | None = None
+        # The window again, for compiled code, if it is real memory and not simulated. This view of
+        # it prevents the mapping from being released while it is in use.
         self._memory: memoryview | None = None
-        self._look_ms = 0  # when to look next whether the file is in its place
-        self._window_start = 0  # where it is in the file, bytes
+        self._look_ms = 0  # when to check next that the file is still at its path
+        self._window_start = 0  # the window's offsets in the file
         self._window_stop = 0
         self._syncing = Mutex()
-        self._is_lost = False  # what it was to sync may not be on the disk
+        self._is_lost = False  # then earlier frames may never reach the disk
 
     def write_frame(
         self,
@@ -121,10 +126,10 @@ class FrameWriter:
         time_ms: int,
         chain: int = -1,
     ) -> None:
-        """Append one frame. Raises OSError (W3).
+        """Append one frame. Raises OSError, after which the caller must stop writing.
 
-        kind: of frame; count: of what is in it, first: the number of the first of them. chain: the
-        payload's checksum, where somebody has compared the two; -1 where nobody has.
+        kind: the frame kind. count: how many items the payload has; first: the first one's number.
+        chain: the payload's checksum, if the caller has verified it; -1 to compute it here.
         """
         if time_ms >= self._look_ms:
             self._look(time_ms)
@@ -142,7 +147,7 @@ class FrameWriter:
         if cython.compiled:
             if self._memory is not None and stop <= self._window_stop and size <= _STORED_MAX:
                 at = end - self._window_start
-                assert at >= 0 and stop - self._window_start <= len(self._memory), "W5"
+                assert at >= 0 and stop - self._window_start <= len(self._memory), "outside window"
                 memory = place(self._memory, at)
                 self._put_head(memory, size, kind, count, first, epoch, time_ms, chain)
                 put_bytes(memory, _FRAME_SIZE, payload)
@@ -174,7 +179,7 @@ class FrameWriter:
     ) -> None:
         """Write the header of the next frame into memory that has room for it.
 
-        Only ever compiled: a struct takes 0.4 us, eleven boxed numbers included, and this 0.01.
+        Compiled code only: this takes 0.01 us, where packing a struct of eleven objects takes 0.4.
         """
         put_u32(memory, 0, _MAGIC)
         put_u32(memory, 4, size)
@@ -189,20 +194,20 @@ class FrameWriter:
         put_u32(memory, 52, crc32_run(memory, 0, _CHECKED, seed))
 
     def _look(self, time_ms: int) -> None:
-        """Check that the file is in its place (W6). Raises OSError."""
+        """Raise OSError unless the file is still at its path."""
         if not self.file.is_in_place():
             why = "this file, or its directory, was removed, moved or replaced"
             raise FileNotFoundError(errno.ENOENT, why, self.file.path)
         self._look_ms = time_ms + LOOK_MS
 
     def sync(self) -> None:
-        """Make what was written durable (W2). Raises OSError (W3)."""
+        """Make all frames written so far durable. Raises OSError."""
         end = self.end
         self._sync_data()
         self.synced = max(self.synced, end)
 
     def sync_counted(self, figures: Figures, monotonic_ns: Callable[[], int]) -> int:
-        """sync(), and count how long it took; returns when it began, ns."""
+        """sync(), and add its duration to `figures`. Returns when it began, in ns."""
         began_ns, end = monotonic_ns(), self.end
         self._sync_data()
         self.synced = max(self.synced, end)
@@ -215,9 +220,10 @@ class FrameWriter:
         return began_ns
 
     def _sync_data(self) -> None:
-        """Sync the file. Raises OSError (W3), and from then on always.
+        """Sync the file. Raises OSError; once it has, it always does.
 
-        By one at a time: of what it could not write the system tells one caller, and no other.
+        One thread syncs at a time, because the kernel reports a failed write to one caller only.
+        A second, concurrent sync would appear to succeed.
         """
         self._syncing.enter()
         try:
@@ -236,7 +242,7 @@ class FrameWriter:
         self.file.close()
 
     def _store(self, frame: bytes) -> None:
-        """Have a frame's bytes in the file, behind those before. Raises OSError (W3)."""
+        """Put a frame's bytes into the file at `end`. Raises OSError."""
         self.file.write(frame, self.end)
 
     def _leave_window(self) -> None:
@@ -248,7 +254,7 @@ class FrameWriter:
 
 
 class LogWriter(FrameWriter):
-    """One log file, open for appending. batch_epoch: of the last batch."""
+    """One log file, open for appending. batch_epoch: the epoch of the last batch."""
 
     __slots__ = (
         "_allocated", "batch_epoch", "check_growth", "is_mapped", "max_step", "number",
@@ -262,30 +268,30 @@ class LogWriter(FrameWriter):
     ) -> None:
         """Continue `file` at `end`; everything before it is durable.
 
-        batch_epoch, chain: of the last batch before, and the history checksum there.
+        batch_epoch, chain: the epoch of the last batch so far, and the history checksum after it.
         """
         super().__init__(file, LOG, header, end, chain)
         self.number: int = header.number
         self.batch_epoch: int = batch_epoch
-        self.max_step: int = GROW_MAX  # it grows by no more at a time, bytes
+        self.max_step: int = GROW_MAX  # the most that the file grows ahead of need, in bytes
         self.check_growth: Callable[[int, int], None] | None = None
-        """Called before it grows by so many bytes, with what reserve() was told to spare; raises
-        OSError where it must not. Not called where that is 0.
+        """Called before the file grows, with the number of bytes and the `spare` of reserve(),
+        unless that is 0. It raises OSError to forbid the growth.
         """
-        self.is_mapped: bool = (
-            False  # write through windows, where the file can be; set it at any time
-        )
+        # Whether to write through windows, if the file can be mapped. It may be set at any time.
+        self.is_mapped: bool = False
         self._allocated = allocated
         self.roomy_until: int = 0
-        """Batches that end before that need no reserve(): it would do nothing."""
+        """Batches that end before this offset need no reserve(): it would do nothing."""
 
     @classmethod
     def create(
         cls, env: Env, directory: str, header: LogHeader, reserve: int, spare: int = RESERVE
     ) -> LogWriter:
-        """Make the log of that number, durable with its name. Raises OSError; leaves a stray then.
+        """Create the log with the header's number, and sync it and its directory entry.
 
-        reserve: bytes of frames that must fit without growing it; spare: as reserve() has it.
+        reserve: bytes of frames that must fit without growing it; spare: see reserve().
+        Raises OSError, and may then leave a stray file.
         """
         path = log_path(directory, header.number)
         return cls.create_at(env, directory, path, header, reserve, spare)
@@ -300,7 +306,7 @@ class LogWriter(FrameWriter):
         reserve: int,
         spare: int = RESERVE,
     ) -> LogWriter:
-        """create(), of a log with another name in the directory."""
+        """Like create(), but at any `path` in the directory."""
         file = env.open(path, write=True, create=True, exclusive=True)
         try:
             room = max(GROW_MIN, reserve) + spare if spare else reserve + _SPARE
@@ -315,16 +321,16 @@ class LogWriter(FrameWriter):
         return cls(file, header, FILE_HEADER_SIZE, allocated, header.batch_epoch, header.chain)
 
     def reserve(self, pending: int, spare: int = RESERVE) -> bool:
-        """Make room for `pending` bytes of batches beyond `end` (W1); returns whether it grew.
+        """Make room for `pending` bytes of batches after `end`; return whether the file grew.
 
-        spare: what they have to leave behind them (W7): RESERVE, LAST_RESERVE or 0.
-        Raises OSError (ENOSPC and the like) with nothing changed: the log goes on as it is.
+        spare: how much reserved space they must leave unused: RESERVE, LAST_RESERVE or 0.
+        Raises OSError (ENOSPC and the like); nothing has changed then, and the log stays usable.
         """
         if spare >= _RESERVE:
             spare += min(self.end >> 3, _GROW_MAX)
         wanted = self.end + pending + _SPARE + spare
         if wanted <= self._allocated:
-            # What is kept free behind it grows with the log: W7.
+            # Solve the test above for its end offset: the spare space grows with the log.
             free = self._allocated - _SPARE - _RESERVE
             self.roomy_until = max(free - _GROW_MAX, free * 8 // 9)
             return False
@@ -336,7 +342,7 @@ class LogWriter(FrameWriter):
         except OSError:
             if size == least:
                 raise
-            self._grow(least, spare)  # the last of the disk
+            self._grow(least, spare)  # the disk may still have room for the minimum
         return True
 
     def _grow(self, size: int, spare: int) -> None:
@@ -346,7 +352,7 @@ class LogWriter(FrameWriter):
         self._allocated += size
 
     def give_back(self, pending: int) -> None:
-        """Keep no more room than for `pending` bytes of batches. Raises OSError (W3)."""
+        """Free the reserved space, except for `pending` bytes of batches. Raises OSError."""
         self._leave_window()
         self._allocated = min(self._allocated, self.end + pending + _SPARE)
         self.roomy_until = 0
@@ -355,20 +361,20 @@ class LogWriter(FrameWriter):
     def write(
         self, payload: bytes, count: int, first: int, epoch: int, time_ms: int, chain: int = -1
     ) -> None:
-        """Write one frame of `count` batches, one after another in `payload`. Raises OSError (W3).
+        """Write one frame of `count` batches, concatenated in `payload`. Raises OSError.
 
-        first: the sequence number of the first. chain: as write_frame() has it.
+        first: the first batch's sequence number. chain: see write_frame().
         """
         self.write_frame(payload, KIND_BATCHES, count, first, epoch, time_ms, chain)
         self.batch_epoch = epoch
 
     def mark(self, last_sequence: int, epoch: int, time_ms: int) -> None:
-        """Write a frame without batches that promises everything before it. Raises OSError (W3)."""
-        self._look(time_ms)  # another file may follow, and would be missed first (W6)
+        """Write a mark: an empty frame that promises all before it is synced. Raises OSError."""
+        self._look(time_ms)  # always: a later log must not follow one that is missing
         self.write_frame(b"", KIND_MARK, 0, last_sequence + 1, epoch, time_ms, self.chain)
 
     def trim(self) -> None:
-        """Give the unused reservation back; for a log that ends here. Raises OSError (W3)."""
+        """Free the unused reserved space and sync, for a log that ends here. Raises OSError."""
         self._leave_window()
         self.file.truncate(self.end)
         self.file.sync()
@@ -376,9 +382,9 @@ class LogWriter(FrameWriter):
         self.roomy_until = 0
 
     def fits(self, size_bytes: int, time_ms: int) -> bool:
-        """Whether a frame of one batch is written by storing it in memory alone.
+        """Whether a frame with one batch of this size can be written by a copy into the window.
 
-        That never blocks, and no signal handler runs in the middle of it. time_ms: the frame's.
+        Such a write never blocks, and no signal handler runs during it. time_ms: the frame's time.
         """
         stop = self.end + _FRAME_SIZE + size_bytes
         return size_bytes <= _STORED_MAX and stop <= self._window_stop and time_ms < self._look_ms
@@ -395,7 +401,7 @@ class LogWriter(FrameWriter):
             self.file.write(frame, self.end)
 
     def _move_window(self) -> None:
-        """Have a window from `end` on, where there is room for one. Raises OSError (W3)."""
+        """Map a new window that starts at `end`, if there is room for one. Raises OSError."""
         self._leave_window()
         size = min(_WINDOW, self._allocated - self.end)
         if size < _WINDOW_MIN:

@@ -2,9 +2,9 @@
 
 Owns the oracle of the histories (history.py); knows nothing of engines, files or options.
 
-M1  a state is sixteen dicts that are never changed once made: holding an old one costs nothing.
-M2  a key past its deadline is as good as missing, in every answer and at any position.
-M3  a crash leaves the state at one position between what was promised and what was sent.
+* A state is sixteen dicts that are never changed once made: holding an old one costs nothing.
+* A key past its deadline is as good as missing, in every answer and at any position.
+* A crash leaves the state at one position between what was promised and what was sent.
 
 Threading: one thread.
 """
@@ -59,7 +59,7 @@ class State:
     spaces: tuple[Space, ...] = tuple({} for _ in range(DATABASES))
 
     def held(self, space: int, key: bytes, now_ms: int) -> Held | None:
-        """Value and deadline, or None where the key is missing or over (M2)."""
+        """Value and deadline, or None where the key is missing or over."""
         held = self.spaces[space].get(key)
         return None if held is None or 0 < held[1] <= now_ms else held
 
@@ -139,7 +139,7 @@ class Journal:
         self._states.append(state)
 
     def recover(self, position: int) -> None:
-        """A crash left the state at `position`: go on from there (M3)."""
+        """A crash left the state at `position`: go on from there."""
         index = bisect_right(self._positions, position) - 1
         del self._positions[index + 1 :], self._states[index + 1 :]
         self.now = self._states[index]

@@ -3,10 +3,10 @@
 Owns what each step means, for the store and for the model alike. Background work of the store
 runs in the step `background` only, so that checkpoints, flushes and compactions meet everything.
 
-R1  an answer is compared with the model's when it is given, and folded into `digest`, where it is
-    to be the same over all option sets.
-R2  what a step does depends on its arguments and on the model, never on the store's answers; only
-    what a power cut may take without `durability="sync"` differs between option sets.
+* An answer is compared with the model's when it is given, and folded into `digest`, where it is
+  to be the same over all option sets.
+* What a step does depends on its arguments and on the model, never on the store's answers; only
+  what a power cut may take without `durability="sync"` differs between option sets.
 
 Threading: one thread.
 """
@@ -381,7 +381,7 @@ class Runner:
                 assert not expected, _difference([], expected)
                 del self.iterators[slot]
                 return
-            # Not folded (R1): how many come at once is the engine's own business.
+            # Not folded: how many come at once is the engine's own business.
             assert found == expected[: len(found)], _difference(found, expected[: len(found)])
             del expected[: len(found)]
 
@@ -561,7 +561,7 @@ class Runner:
                 )
 
     def _answer(self, found: object, expected: object) -> None:
-        """R1."""
+        """Compare an answer with the model's, and fold it into the digest."""
         assert found == expected, _difference(found, expected)
         self.digest = _fold(self.digest, found)
 

@@ -387,7 +387,7 @@ class TolerantWriter(Writer):
             super().write(db)
         except marram.Closed:
             if len(self.journal) - 1 > self.acknowledged:
-                self.journal[-1] = {}  # nothing was changed (O1); a reader may look at it now
+                self.journal[-1] = {}  # nothing was changed; a reader may look at it now
 
 
 def tolerant(

@@ -1,12 +1,12 @@
-"""checkpoint.N of the memory engine: the whole map at one position, as one sorted table.
+"""The memory engine's checkpoint.N: the whole map at one position, as one sorted table.
 
-Owns what goes into the table besides the rows (whose position it is), and streaming it in slices;
-not the table format (sstable/) and not the generation switch (generations.py).
+The table's properties record that position. The rows are the state after exactly that batch, and
+recovery replays the log from there. A checkpoint is written from a snapshot, one slice of keys at a
+time. It holds the GIL for one slice at most, so writes continue meanwhile.
 
-K1  a checkpoint holds the state at exactly `sequence`; the log is replayed from there.
-K2  writing one holds the interpreter for a slice at a time, so that writers go on.
-
-Threading: write_checkpoint runs in the background; load_checkpoint alone, in recovery.
+Not here: the table format (sstable/), and switching generations (store/generations.py).
+Threading: write_checkpoint() runs in the background. load_checkpoint() fills spaces that no other
+thread uses yet.
 """
 
 from __future__ import annotations
@@ -32,21 +32,22 @@ from marram.storage.engines.sstable.reader import Table
 from marram.storage.engines.sstable.writer import TableOptions, TableWriter
 
 Slice = tuple[int, RowColumns | FrozenRows]
-"""Neighbouring rows: (keyspace, their columns)."""
+"""Consecutive rows of one keyspace: (keyspace, rows)."""
 
 _ENGINE = b"memory"
-_BLOCK_BYTES = 16 * 1024  # nobody looks for a row here: fewer blocks are read sooner
+_BLOCK_BYTES = 16 * 1024  # a checkpoint is only read whole, and larger blocks load faster
 
-# Between two slices a writer that is busy keeps the interpreter for long; and of the keys that are
-# still to come it has to keep what it overwrites. Copies take a tenth as long as objects.
+# Keys in a slice. Small slices would make a checkpoint slow, because a busy writer keeps the GIL
+# for long between two of them; and until it ends, the writer must save the old value of each key
+# that is still to come. Copying rows takes a tenth of the time of creating objects for them.
 _SLICE = 4 * SLICE_KEYS
 _COPIES = 32 * SLICE_KEYS
 
-_END = bytes((KEYSPACES,))  # what the stored keys of all keyspaces are below
+_END = bytes((KEYSPACES,))  # above the stored keys of all keyspaces
 
 
 class MemoryGeneration:
-    """The next generation of the memory engine; an engine.NewGeneration."""
+    """The next generation of the memory engine; a contract.NewGeneration."""
 
     def __init__(
         self,
@@ -61,30 +62,30 @@ class MemoryGeneration:
         self._number = number
         self._pin = pin
         self._release = release
-        self._is_ours = False  # whether checkpoint.N is to be removed where this fails
+        self._is_ours = False  # whether end() has to remove checkpoint.N
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Stream the pinned state to checkpoint.N. Raises OSError."""
         env, directory, options, lock, *_ = self._context
         compression = options.compression
         copies = compression == "none" and state() == "compiled"
-        # Expired rows, too (0): a command that began earlier may yet take a deadline away.
+        # Include expired rows (now_ms 0): a command that began earlier may still remove a deadline.
         slices = _slices_of(self._pin, 0, lock, check, progress, copies=copies)
         self._is_ours = True
         write_checkpoint(env, directory, self._number, origin, slices, compression)
 
     @contextlib.contextmanager
     def switching(self) -> Iterator[None]:
-        """Around the switch of `version`; a switch that failed may yet have happened."""
+        """Keep the checkpoint if the switch of `version` happened, or may have happened."""
         self._is_ours = False
         try:
             yield
-        except OSError:  # but not with this
+        except OSError:  # only this error means that `version` is unchanged
             self._is_ours = True
             raise
 
     def end(self) -> None:
-        """Unpin the state; remove what did not become a generation."""
+        """Release the snapshot. Remove the checkpoint, unless it became a generation."""
         env, directory, _, lock, *_ = self._context
         if self._is_ours:
             path = checkpoint_path(directory, self._number)
@@ -96,14 +97,14 @@ class MemoryGeneration:
         _free(env, retired)
         for space in self._pin.spaces:
             start: bytes | None = b""
-            while start is not None:  # keys that came meanwhile were hidden from this one alone
+            while start is not None:  # unhide the keys that were added meanwhile (space.py)
                 with lock:
                     start = space.map.show(start, 16 * SLICE_KEYS, self._pin.pins.oldest)
                 env.pause()
 
 
 class MemoryReplacement:
-    """Another store's rows taking the place of the map; an engine.Replacement."""
+    """Another store's rows, written to replace the map; a contract.Replacement."""
 
     def __init__(
         self,
@@ -113,13 +114,13 @@ class MemoryReplacement:
         into: list[Space],
         take_over: Callable[[], None],
     ) -> None:
-        """into: empty spaces, which are filled with them; take_over: makes them the map."""
+        """into: empty spaces, which get the rows. take_over(): makes those spaces the map."""
         self._context = context
         self._number = number
         self._origin = origin
         self._into = into
         self._take_over = take_over
-        self._is_ours = True  # whether checkpoint.N is to be removed where this fails
+        self._is_ours = True  # whether end() has to remove checkpoint.N
         self._writer = CheckpointWriter(
             context.env, context.directory, number, origin, context.options.compression
         )
@@ -138,7 +139,7 @@ class MemoryReplacement:
 
     @contextlib.contextmanager
     def switching(self) -> Iterator[Callable[[], None]]:
-        """Around the switch of `version`; what is given changes the map."""
+        """See contract.Replacement."""
         self._is_ours = False
         try:
             yield self._take_over
@@ -147,11 +148,11 @@ class MemoryReplacement:
             raise
 
     def files(self) -> frozenset[str]:
-        """It has no tables."""
+        """Return no names: the checkpoint is the only file."""
         return frozenset()
 
     def end(self) -> None:
-        """Remove what did not become a generation."""
+        """Remove the checkpoint, unless it became a generation."""
         with contextlib.suppress(OSError):  # recovery removes it as well
             self._writer.close()
             if self._is_ours:
@@ -159,7 +160,7 @@ class MemoryReplacement:
 
 
 class CheckpointWriter:
-    """checkpoint.N being written from rows in table order; finish() or close() ends it.
+    """Writes checkpoint.N from rows in table order, until finish() or close().
 
     On an error the file is left for the caller (or the next recovery) to remove.
     """
@@ -183,7 +184,7 @@ class CheckpointWriter:
             raise
 
     def add(self, rows: list[Row]) -> None:
-        """Write the next rows; other threads run then. Raises InvalidArgument, OSError."""
+        """Write the next rows, then let other threads run. Raises InvalidArgument, OSError."""
         if rows:
             self._table.add_many(rows)
         self._env.pause()
@@ -196,12 +197,12 @@ class CheckpointWriter:
         deadlines: Sequence[int] | None,
         types: Sequence[int] | None,
     ) -> None:
-        """add(), of rows of one keyspace by column. Raises OSError."""
+        """Like add(), for rows of one keyspace that are given by column. Raises OSError."""
         self._table.add_columns(keyspace, keys, values, deadlines, types)
         self._env.pause()
 
     def add_frozen(self, keyspace: int, rows: FrozenRows) -> None:
-        """add(), of plain rows of one keyspace, without the interpreter. Raises OSError."""
+        """Like add(), for plain rows of one keyspace; mostly without the GIL. Raises OSError."""
         at = 0
         while at < rows.count:
             at = self._table.add_frozen(keyspace, rows, at, rows.count)
@@ -238,7 +239,7 @@ def write_checkpoint(
 ) -> int:
     """Write checkpoint.N and make it durable; returns its size in bytes. Raises OSError.
 
-    slices: of the map, in order; each is written with the interpreter held (K2).
+    slices: the map's rows, in table order. The GIL is held for one slice at most.
     On an error the file is left for the caller (or the next recovery) to remove.
     """
     writer = CheckpointWriter(env, directory, generation, origin, compression)
@@ -254,7 +255,7 @@ def write_checkpoint(
 
 
 def by_column(slices: Iterable[list[Row]]) -> Iterator[Slice]:
-    """Rows in order as write_checkpoint() takes them."""
+    """Convert lists of rows in table order to the slices that write_checkpoint() takes."""
     for rows in slices:
         for keyspace, group in groupby(rows, key=itemgetter(0)):
             _, keys, values, deadlines, types = (
@@ -272,7 +273,7 @@ def _slices_of(
     *,
     copies: bool,
 ) -> Iterator[Slice]:
-    """engine.rows_of(), by column; copies: plain rows without an object for each."""
+    """Like contract.rows_of(), but by column. copies: yield plain rows as FrozenRows."""
     total = len(pin)
     done = 0
     for keyspace in range(KEYSPACES):
@@ -291,7 +292,7 @@ def _slices_of(
 
 
 def open_checkpoint(env: Env, path: str) -> File:
-    """The file, for reading. Raises Corruption: it is missing."""
+    """Open a checkpoint for reading. Raises Corruption if it is missing."""
     try:
         return env.open(path)
     except FileNotFoundError:
@@ -324,7 +325,7 @@ def load_checkpoint(
 
 
 def origin_of(table: Table, path: str, store_id: bytes) -> Origin:
-    """What state a checkpoint holds. Raises Corruption, UnsupportedFormat."""
+    """Return the origin in a checkpoint's properties. Raises Corruption, UnsupportedFormat."""
     properties = table.properties
     engine = properties.get("engine")
     if engine != _ENGINE:
@@ -338,7 +339,7 @@ def origin_of(table: Table, path: str, store_id: bytes) -> Origin:
 
 
 def _free(env: Env, retired: list[dict[bytes, Any]]) -> None:
-    """Free old versions a little at a time: one big free would hold every thread up."""
+    """Free old versions in small steps: freeing all at once would stall every thread."""
     for links in retired:
         while links:
             for _ in range(min(1000, len(links))):

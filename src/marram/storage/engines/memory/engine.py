@@ -1,11 +1,12 @@
-"""The memory engine: sixteen keyspaces, and the snapshots that pin their older versions.
+"""The memory engine: sixteen keyspaces in memory, and snapshots of them. See contract.Engine.
 
-Owns which keyspaces there are; not which positions are pinned (pins.py), the order of commits
-(store/commit.py) or files (engines/memory/checkpoint.py).
+apply() passes each change to the Space of its keyspace, with the newest snapshot's position, from
+which the space decides whether to keep the old value. The state depends only on the batches applied
+and their order: nothing here reads a clock.
 
-E1  state is a function of the batches applied, in order; nothing here reads a clock.
-
-Threading: changes, snapshot() and release() under the store's lock; Snapshot.get needs none.
+Not here: which positions are pinned (pins.py), files (checkpoint.py), the order of writes
+(store/writer.py).
+Threading: changes, snapshot() and release() under the store's lock; Snapshot.get() needs none.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from marram.storage.engines.memory.pins import Pins, Snapshot
 from marram.storage.engines.memory.space import Space
 from marram.storage.log.writer import GROW_MAX, GROW_MIN
 
-# What a dict that grows takes at once for each of its keys; compiled, an index grows by parts.
+# What a growing dict allocates at once, per key. The compiled index grows in small steps instead.
 _ROW_BYTES = 0 if state() == "compiled" else 100
 
 
@@ -54,7 +55,7 @@ class MemoryEngine(EngineBase):
     name = "memory"
     compactor = None
     key_bytes = KEY_BYTES
-    replay_bytes = 2**18  # which a processor's own cache still holds when it is applied
+    replay_bytes = 2**18  # small enough to be still in the CPU cache when it is applied
 
     def __init__(self) -> None:
         self.spaces: list[Space] = [Space() for _ in range(KEYSPACES)]
@@ -70,7 +71,7 @@ class MemoryEngine(EngineBase):
             return edited.edit_bytes(batch.key, batch.type, len(batch.value), self.pinned)
         if type(batch) is not Batch:
             return 0
-        needed: dict[tuple[int, bytes], int] = {}  # by key: what one change allocates, it frees
+        needed: dict[tuple[int, bytes], int] = {}  # per key, the peak: its changes reuse memory
         for kind, keyspace, key, value, number, type_ in batch.changes:
             if kind in (PATCH, EDIT):
                 assert value is not None
@@ -93,7 +94,7 @@ class MemoryEngine(EngineBase):
             space: Space = self.spaces[batch.keyspace]
             if self.pinned >= 0:
                 space.put(batch.key, held_by(batch), sequence, self.pinned)
-            else:  # HOT: nobody wants what was there, and there are no ghosts
+            else:  # HOT: without a snapshot there is no old value to keep, and no ghost
                 space.map.put(batch.key, batch.value, batch.deadline_ms)
         elif type(batch) is Puts:
             puts: Puts = batch
@@ -113,7 +114,7 @@ class MemoryEngine(EngineBase):
             self._change(batch.changes, sequence)
 
     def end_replay(self) -> None:
-        """See contract.Engine: keys are brought into their order."""
+        """See contract.Engine. Sorts the keys that were loaded."""
         for space in self.spaces:
             space.map.end_loading()
 
@@ -154,7 +155,7 @@ class MemoryEngine(EngineBase):
     # -- snapshots -------------------------------------------------------------------------------
 
     def snapshot(self, position: int) -> Snapshot:
-        """Pin the present state, which is the state at `position`."""
+        """Pin the current state, which is the state at `position`."""
         self._pins.add(position)
         self.pinned = position
         for space in self.spaces:
@@ -162,10 +163,10 @@ class MemoryEngine(EngineBase):
         return Snapshot(self._pins, position, tuple(self.spaces))
 
     def release(self, snapshot: Snapshot) -> list[dict[bytes, Link]]:
-        """Unpin; returns retired versions, which the caller may free at leisure."""
+        """Unpin a snapshot. Returns old versions of values, so the caller can free them later."""
         pins = snapshot.pins
         spaces: Collection[Space] = snapshot.spaces
-        if pins is not self._pins:  # taken before replace()
+        if pins is not self._pins:  # taken before go_back()
             return pins.remove(snapshot.position, spaces)
         if spaces != tuple(self.spaces):
             spaces = {*self.spaces, *spaces}
@@ -199,16 +200,16 @@ class MemoryEngine(EngineBase):
     # -- generations -----------------------------------------------------------------------------
 
     def resume(self) -> list[str]:
-        """There is nothing to clear up."""
+        """Remove nothing: this engine has no files but checkpoints."""
         return []
 
     def open(self, context: EngineContext, fail: Callable[[BaseException], None]) -> None:
-        """There is no background work but generations."""
+        """Do nothing: this engine has no background work of its own."""
 
     def begin_generation(
         self, context: EngineContext, number: int, position: int
     ) -> MemoryGeneration:
-        """Pin the present state, which generation `number` will start from."""
+        """Pin the current state, from which generation `number` will start."""
         for space in self.spaces:
             space.map.hide_from(position + 1)
         return MemoryGeneration(context, number, self.snapshot(position), self.release)
@@ -221,24 +222,25 @@ class MemoryEngine(EngineBase):
         return MemoryReplacement(context, number, origin, into.spaces, lambda: self.go_back(into))
 
     def go_back(self, earlier: MemoryEngine) -> None:
-        """Hold what another one holds, which is given up. Snapshots keep the spaces of before."""
+        """Take over another engine's keyspaces. Existing snapshots keep the old ones."""
         self.spaces[:] = earlier.spaces
-        # Their positions are of another history: compared with new ones they mean nothing.
+        # Their positions belong to another history, and cannot be compared with new ones.
         self._pins = Pins()
         self.pinned = -1
 
     def generation_bytes(self) -> int:
-        """All there is."""
+        """Return the size of all data: a checkpoint writes all of it."""
         return self.data_bytes()
 
     def reserve_bytes(self) -> int:
-        """None: it writes all anew, so that would be half of the disk."""
+        """Reserve nothing: a checkpoint rewrites all data, so it would take half of the disk."""
         return 0
 
     def generation_due(self, log_bytes: int, context: EngineContext) -> bool:
-        """Whether the log has outgrown both the option's bytes and its ratio to the data.
+        """Whether the log exceeds checkpoint_log_bytes, and checkpoint_log_ratio times the data.
 
-        Sooner where the disk will soon have no room for a checkpoint, and that would make some.
+        It is due earlier if the disk will soon have no room for a checkpoint, and writing one now
+        would free some.
         """
         options = context.options
         minimum = options.checkpoint_log_bytes
@@ -251,31 +253,31 @@ class MemoryEngine(EngineBase):
         return log_bytes >= data_bytes + GROW_MIN and free_bytes < data_bytes + 2 * GROW_MAX
 
     def close(self) -> None:
-        """Nothing to let go of."""
+        """Do nothing: no file is open."""
 
     # -- figures ---------------------------------------------------------------------------------
 
     def data_bytes(self) -> int:
-        """Keys and values held, bytes, without overhead."""
+        """Return the size of all keys and values, without overhead."""
         return sum(space.data_bytes for space in self.spaces)
 
     def memory_bytes(self) -> int:
-        """About what the map takes, bytes."""
+        """Return an estimate of the memory that the map uses."""
         return self.data_bytes() + KEY_BYTES * sum(len(space) for space in self.spaces)
 
     def compact(self, where: Range | None, progress: Progress | None) -> None:
-        """There is nothing but the last checkpoint."""
+        """Do nothing: there are no tables to compact."""
 
     def wait(self, timeout_s: float) -> None:
-        """There is no background work but generations."""
+        """Return at once: this engine has no background work of its own."""
 
     @property
     def log_step_bytes(self) -> int:
-        """As much as is cheapest for the log."""
+        """The log's largest step, which is the cheapest for it."""
         return GROW_MAX
 
     def bounded_bytes(self) -> int:
-        """About what the map takes, bytes: all data is in memory."""
+        """Return memory_bytes(), because all data is in memory."""
         return self.memory_bytes()
 
     def is_full(self) -> bool:
@@ -283,17 +285,17 @@ class MemoryEngine(EngineBase):
         return False
 
     def throttle(self) -> float:
-        """How much writers should be held back: never."""
+        """Return 0.0: this engine never slows writers down."""
         return 0.0
 
     def held(self) -> AbstractContextManager[None]:
-        """There are no files but generations'."""
+        """Do nothing: its files change only with a new generation."""
         return nullcontext()
 
     def files(self) -> Set[str]:
-        """None."""
+        """Return no names: it has no files but checkpoints."""
         return frozenset()
 
     def stats(self) -> dict[str, object]:
-        """What this engine alone has to tell: nothing."""
+        """Return nothing: this engine has no statistics of its own."""
         return {}

@@ -1,13 +1,13 @@
-"""Which hashes of a keyspace have fields whose deadlines have come.
+"""An index of the hashes in a keyspace that have fields with deadlines, by earliest deadline.
 
-Owns when to look at which hash; the fields' deadlines themselves are in the hash
-(coding/collections.py F1), and store/expiry.py removes what is due. Both engines have one for each
-keyspace in which any hash ever had a deadline; there is none for the others.
+Both engines create one for a keyspace when a hash in it first has a field with a deadline.
 
-D1  a hash that a map was given with a deadline of a field, or that got one, is here with its first
-    deadline until that goes, or the key. Only what a string replaced may stay until its time:
-    whoever finds a key looks at what it holds.
+Every such hash is listed with its earliest deadline, until that deadline or the key is removed.
+One case leaves a stale entry: a hash that was overwritten by a string may stay listed until its
+time comes. So a key that is found here is checked against its current value.
 
+Not here: the fields' deadlines themselves, which are in the hash (coding/collections.py), and
+removing expired fields (store/expiry.py).
 Threading: under the store's lock.
 """
 
@@ -22,31 +22,31 @@ from marram.storage.engines.contract import DueFields
 
 
 class Holder(Protocol):
-    """What has the hashes."""
+    """The keyspace in which the hashes are looked up."""
 
     def get(self, key: bytes) -> Stored | None:
-        """What a key holds."""
+        """Return the key's value, or None."""
         ...
 
 
 class Hashes:
-    """The hashes of one keyspace."""
+    """The index for one keyspace."""
 
     __slots__ = ("_due", "_map")
 
     def __init__(self, map_: Holder) -> None:
         self._map = map_
-        self._due = Packed(Entry)  # they hold nothing there but that deadline
+        self._due = Packed(Entry)  # key -> an empty value with the earliest deadline
 
     def expect(self, key: bytes, first_ms: int) -> None:
-        """The first deadline of a field is this one from now on; 0: there is none, or no hash."""
+        """Record the earliest deadline of a hash's fields; 0 if it has none, or was deleted."""
         if first_ms:
             self._due.put(key, b"", first_ms)
         else:
             self._due.remove(key)
 
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
-        """Up to `limit` fields that are due, by hash; takes nothing out."""
+        """Return up to `limit` expired fields, grouped by hash. It does not remove them."""
         found = []
         for key, held in self._ready(now_ms, limit):
             is_over = is_expired(held, now_ms)
@@ -59,7 +59,7 @@ class Hashes:
         return found
 
     def _ready(self, now_ms: int, limit: int) -> list[tuple[bytes, Entry]]:
-        """Up to `limit` keys whose hashes have fields that are due, and what they hold."""
+        """Return up to `limit` (key, hash) with expired fields, and correct stale entries."""
         asked = limit
         while True:
             keys, found = self._due.due(now_ms, asked), list[tuple[bytes, Entry]]()

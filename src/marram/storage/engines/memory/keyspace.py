@@ -1,18 +1,23 @@
-"""What keyspaces in memory have in common: the older versions of what changed.
+"""The old versions of changed keys, which snapshots read (multi-version concurrency control).
 
-Owns what each changed key held before, while a snapshot is live; not the newest values nor their
-order: those are the memory engine's (space.py) or a memtable's (lsm/recent.py), which derive from
-this.
+Keyspace is the base class of the memory engine's Space (space.py) and of a memtable's keyspace
+(lsm/recent.py). They have the newest values. While a snapshot is live, `history` has what each
+changed key was before, as a chain of links from new to old:
 
-S3  history[key] is a chain (sequence, held_before, older) from new to old: `held_before` is what
-    the key held until `sequence`. A reader at position P takes the last link with sequence > P. The
-    keys that are new since the last pin share one link, (pin + 1, None, None): no reader tells that
-    from the true number, and while a checkpoint reads, a bulk load makes many of them. No sequence
-    is above `kept_at`: who reads at that position or later wants what is held now.
-S4  a change enters `history` before the map, and a reader looks in the map before `history`: so a
-    reader without the lock finds either the old value or the link that leads to it.
+    history[key] = (sequence, the value before that batch, the next older link or None)
 
-Threading: changes under the store's lock; `get_at` needs none (S4).
+A reader at position P follows the chain while sequence > P, and takes the last such link's value.
+If there is none, it takes the newest value. For example, a key was set to "a" by batch 3, to "b" by
+7 and to "c" by 9. With the chain (9, "b", (7, "a", None)), a snapshot at 5 reads "a", one at 8 "b".
+
+All keys that were created since the newest snapshot share one link, (its position + 1, None, None).
+No reader can tell that from their true sequence numbers, and it saves memory when a bulk load runs
+during a checkpoint. No link's sequence is above `kept_at`, so a reader at that position or later
+can ignore `history`.
+
+Threading: changes are made under the store's lock. get_at() needs no lock, because a change enters
+`history` before the map, and a reader looks in the map before `history`. So it finds either the old
+value or the link that leads to it.
 """
 
 from __future__ import annotations
@@ -26,7 +31,10 @@ Link = tuple[int, Stored | None, "Link | None"]
 
 
 class Keyspace:
-    """The base of both. ghosts: deleted keys that keep their place, as a snapshot may see them."""
+    """A keyspace's old versions.
+
+    ghosts: deleted keys that keep their place in the key order, because a snapshot may see them.
+    """
 
     __slots__ = ("_birth", "_birth_at", "ghosts", "history", "kept_at")
 
@@ -35,16 +43,16 @@ class Keyspace:
         self.ghosts: set[bytes] = set()
         self.kept_at = 0
         self._birth_at = 0
-        self._birth: Link = (0, None, None)  # of the keys that are new since _birth_at - 1
+        self._birth: Link = (0, None, None)  # shared by new keys; _birth_at is its sequence
 
-    # -- what the map knows: here it is empty ----------------------------------------------------
+    # -- for subclasses, which have the map ------------------------------------------------------
 
     def get(self, key: bytes) -> Stored | None:
         """The newest value, expired or not."""
         return None
 
     def _vanish(self, ghost: bytes) -> None:
-        """No snapshot sees a deleted key any more: its place goes, too."""
+        """Remove a ghost from the key order: no snapshot sees it any more."""
 
     # -- older versions --------------------------------------------------------------------------
 
@@ -60,14 +68,14 @@ class Keyspace:
         return link is not None and link[0] > position
 
     def changed_keys(self, start: bytes, stop: bytes | None, position: int) -> Iterator[bytes]:
-        """The keys of [start, stop) that were written after `position` (pinned), in no order."""
+        """Yield the keys in [start, stop) written after the pinned `position`, in any order."""
         if position < self.kept_at:
             for key, link in self.history.items():
                 if link[0] > position and key >= start and (stop is None or key < stop):
                     yield key
 
     def forget_history(self) -> dict[bytes, Link]:
-        """Drop all older versions: no snapshot is live. Returns them, for freeing at leisure."""
+        """Drop all old versions, once no snapshot is live. Returns them, to be freed later."""
         for key in self.ghosts:
             self._vanish(key)
         self.ghosts = set()
@@ -87,9 +95,9 @@ class Keyspace:
         self.history = kept
 
     def _remember(self, key: bytes, sequence: int, pinned: int) -> None:
-        """Keep what a key holds if a snapshot may want it; it is about to change.
+        """Save a key's current value before it changes, if a snapshot may need it.
 
-        sequence: of the batch; pinned: the newest live snapshot's position, >= 0.
+        sequence: the number of the batch; pinned: the newest live snapshot's position, >= 0.
         """
         self.kept_at = sequence
         link = self.history.get(key)
@@ -105,12 +113,12 @@ class Keyspace:
             self.history[key] = (sequence, before, link)
 
     def _check_history(self) -> None:
-        """Verify S3."""
-        assert all(link[0] <= self.kept_at for link in self.history.values()), "S3"
+        """Check that no link is newer than `kept_at`; for tests."""
+        assert all(link[0] <= self.kept_at for link in self.history.values()), "a link is too new"
 
 
 def held_at(link: Link | None, held: Any, position: int) -> Any:
-    """What a key held at a position that is pinned. link: its newest; held: what it holds now."""
+    """Return a key's value at a pinned position, given its newest link and its current value."""
     while link is not None and link[0] > position:
         held = link[1]
         link = link[2]

@@ -1,8 +1,11 @@
-"""Snapshots, the positions they pin, and when older versions may go.
+"""Snapshots of the memory engine, the positions they pin, and when old versions are dropped.
 
-Owns the positions; the versions themselves are the spaces' (space.py).
+When the last snapshot is released, all old versions are dropped. When the oldest of several is
+released, those that the others cannot reach are dropped, but only if the number of changed keys has
+doubled since the last time: finding them takes a pass over all.
 
-Threading: the caller serializes everything (the store's lock); but Snapshot.get() needs none.
+Not here: the old versions themselves (keyspace.py).
+Threading: everything under the store's lock, except Snapshot.get() and Snapshot.scan().
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from marram.storage.engines.memory.space import Space
 from marram.storage.engines.sstable.frozen import FrozenRows, frozen_copies
 
 RowColumns = tuple[list[bytes], list[bytes], Sequence[int] | None, Sequence[int] | None]
-"""Rows of one keyspace: (keys, values, deadlines, types), the last two None where all are 0."""
+"""Rows of one keyspace: (keys, values, deadlines, types). The last two are None if all are 0."""
 
 _TRIM_MIN = 4096  # older versions that may pile up before a release looks for garbage
 
@@ -41,12 +44,12 @@ class Pins:
         return self._positions[0] if self._positions else -1
 
     def add(self, position: int) -> None:
-        """Pin a position; none is newer."""
+        """Pin a position, which must not be older than any that is pinned."""
         insort(self._positions, position)
         self.newest = self._positions[-1]
 
     def remove(self, position: int, spaces: Collection[Keyspace]) -> list[dict[bytes, Link]]:
-        """Unpin it, in all spaces that a snapshot may read; returns versions to be freed."""
+        """Unpin a position. spaces: all that a snapshot may read. Returns old versions to free."""
         positions = self._positions
         positions.remove(position)
         self.newest = positions[-1] if positions else -1
@@ -78,11 +81,11 @@ class Snapshot:
         self.spaces: tuple[Space, ...] = spaces
 
     def __len__(self) -> int:
-        """About how many keys it shows: those there are now."""
+        """An estimate of the number of keys in it: how many its keyspaces have now."""
         return sum(len(space) for space in self.spaces)
 
     def get(self, keyspace: int, key: bytes) -> Stored | None:
-        """What the key held at the position, expired or not; needs no lock."""
+        """Return the key's value at the position, even if it has expired. Needs no lock."""
         return self.spaces[keyspace].get_at(key, self.position)
 
     def get_many(self, keyspace: int, keys: Sequence[bytes]) -> list[Stored | None]:
@@ -100,10 +103,9 @@ class Snapshot:
         *,
         reverse: bool = False,
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        """One slice of a range: (rows not expired at now_ms, where the next slice goes on).
+        """Read one slice of a range; see contract.Pin.chunk(). Call it under the store's lock.
 
-        It examines `limit` keys, so a slice may hold fewer rows. The second value is None at the
-        end, else the next start (or, in reverse, the next stop). Under the store's lock.
+        It examines `limit` keys, so a slice may have fewer rows even if more follow.
         """
         space: Space = self.spaces[keyspace]
         return space.rows_at(start, stop, limit, self.position, now_ms, reverse)
@@ -111,11 +113,11 @@ class Snapshot:
     def pass_by(
         self, keyspace: int, start: bytes, limit: int, now_ms: int
     ) -> tuple[RowColumns, bytes | None]:
-        """chunk() from `start` on, by column: ((keys, values, deadlines, types), where to go on).
+        """Like chunk() from `start` on, but by column, and for a single pass, as in a checkpoint.
 
-        The last two are None where all are 0. Nobody reads these keys by this snapshot once more,
-        nor those before (space.py S7). Under the store's lock.
-        Hot: nearly always no key has a deadline: then no key runs interpreted code.
+        These keys, and all before them, must never be read through this snapshot again: their old
+        versions may be dropped (space.py). Call it under the store's lock.
+        Hot: usually no key has a deadline, and then no interpreted code runs per key.
         """
         space: Space = self.spaces[keyspace]
         keys, held, onward = space.pass_by(start, limit, self.position, len(self.pins) == 1)
@@ -134,7 +136,7 @@ class Snapshot:
     def pass_copies(
         self, keyspace: int, start: bytes, limit: int
     ) -> tuple[FrozenRows, bytes | None] | None:
-        """pass_by() of plain rows; None: the next ones are not, and nothing was passed."""
+        """Like pass_by(), for plain rows; None, with no row consumed, if the next are not."""
         found = self.spaces[keyspace].pass_copies(start, limit, self.position, len(self.pins) == 1)
         return None if found is None else (frozen_copies(*found[:3]), found[3])
 
@@ -149,9 +151,9 @@ class Snapshot:
         chunk: int,
         lock: Lock,
     ) -> Iterator[Rows]:
-        """The rows of a range not expired at now_ms, in order, some at a time (never none).
+        """Yield the rows of a range that have not expired at now_ms, in order, in nonempty lists.
 
-        chunk: keys read with the lock held, so the most a list has.
+        chunk: how many keys are read each time the lock is taken, and so the longest list.
         """
         space: Space = self.spaces[keyspace]
         position = self.position

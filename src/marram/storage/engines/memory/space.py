@@ -1,17 +1,20 @@
-"""One keyspace of the memory engine: a packed map in order, and older versions while read.
+"""One keyspace of the memory engine: the newest value of each key, and reading as of a snapshot.
 
-Owns the newest value of each key; not older ones (keyspace.py), nor how keys and values lie in
-memory, or which are due (native/packed.py), nor sequence numbers or snapshots (engine.py).
+`map` has the newest values, in key order. The base class has the old versions, in `history`
+(keyspace.py). A deleted key that a live snapshot may still see is a *ghost*: it stays in `map` with
+the value None, so that scans find it, until its old versions are dropped.
 
-S1  `map` holds the newest value of every key; a missing key is absent.
-S2  a deleted key that a live snapshot may still see is a ghost: `map` has its place, with None, and
-    `history` what it held. Where that goes, the ghost does.
-S6  a key that is new since the last checkpoint began has no place in `history`, but is hidden from
-    who reads the state of then (native/packed.py M3): a link for each took more than the key.
-S7  `passed`: whoever alone reads an older state goes through it once, in order, and is past all
-    keys below this one, or past all if it is None. So nobody wants to know what they held.
+A checkpoint is a snapshot that lives long. Two things keep its history small:
 
-Threading: changes under the store's lock; `get` and `get_at` need none (keyspace.py S4).
+* A key that is created during a checkpoint gets no link in `history`, because a link takes more
+  memory than the key. Instead `map` marks the key as *hidden* from older positions.
+* A checkpoint reads each key once, in order. While it is the only snapshot, `passed` records how
+  far it has got: the keys below it, or all keys if it is None, need no old versions any more.
+  Taking another snapshot resets it.
+
+Not here: the layout in memory and the index of deadlines (native/packed.py); sequence numbers and
+snapshots (engine.py).
+Threading: changes under the store's lock. get() and get_at() need no lock (see keyspace.py).
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ if not cython.compiled:  # else it is inlined
 
 
 class Space(Keyspace):
-    """One keyspace. hashes: those whose fields have deadlines, once there was any."""
+    """One keyspace; a contract.Space. hashes: None until a hash has a field with a deadline."""
 
     __slots__ = ("hashes", "map", "passed")
 
@@ -65,12 +68,12 @@ class Space(Keyspace):
 
     @property
     def data_bytes(self) -> int:
-        """Keys and values held, without overhead."""
+        """The size of all keys and values, without overhead."""
         return self.map.data_bytes
 
     @property
     def volatile(self) -> int:
-        """Keys that have a deadline."""
+        """How many keys have a deadline."""
         return self.map.volatile
 
     @property
@@ -79,7 +82,7 @@ class Space(Keyspace):
         return self.map.volatile > 0 or self.hashes is not None
 
     def about(self) -> int:
-        """Keys held."""
+        """Return the number of keys, which is exact here."""
         return self.map.count
 
     # -- reading ---------------------------------------------------------------------------------
@@ -99,11 +102,11 @@ class Space(Keyspace):
     def rows(
         self, start: bytes, stop: bytes | None, limit: int, reverse: bool
     ) -> list[tuple[bytes, Stored]]:
-        """keys(), with what they hold."""
+        """Like keys(), but with their values."""
         return self.map.rows(start, stop, limit, reverse)
 
     def key_at(self, index: int) -> bytes:
-        """A key about at `index` in key order, in [0, len)."""
+        """Return a key whose rank in key order is roughly `index`, which is in [0, len)."""
         return self.map.near((index + 0.5) / max(1, self.map.count))
 
     def some(
@@ -121,9 +124,9 @@ class Space(Keyspace):
         return [(key, self.map.deadline(key)) for key in keys]
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
-        """See contract.Space."""
+        """See contract.Space. Walks the map's heap of deadlines, four children a node, in order."""
         found: list[tuple[bytes, int]] = []
-        front: list[tuple[int, int, bytes]] = []  # deadlines, and whose: one of them is the next
+        front: list[tuple[int, int, bytes]] = []  # the candidates: (deadline, heap index, key)
         size = self.map.volatile
         below = range(min(1, size))
         while True:
@@ -150,9 +153,9 @@ class Space(Keyspace):
         now_ms: int,
         reverse: bool,
     ) -> tuple[list[tuple[bytes, Stored]], bytes | None]:
-        """One slice of a range as of `position` (pinned), without what is expired at now_ms.
+        """Read one slice of a range as of the pinned `position`, without rows expired at now_ms.
 
-        limit: keys, expired ones included, > 0. Returns the rows, and where to go on, or None.
+        limit: how many keys to examine, > 0. Returns the rows and where to continue, or None.
         """
         if position < self.kept_at or self.map.hides(position):
             return self._rows_then(start, stop, limit, position, now_ms, reverse)
@@ -189,9 +192,10 @@ class Space(Keyspace):
     def pass_by(
         self, start: bytes, limit: int, position: int, alone: bool
     ) -> tuple[list[bytes], list[Stored | None], bytes | None]:
-        """rows_at() from `start` on, by column, with what is expired, and None for what was not.
+        """Like rows_at() from `start` on, but return (keys, values, where to continue).
 
-        alone: nobody else reads an older state, and who does goes on from there (S7).
+        Expired values are included. A key that did not exist at `position` has the value None.
+        alone: no other snapshot is live, so these keys' old versions are dropped.
         """
         keys, held, onward = self.map.columns(start, limit, position, bool(self.ghosts))
         changed: list[bytes] = []
@@ -208,10 +212,11 @@ class Space(Keyspace):
     def pass_copies(
         self, start: bytes, limit: int, position: int, alone: bool
     ) -> tuple[Any, int, dict[int, Stored | None], bytes | None] | None:
-        """pass_by(), of copies: (what frozen_copies() takes, where to go on).
+        """Like pass_by(), but return the arguments of frozen_copies(), and where to continue.
 
-        None, and nothing is passed: the next row is not plain, or one of them was not then.
-        Hot: copies take a fifth of the time that objects do.
+        Returns None, and consumes nothing, if the next row is not plain (sstable/frozen.py), or if
+        one of the rows was not plain at `position`.
+        Hot: copying rows takes a fifth of the time of creating objects for them.
         """
         strings, count, places, keys, onward = self.map.copies(start, limit, position, self.history)
         if onward == start:
@@ -226,7 +231,7 @@ class Space(Keyspace):
             elif held is not None:
                 value, _, type_ = entry_of(held)
                 if type_ != TYPE_STRING or len(value) >= LARGE_BYTES:
-                    for key in keys:  # which copies() will want to hear of once more
+                    for key in keys:  # so that the next copies() reports them as changed again
                         self.map.keep(key)
                     return None
             others[places[at]] = held
@@ -235,7 +240,7 @@ class Space(Keyspace):
         return strings, count, others, onward
 
     def get_at(self, key: bytes, position: int) -> Stored | None:
-        """See Keyspace. Needs no lock either: a mark stays while anybody reads what it is for."""
+        """See Keyspace. Needs no lock either: a key stays hidden while a snapshot needs that."""
         held = Keyspace.get_at(self, key, position)
         if held is None or not self.map.hides(position):
             return held
@@ -262,7 +267,7 @@ class Space(Keyspace):
     def load(self, block: DataBlock, start: int, stop: int) -> None:
         """Add the rows [start, stop), start < stop, of a table's block; for recovery.
 
-        Raises ValueError: their keys do not ascend beyond those held.
+        Raises ValueError if their keys do not ascend, or are not above all keys in the map.
         """
         if not block.has_types:
             self.map.append_rows(
@@ -282,10 +287,10 @@ class Space(Keyspace):
     def put(self, key: bytes, held: Stored, sequence: int, pinned: int) -> None:
         """Store a value.
 
-        sequence: of the batch; pinned: the newest live snapshot's position, or -1.
+        sequence: the number of the batch; pinned: the newest live snapshot's position, or -1.
         """
         if pinned < 0 or not self._is_wanted(key) or Keyspace.changed_since(self, key, pinned):
-            self.map.put(key, held)  # nobody asks what it held, or that is kept already
+            self.map.put(key, held)  # the old value is not needed, or is saved already
         elif not self.map.put_hidden(key, held, pinned):
             self._keep(key, sequence, pinned)
             self.map.put(key, held)
@@ -297,7 +302,7 @@ class Space(Keyspace):
             self._await(key, first_ms)
 
     def put_many(self, keys: list[bytes], values: list[Stored], sequence: int, pinned: int) -> None:
-        """put() of each key with the value at its place."""
+        """put() each key with the value at the same index."""
         at, stop = 0, len(keys)
         while at < stop:
             if pinned < 0 or (self.passed is None and not self.ghosts):
@@ -307,7 +312,7 @@ class Space(Keyspace):
                 at += 1
 
     def put_rows(self, rows: FramedPuts, sequence: int, pinned: int) -> None:
-        """put() of each of them; their order may be late (Packed.put_rows)."""
+        """put() each row. Sorting the new keys may be deferred (Packed.put_rows)."""
         for at in range(rows.count):
             if pinned < 0 or (self.passed is None and not self.ghosts):
                 self.map.put_rows(first_of(rows.data), rows.places, at, rows.count)
@@ -344,14 +349,14 @@ class Space(Keyspace):
         self.put(key, patched(self.map.get(key), offset, data), sequence, pinned)
 
     def patch_bytes(self, key: bytes, stop: int, pinned: int) -> int:
-        """About what patch() of a string up to `stop` allocates at once, bytes."""
+        """Estimate the bytes that patch() allocates at once, for data that ends at `stop`."""
         if (pinned < 0 or not self._is_wanted(key)) and self.map.overwrites(key, stop):
             return 0
         found = self.map.weigh(key)
         return stop if found is None else max(stop, found[0])
 
     def edit_bytes(self, key: bytes, type_: int, steps_bytes: int, pinned: int) -> int:
-        """About what edit() allocates at once beside the steps, bytes."""
+        """Estimate the bytes that edit() allocates at once, besides those of the steps."""
         live = self.map.live(key, type_, 0)
         if live is not None:
             return edit_bytes(live, steps_bytes, pinned)
@@ -376,7 +381,7 @@ class Space(Keyspace):
             self._await(key, after_ms)
 
     def thaw(self, key: bytes) -> Stored | None:
-        """What a key holds; a collection is a live one from now on."""
+        """Like get(), but decode a collection, and keep it decoded in the map from now on."""
         held = self.map.get(key)
         if type(held) is Entry and held.type != TYPE_STRING and type(held.value) is bytes:
             held = held._replace(value=decoded(held, held.type, 0))  # type: ignore[arg-type]
@@ -400,15 +405,18 @@ class Space(Keyspace):
     def _await(self, key: bytes, first_ms: int) -> None:
         """See Hashes.expect()."""
         if self.hashes is None:
-            self.hashes = Hashes(self.map)  # not self: the two would keep each other
+            self.hashes = Hashes(self.map)  # not self: that would be a reference cycle
         self.hashes.expect(key, first_ms)
 
     def _is_wanted(self, key: bytes) -> bool:
-        """Whether any snapshot may still ask what a key holds now."""
+        """Whether a snapshot may still read this key."""
         return self.passed is not None and key >= self.passed
 
     def _pass(self, changed: list[bytes], onward: bytes | None) -> None:
-        """Whoever alone reads an older state goes on there (S7). changed: keys it has just read."""
+        """Record that the only snapshot has read all keys below `onward`.
+
+        changed: the keys just read that have old versions; those are dropped.
+        """
         for key in changed:
             del self.history[key]
             if key in self.ghosts:
@@ -417,7 +425,7 @@ class Space(Keyspace):
         self.passed = onward
 
     def _keep(self, key: bytes, sequence: int, pinned: int) -> None:
-        """_remember(), which does not know that a key is hidden (S6)."""
+        """Like _remember(), but first give a hidden key the link that records its creation."""
         since = self.map.hidden_since(key)
         if since and key not in self.history:
             self.history[key] = (since, None, None)
@@ -427,12 +435,12 @@ class Space(Keyspace):
         self.map.remove(ghost)
 
     def _check(self) -> None:
-        """Verify S2, S3 and the counters; tests call it after every step."""
+        """Check the ghosts, the history and the counters; tests call it after every step."""
         keys = self.map.keys(b"", None, 2**40, False)
         places = self.map.keys(b"", None, 2**40, False, True)
-        assert places == sorted({*keys, *self.ghosts}), "S2"
-        assert len(places) == len(keys) + len(self.ghosts), "S2: a ghost is deleted"
-        assert self.ghosts <= self.history.keys(), "S2: nobody wants to see a ghost any more"
+        assert places == sorted({*keys, *self.ghosts}), "the order is not the keys and the ghosts"
+        assert len(places) == len(keys) + len(self.ghosts), "a ghost has a value"
+        assert self.ghosts <= self.history.keys(), "a ghost has no old version"
         held = {key: entry_of(self.map.get(key) or b"") for key in keys}
         self._check_history()
         assert self.volatile == sum(entry.deadline_ms > 0 for entry in held.values())

@@ -1,23 +1,23 @@
-"""What a table's blocks hold: rows in columns, the index, maps from names to values.
+"""The contents of a table's blocks: rows in columns, the index, maps from names to values.
 
-Owns the payloads' bytes (docs/formats/sstable.md); not the seal around them (format.py) and not
-which rows share a block (writer.py).
-
-B1  decode is the inverse of encode; every byte of a payload has a meaning, and none is left over.
-B2  decode believes no count and no length: a payload costs memory in proportion to its own size.
-B3  the rows of a block are in order, and of one keyspace.
-
-A row is a plain tuple, because tuples are what Python makes and takes apart fastest:
+The bytes are described in docs/formats/sstable.md. A row is a plain tuple, because Python creates
+and unpacks nothing faster:
 
     (keyspace, key, value, deadline_ms, type)
 
-    keyspace 0..255; deadline_ms since 1970, 0 for none; type: coding.batch.TYPE_*, or TOMBSTONE
-    with an empty value where the row says that the key was removed.
+The keyspace is 0 to 255. The deadline is in ms since 1970, or 0 for none. The type is one of
+coding.entry's TYPE_*, or TOMBSTONE, with an empty value, for a deleted key.
 
-A version is a row with its sequence number as its sixth field. The memory engine has one version
-of a key and no use for it; whoever merges tables has, and moves one object a row then.
+A *version* is a row with its sequence number as a sixth field, so that a merge moves one object per
+row. The memory engine has one version of each key and needs no sequence numbers.
 
-What is wrong with a payload is raised as ValueError: the caller knows the path and the offset.
+* Decoding is the inverse of encoding: every byte of a payload has a meaning, and none is left over.
+* Decoding trusts no count or length, so a payload costs memory in proportion to its own size.
+* The rows of a block are in order, and of one keyspace.
+
+A malformed payload raises ValueError; the caller adds the path and the offset.
+
+Not here: a block's checksum and compression (format.py), and which rows share a block (writer.py).
 Threading: pure functions. A DataBlock's rows do not change; any number of threads may read it.
 """
 
@@ -54,7 +54,7 @@ VersionRow = tuple[int, bytes, bytes, int, int, int]
 Columns = tuple[list[bytes], list[bytes], Iterable[int] | None, Iterable[int] | None]
 
 TOMBSTONE = 255
-"""The type of a row that says: this key is gone. No value has this type."""
+"""The type of a row that records a key's deletion. No value has this type."""
 
 U64_LIMIT = 2**64
 """Deadlines are below it."""
@@ -73,20 +73,20 @@ _KNOWN_FLAGS = _HAS_TYPES | _HAS_DEADLINES | _HAS_SEQUENCES
 # The columns' bytes a row: key end u32, value end u32; type u8, deadline u64, sequence u64.
 ENDS_SIZE = 8
 NUMBERED_SIZE = ENDS_SIZE + 8
-"""What a string with a sequence number adds to a block beside its key and its value, bytes."""
+"""The bytes that a string with a sequence number adds to a block, besides its key and value."""
 MAX_ROW_OVERHEAD = _DATA.size + 17
-"""What a block with one row holds besides its key, its value and their ends, at most, bytes."""
+"""The most bytes that a block of one row has besides the key, the value and their end offsets."""
 
-# What a DataBlock takes beside its bytes; interpreted also its columns' objects, and for each
-# listed key the object around its bytes (33), its rounding up to 16 (8), its place in the list (8).
+# Memory estimates, in bytes. A DataBlock's own overhead; when interpreted, also its columns'
+# objects, and for each listed key its object (33), rounding up to 16 (8) and its list slot (8).
 _BLOCK_MEMORY = 600
 _COLUMNS_MEMORY = 400
 _KEY_MEMORY = 49
-# An object around bytes; and what an index takes for each block where its last keys are listed.
+# A bytes object's overhead; and an index's memory per block, if its last keys are in a list.
 _OBJECT_MEMORY = 40
 _LISTED_MEMORY = 120
 
-# Columns of up to so many numbers are checked at once (_ascends): the top bit of each u32.
+# _ascends() checks a column of up to _LANES numbers at once. _LANE_TOPS: the top bit of each u32.
 _LANES = 4096
 _LANE_TOPS = int.from_bytes(b"\0\0\0\x80" * _LANES, "little")
 
@@ -104,7 +104,7 @@ _KIND_BYTES = 2
 
 
 def stored_key(keyspace: int, key: bytes) -> bytes:
-    """Keyspace and key as one byte string with the same order; what indexes and bounds use."""
+    """Return the *stored key*: the keyspace byte, then the key. Indexes and bounds use these."""
     if cython.compiled:
         return joined(keyspace, key)
     return _PREFIXES[keyspace] + key
@@ -118,10 +118,10 @@ def encode_rows(
     types: Sequence[int] | None,
     sequences: Sequence[int] | None,
 ) -> list[bytes]:
-    """A data block's payload, in parts; a single large value is not copied.
+    """Return a data block's payload, in parts; a single large value is not copied.
 
-    The columns are of one length, >= 1, ordered and within their ranges: the writer checked. None
-    stands for zeros.
+    The caller has checked that the columns have the same length, >= 1, and that the rows are in
+    order and their numbers in range. A column of None stands for zeros.
     """
     count = len(keys)
     flags = 0
@@ -142,7 +142,7 @@ def encode_rows(
 
 
 def _packed_ends(items: Sequence[bytes]) -> bytes:
-    """Where each item ends, if they follow each other; u32. Raises ValueError: it is no u32."""
+    """Return the items' end offsets, if concatenated, as u32. Raises ValueError on overflow."""
     if not cython.compiled:
         return struct.pack(f"<{len(items)}I", *accumulate(map(len, items)))
     made = array("I", bytes(4 * len(items)))
@@ -156,7 +156,7 @@ def _packed_ends(items: Sequence[bytes]) -> bytes:
 
 
 class Kept:
-    """What a cache keeps. memory_bytes: about what it takes; recent: the cache's mark."""
+    """The base class of cached objects. memory_bytes: an estimate; recent: set by the cache."""
 
     __slots__ = ("memory_bytes", "recent")
 
@@ -164,17 +164,17 @@ class Kept:
     recent: bool
 
 
-@cython.no_gc  # thousands are kept: else the collector of garbage would run more often, and longer
+@cython.no_gc  # thousands are cached, and would make garbage collections more frequent and longer
 @cython.cclass
 class DataBlock(Kept):
-    """The rows of one data block, decoded on demand. Raises ValueError: malformed.
+    """The rows of one data block, decoded on demand. Raises ValueError if it is malformed.
 
-    Making one checks the columns; a row costs nothing until it is asked for. Compiled, all is read
-    in the payload, which must not change; interpreted, the columns are copied out.
+    The constructor checks the columns; a row costs nothing until it is asked for. Compiled code
+    reads them in the payload, which must not change. Interpreted code copies the columns out.
 
-    is_plain: all rows are strings without a deadline; memory_bytes: interpreted, with its keys
-    listed. keys, values, their ends and deadlines are for merges and for loading a map, which read
-    them as raw.py says.
+    is_plain: all rows are strings without a deadline. memory_bytes: when interpreted, it includes
+    the result of list_keys(). keys, values, key_ends, value_ends and deadlines are the raw columns
+    (coding/raw.py), for merges and for loading a map.
     """
 
     __slots__ = (
@@ -203,7 +203,7 @@ class DataBlock(Kept):
         self._has_sequences = bool(flags & _HAS_SEQUENCES)
         self.is_plain: bool = not flags & (_HAS_TYPES | _HAS_DEADLINES)
         self.recent = False
-        self._is_ordered = False  # as far as is known
+        self._is_ordered = False  # True once check_order() has checked all rows
         self._key_list: list[bytes] | None = None
         self._take_columns(payload)
         self._check_tombstones()
@@ -234,8 +234,8 @@ class DataBlock(Kept):
         self.values: bytes = view(data, value_at, len(payload))
         self.memory_bytes: int = _BLOCK_MEMORY + len(payload)
         if cython.compiled:
-            # All of these point there. A view of it would be one more thing to look at for the
-            # collector of garbage.
+            # The columns point into the payload, so keep it alive. Prefer the bytes object: a
+            # memoryview would be one more object for the garbage collector to track.
             owner = payload.obj if type(payload) is memoryview else payload
             self._payload = owner if type(owner) is bytes else payload
         else:
@@ -243,7 +243,7 @@ class DataBlock(Kept):
             self.memory_bytes += _COLUMNS_MEMORY + len(self.keys) + _KEY_MEMORY * count
 
     def list_keys(self) -> None:
-        """Interpreted: make all keys, which takes ten look-ups' time; each takes a tenth then."""
+        """When interpreted, list all keys. That costs ten lookups, and makes each 10x faster."""
         if not cython.compiled and self._key_list is None:
             self._key_list = _slices(self.keys, self.key_ends, 0, self.count)
 
@@ -279,9 +279,9 @@ class DataBlock(Kept):
         )
 
     def look(self, key: bytes) -> bytes | VersionRow | None:
-        """The newest row of a key of its keyspace: the value alone of a plain one; or None.
+        """Return the newest version of a key, or None; only its value if the block is plain.
 
-        Hot: find() and version() for look-ups, in one call.
+        The key is one of the block's keyspace. Hot: find() and version() in one call.
         """
         keys = self._key_list
         if keys is None:
@@ -298,9 +298,9 @@ class DataBlock(Kept):
         return self.version(row)
 
     def versions(self, start: int, stop: int) -> list[VersionRow]:
-        """The rows [start, stop), 0 <= start <= stop <= count. Raises ValueError: not in order.
+        """Return the rows [start, stop), within [0, count]. Raises ValueError if out of order.
 
-        Hot: whole columns at a time, so that interpreted no row runs code but for its two slices.
+        Hot: it handles whole columns, so that interpreted code runs only two slices per row.
         """
         if start >= stop:
             return []
@@ -308,9 +308,9 @@ class DataBlock(Kept):
         return list(zip(repeat(self.keyspace), *self._columns(start, stop), strict=False))
 
     def columns(self, start: int, stop: int) -> Columns:
-        """Like versions(), by column: (keys, values, deadlines, types), the last two None if all 0.
+        """Like versions(), but return (keys, values, deadlines, types); the last two None if all 0.
 
-        0 <= start < stop <= count. Lists; the caller's.
+        0 <= start < stop <= count. The lists are new, and the caller may change them.
         """
         keys, values, deadlines, types, _ = self._columns(start, stop)
         return (
@@ -321,7 +321,7 @@ class DataBlock(Kept):
         )
 
     def pairs(self, start: int, stop: int) -> list[tuple[bytes, bytes]]:
-        """Keys and values of the rows [start, stop), 0 <= start < stop <= count; no check."""
+        """Return (key, value) of the rows [start, stop), at least one. Their order is unchecked."""
         assert 0 <= start < stop <= self.count
         if not cython.compiled:
             keys = _slices(self.keys, self.key_ends, start, stop)
@@ -337,7 +337,7 @@ class DataBlock(Kept):
         return found
 
     def check_order(self, start: int, stop: int) -> None:
-        """Check that the rows [start, stop), 0 <= start < stop <= count, are in order (B3).
+        """Check that the rows [start, stop), 0 <= start < stop <= count, are in order.
 
         Raises ValueError.
         """
@@ -360,9 +360,9 @@ class DataBlock(Kept):
         return self._seek_key(bound[1:])
 
     def find(self, key: bytes, at: int | None = None) -> int:
-        """The newest row of a key of its keyspace, or -1.
+        """Return the row number of the newest version of a key in the block's keyspace, or -1.
 
-        at: with a sequence number <= that.
+        at: consider only versions with a sequence number <= at.
         """
         row = self._seek_key(key)
         if row == self.count or not self._is_key(row, key):
@@ -377,7 +377,7 @@ class DataBlock(Kept):
     def _seek_key(self, key: bytes) -> int:
         """The first row whose key is >= `key`, else count.
 
-        Hot: of 250 keys listed 0.1 us, and compiled; else 1.7 us.
+        Hot: among 250 keys, 0.1 us if compiled or if the keys are listed; else 1.7 us.
         """
         if not cython.compiled:
             if self._key_list is not None:
@@ -396,7 +396,7 @@ class DataBlock(Kept):
         return low
 
     def _is_key(self, row: int, key: bytes) -> bool:
-        """Whether it is the key of a row."""
+        """Whether `key` is the key of that row."""
         if not cython.compiled:
             return self.key(row) == key
         start, stop, size = self.key_ends[row - 1] if row else 0, self.key_ends[row], len(key)
@@ -404,7 +404,7 @@ class DataBlock(Kept):
         return stop - start == size and order(found, size, view(key, 0, size), size) == 0
 
     def _ascends(self, start: int, stop: int) -> bool:
-        """Whether the keys of the rows [start, stop) ascend, none of them twice."""
+        """Whether the keys of the rows [start, stop) ascend strictly."""
         if not cython.compiled:
             keys = _slices(self.keys, self.key_ends, start, stop)
             return all(map(lt, keys, islice(keys, 1, None)))
@@ -422,9 +422,9 @@ class DataBlock(Kept):
     def _columns(
         self, start: int, stop: int
     ) -> tuple[list[bytes], list[bytes], Iterable[int], Iterable[int], Iterable[int]]:
-        """The columns of a row, of [start, stop); the last three may be endless zeros.
+        """Return keys, values, deadlines, types and sequence numbers of the rows [start, stop).
 
-        Raises ValueError: not in order.
+        The last three may be endless iterators of zeros. Raises ValueError if out of order.
         """
         assert 0 <= start < stop <= self.count
         if self._key_list is not None:
@@ -432,7 +432,7 @@ class DataBlock(Kept):
         else:
             keys = _slices(self.keys, self.key_ends, start, stop)
         sequences = u64_list(self._sequences, start, stop) if self._has_sequences else repeat(0)
-        # Interpreted, the keys that were made are compared, and not others made for it.
+        # When interpreted, compare the keys from above: _ascends() would slice them again.
         if cython.compiled:
             ascends = self._ascends(start, stop)
         else:
@@ -456,9 +456,9 @@ class DataBlock(Kept):
 
 
 class Index:
-    """Where the data blocks are, one entry a block, in order; decode_index() makes one.
+    """The index of a table: each data block's offset, row count and last key. See decode_index().
 
-    count: how many blocks; total_rows: of all; memory_bytes: about what it takes.
+    count: the number of blocks; total_rows: the rows in all of them; memory_bytes: an estimate.
     """
 
     __slots__ = (
@@ -481,7 +481,7 @@ class Index:
         self.total_rows: int = sum(u32_list(self._rows, 0, count))
         self._last_keys: list[bytes] = []
         if cython.compiled:
-            self._payload = payload  # which all of these point into; and the next one:
+            self._payload = payload  # this and _offset_bytes keep the pointers valid
             self._offset_bytes = offsets.tobytes()
             self._offsets = u64s(self._offset_bytes, 0, count + 1)
             self.memory_bytes: int = 2 * _OBJECT_MEMORY + len(payload) + 8 * count
@@ -510,14 +510,14 @@ class Index:
         return self._rows[number]
 
     def offset(self, number: int) -> int:
-        """Where a block starts in the file, 0 <= number <= count; of count: where the last ends."""
+        """Return a block's offset in the file; for number == count, where the last block ends."""
         assert 0 <= number <= self.count
         return self._offsets[number]
 
     def find(self, wanted: bytes, low: int = 0) -> int:
         """The first block from `low` on whose last key is >= a stored key; else count.
 
-        Hot: 0.2 us of a thousand blocks.
+        Hot: 0.2 us among a thousand blocks.
         """
         if not cython.compiled:
             return bisect_left(self._last_keys, wanted, low)
@@ -544,12 +544,12 @@ class Index:
         return low
 
     def is_in(self, number: int, keyspace: int) -> bool:
-        """Whether a block, 0 <= number < count, is of a keyspace; its last key has a byte."""
+        """Whether a block, 0 <= number < count, is of a keyspace. Its last key must not be b""."""
         assert 0 <= number < self.count
         return self._keys[self._ends[number - 1] if number else 0] == keyspace
 
     def check(self, number: int, block: DataBlock) -> None:
-        """Check that a block is the one that the index means by `number`. Raises ValueError."""
+        """Check that a block agrees with the index entry `number`. Raises ValueError."""
         if block.count != self._rows[number]:
             raise ValueError(f"{block.count} rows, the index says {self._rows[number]}")
         if self._compare(number, block, block.count - 1) != 0:
@@ -558,12 +558,12 @@ class Index:
             raise ValueError("the first key is below the last one of the block before")
 
     def _compare(self, number: int, block: DataBlock, row: int) -> int:
-        """Below 0, 0 or above: the last key of block `number`, to a row's of any block."""
+        """Compare the last key of entry `number` with a row's key: below 0, 0, or above 0."""
         if not cython.compiled:
             last, other = self._last_keys[number], stored_key(block.keyspace, block.key(row))
             return (last > other) - (last < other)
         start, stop = self._ends[number - 1] if number else 0, self._ends[number]
-        # The index may be damaged: a stored key has a byte, its keyspace.
+        # A stored key has at least its keyspace byte, but in a damaged index it may be empty.
         if start == stop or self._keys[start] != block.keyspace:
             return -1 if start == stop or self._keys[start] < block.keyspace else 1
         begin, end = block.key_ends[row - 1] if row else 0, block.key_ends[row]
@@ -573,7 +573,7 @@ class Index:
         )  # fmt: skip
 
     def _ascends(self) -> bool:
-        """Whether no last key is below the one before. Two blocks may end in versions of one."""
+        """Whether the last keys never descend. Two blocks may end in versions of the same key."""
         if not cython.compiled:
             return all(map(le, self._last_keys, islice(self._last_keys, 1, None)))
         ends = self._ends
@@ -590,7 +590,7 @@ class Index:
 def encode_index(
     last_keys: Sequence[bytes], rows: Sequence[int], sizes: Sequence[int]
 ) -> list[bytes]:
-    """An index block's payload, in parts. sizes: of the sealed data blocks, bytes."""
+    """Return an index block's payload, in parts. sizes: those of the sealed data blocks."""
     count = len(last_keys)
     return [
         _COUNT.pack(count),
@@ -602,7 +602,7 @@ def encode_index(
 
 
 def decode_index(payload: bytes | memoryview, start: int) -> Index:
-    """The index; `start`: where the first data block starts, bytes."""
+    """Decode an index block's payload. start: the offset of the first data block."""
     payload = bytes(payload)
     if len(payload) < _COUNT.size:
         raise ValueError("the index is cut short")
@@ -615,8 +615,8 @@ def decode_index(payload: bytes | memoryview, start: int) -> Index:
 def encode_map(pairs: Mapping[str, int | bytes]) -> bytes:
     """A properties or directory block's payload: pairs in the order of their names.
 
-    Raises ValueError: a name of no byte or > 65535 bytes, a number outside 64 bits, a value of
-    neither type.
+    Raises ValueError if a name is empty or longer than 65535 bytes, a number does not fit 64 bits,
+    or a value is neither int nor bytes.
     """
     parts = [_COUNT.pack(len(pairs))]
     for name, value in sorted((name.encode(), value) for name, value in pairs.items()):
@@ -681,9 +681,9 @@ def _offsets(sizes: array[int], count: int, start: int) -> array[int]:
 
 
 def _check_ends(ends: array[int], count: int) -> None:
-    """Check that a column of `count` end offsets does not go back. Raises ValueError.
+    """Check that a column of `count` end offsets never decreases. Raises ValueError.
 
-    If they did, many long slices could share few bytes, and a small block cost much memory (B2).
+    Otherwise many long slices could overlap, and a small block could cost a lot of memory.
     """
     if cython.compiled:
         for row in range(1, count):
@@ -696,10 +696,11 @@ def _check_ends(ends: array[int], count: int) -> None:
 
 
 def _ascends(column: bytes, count: int) -> bool:
-    """Whether `count` <= _LANES numbers, u32, are below 2^31 and do not go back.
+    """Whether `count` <= _LANES numbers, u32, are all below 2^31 and never decrease.
 
-    Hot: each number is a lane of one integer, its top bit lent to the subtraction of the one
-    before, and still there where that was no more. 2.5 us for 250 numbers, where sorting takes 5.4.
+    Hot: the column is read as one big integer, with a 32-bit lane for each number. Set each lane's
+    top bit and subtract the previous lane: the bit survives unless the previous number was larger.
+    That takes 2.5 us for 250 numbers, where sorting them takes 5.4.
     """
     lanes = int.from_bytes(column, "little")
     tops = _LANE_TOPS >> 32 * (_LANES - count)
@@ -707,7 +708,7 @@ def _ascends(column: bytes, count: int) -> bool:
 
 
 def _check_versions(keys: list[bytes], sequences: Iterable[int]) -> None:
-    """Check the order of rows some of which may be versions of one key: newest first."""
+    """Check that the keys ascend, and that several versions of one key come newest first."""
     versions = zip(keys, sequences, strict=False)  # the sequences may be endless zeros
     for (key, sequence), (next_key, next_sequence) in pairwise(versions):
         if key > next_key or (key == next_key and sequence <= next_sequence):

@@ -1,29 +1,30 @@
-"""The filter of a table: which keys it certainly does not hold (docs/formats/sstable.md).
+"""A table's Bloom filter, which rules out keys that the table does not have.
 
-Owns the hash of a key, the probe made of it, and the bits; not when a table is asked.
+A filter (docs/formats/sstable.md) consists of lines of 64 bytes. A key's hash picks one line, and
+one bit in each of the line's eight words; the key passes if all eight bits are set. So a lookup
+touches one cache line, and in interpreted Python it is two operations on one integer.
 
-F1  a key that was added is never denied. Of other keys about 1 % pass at 10 bits a key.
-F2  one hash, and one probe, serve every table; they depend on nothing but the keyspace and the
-    key, in every process and version.
+* A key that was added always passes. Of other keys, about 1 % pass at 10 bits a key.
+* The hash depends only on the keyspace and the key, in every process and release. So a lookup
+  computes one *probe* from it, and uses that for every table.
 
-A filter is cut into lines of 64 bytes. A key's hash picks one line, and in each of the line's
-eight words one bit; a key passes if all eight are set. So a look-up touches one cache line, and
-in interpreted Python is two operations on one integer.
-
-The hash is CRC-32, spread by a multiplication: 32 bits of choice, not 64, so that of a table with n
-keys n / 2^32 more pass (0.02 % for a million). What passes of 40000 absent keys, of several kinds,
-beside 60000 present ones at 10 bits, and what one hash of 16 bytes takes, interpreted:
+The hash is CRC-32, spread to 64 bits by a multiplication. It still has only 2^32 values, so in a
+table of n keys another n / 2^32 of the absent keys pass: 0.02 % for a million. For three hashes,
+here are the time for 16 bytes, interpreted, and how many of 40000 absent keys of several kinds
+pass a filter of 60000 keys at 10 bits:
 
     hash                          ns   counters  big-endian  random   UUIDs   paths
     CRC-32, multiplied            89     1.03 %      1.11 %  1.03 %  1.08 %  1.04 %
     CRC-32 of key and reverse    168     1.04 %      1.17 %  1.05 %  1.06 %  1.07 %
     BLAKE2b of 8 bytes           353     1.05 %      1.06 %  1.05 %  1.05 %  1.06 %
 
-(Two CRCs with different seeds are no better than one: they differ by a constant of the length. A
-product of the key as an integer takes 168 ns for 16 bytes, and more with each.) Whoever chooses
-keys can make them pass; that costs a block read each, as a key that exists does, and no answer.
+Two CRCs with different seeds are no better than one: they differ by a constant that depends on the
+length. Multiplying the key as an integer takes 168 ns for 16 bytes, and more for longer keys. An
+attacker can choose keys that pass. Each costs a block read, as an existing key does, and changes no
+answer.
 
-Threading: pure functions; a Filter does not change; a FilterBuilder is one thread's.
+Not here: when a table's filter is consulted (reader.py).
+Threading: pure functions. A Filter is immutable; a FilterBuilder belongs to one thread.
 """
 
 from __future__ import annotations
@@ -45,10 +46,10 @@ if not cython.compiled:  # else they are inlined
     from marram.foundation.coding.raw import u32s, u64s, view
 
 Probe = Any
-"""What a look-up asks every filter; probe_of() makes it.
+"""A key, prepared once by probe_of() to be tested against many filters.
 
-Compiled it is the key's hash. Interpreted it is 32 bits that pick the line, and the eight bits in
-it, as one integer: those are made once for all the tables that are asked.
+In compiled code it is the key's hash. In interpreted code it is a pair: the 32 bits that pick the
+line, and an integer with the eight bits that must be set in that line.
 """
 
 LINE_BYTES = 64
@@ -59,12 +60,12 @@ _LINE_BITS = 8 * LINE_BYTES
 _MULTIPLIER = 0x9E3779B97F4A7C15  # 2^64 over the golden ratio
 _HASH_MASK = 2**64 - 1
 
-# Two words' bits for 12 bits of the hash: _PAIR_BITS[low + 64 * high]. Twice as fast as a shift a
-# word, and four times as fast as a bit at a time.
+# For 12 bits of the hash, the bits they pick in two words: _PAIR_BITS[low + 64 * high]. The table
+# is twice as fast as one shift per word, and four times as fast as testing bit by bit.
 _PAIR_BITS = tuple(1 << (pair & 63) | 1 << (64 + (pair >> 6)) for pair in range(4096))
 
 
-# For compiled code: what a byte adds to a CRC-32.
+# For compiled code: the lookup table of a bytewise CRC-32.
 _STEPS = b"".join(
     [(crc32(bytes((n ^ 255,))) ^ 0xFF000000).to_bytes(4, "little") for n in range(256)]
 )
@@ -74,13 +75,13 @@ _FEW_BYTES = 64
 
 
 def key_hash(keyspace: int, key: bytes) -> int:
-    """The 64-bit hash of a key (F2)."""
+    """Return the 64-bit hash of a key. It is part of the file format."""
     number: int = _checksum(keyspace, key) * _MULTIPLIER & _HASH_MASK
     return number
 
 
 def _checksum(keyspace: int, key: bytes) -> int:
-    """CRC-32 of the key from its keyspace on. Hot: compiled, a short key is not worth a call."""
+    """The key's CRC-32, seeded with its keyspace. Hot: compiled, a short key avoids the call."""
     if not cython.compiled or len(key) > _FEW_BYTES:
         found: int = crc32(key, keyspace)
         return found
@@ -92,7 +93,7 @@ def _checksum(keyspace: int, key: bytes) -> int:
 
 
 def probe_of(keyspace: int, key: bytes) -> Probe:
-    """What to ask every table's filter for this key. Hot: once a look-up."""
+    """Return the probe that tests a key against any filter. Hot: called once per lookup."""
     if cython.compiled:
         number = _checksum(keyspace, key)
         return number * _MULTIPLIER
@@ -107,11 +108,11 @@ def probe_of(keyspace: int, key: bytes) -> Probe:
 
 
 class Filter:
-    """A filter, ready to be asked. Raises ValueError: the payload is none.
+    """A decoded filter. Raises ValueError if the payload is not a whole number of lines.
 
-    lines: interpreted, as integers, for whoever asks without a call. memory_bytes: about what it
-    takes in memory: interpreted 1.6 times the payload, for whole lines as integers answer twice as
-    fast as words do.
+    lines: when interpreted, the lines as integers, for callers that inline may_contain().
+    memory_bytes: an estimate. When interpreted it is 1.6 times the payload, the price of keeping
+    whole lines as integers, which answer twice as fast as single words.
     """
 
     __slots__ = ("_count", "_payload", "_words", "lines", "memory_bytes")
@@ -136,7 +137,7 @@ class Filter:
             self.memory_bytes = 104 * self._count
 
     def may_contain(self, probe: Probe) -> bool:
-        """Whether the key may be there; False is certain (F1). Hot: 0.15 us interpreted."""
+        """Whether the key may be in the table; False is certain. Hot: 0.15 us interpreted."""
         if not cython.compiled:
             place, bits = probe
             found: bool = self.lines[place * self._count >> 32] & bits == bits
@@ -151,11 +152,11 @@ class Filter:
     def check(self, keyspace: int, keys: Sequence[bytes]) -> None:
         """Check that every one of `keys` passes. Raises ValueError."""
         if not all(map(self.may_contain, map(probe_of, repeat(keyspace), keys))):
-            raise ValueError("the filter denies a key of its table (F1)")
+            raise ValueError("the filter rejects a key that is in its table")
 
 
 class FilterBuilder:
-    """Takes the keys of a table in order, 4 bytes of memory each, and makes its filter."""
+    """Collects a table's keys in order, at 4 bytes of memory each, and builds its filter."""
 
     __slots__ = ("_checksums",)
 
@@ -163,7 +164,7 @@ class FilterBuilder:
         self._checksums = array("I")
 
     def add(self, keyspace: int, keys: Sequence[bytes], *, distinct: bool) -> None:
-        """Add keys, in order; one that is there already takes no more room.
+        """Add keys, in order. A repeated key takes no more room.
 
         distinct: no two of `keys` are equal. Hot: 0.1 us a key.
         """
@@ -178,9 +179,9 @@ class FilterBuilder:
         self._checksums.extend(checksums)
 
     def add_checksums(self, checksums: memoryview) -> None:
-        """Add distinct keys, in order, by their CRC-32, u32, seeded with the keyspace; >= 1."""
+        """Add one or more distinct keys, in order, given as their _checksum(), u32."""
         if self._checksums and checksums[0] == self._checksums[-1]:
-            checksums = checksums[1:]  # as add() has it
+            checksums = checksums[1:]  # another version of the last key, as in add()
         self._checksums.frombytes(checksums.cast("B"))
 
     def encode(self, bits_per_key: int, max_bytes: int) -> bytes:
@@ -192,7 +193,7 @@ class FilterBuilder:
 
 
 def _checksums(keyspace: int, keys: Sequence[bytes]) -> array[int]:
-    """_checksum() of each key, fast compiled."""
+    """Return _checksum() of each key; this variant is the fast one in compiled code."""
     made = array("I", bytes(4 * len(keys)))
     if keys:
         found = made
@@ -202,9 +203,9 @@ def _checksums(keyspace: int, keys: Sequence[bytes]) -> array[int]:
 
 
 def lines_of(checksums: array[int], count: int) -> bytes:
-    """A filter of `count` lines for keys with these checksums, fast interpreted.
+    """Return a filter of `count` lines for the keys with these checksums.
 
-    Hot: 0.45 us a key.
+    Hot: this variant is the fast one in interpreted code, at 0.45 us a key.
     """
     lines = [0] * count
     pairs = _PAIR_BITS
@@ -220,7 +221,7 @@ def lines_of(checksums: array[int], count: int) -> bytes:
 
 
 def words_of(checksums: array[int], count: int) -> bytes:
-    """lines_of(), fast compiled: a word at a time, without the interpreter's lock.
+    """Like lines_of(), for compiled code: a word at a time, without the GIL.
 
     Hot: 0.02 us a key.
     """

@@ -1,16 +1,17 @@
-"""The table file around its blocks (docs/formats/sstable.md): header, sealed blocks, footer.
+"""The structure of a table file (docs/formats/sstable.md): header, sealed blocks, footer.
 
-Owns packing, sealing and checking; not what blocks hold (block.py) and not files (writer.py,
-reader.py).
+To *seal* a block is to wrap its payload, compressed or not, in a block header and a checksum.
 
-T1  a block's checksum covers its place: file number, offset and store id are its seed, so that a
-    block read back from any other place, file or store fails.
-T2  the file header's layout and checksum are the same in every format version. A damaged version
-    field therefore reads as damage, and an intact newer version as UnsupportedFormat.
-T3  no length is believed before the checksum over it was right; what inflating may make of a block
-    is bounded in coding/compression.py.
+* A block's checksum is seeded with the file number, the offset and the store id. So a block that is
+  read from any other offset, file or store fails its check.
+* The file header has the same layout and checksum in every format version. So a damaged version
+  field reads as damage, and an intact header of a newer version as UnsupportedFormat.
+* No length is used before the checksum over it has matched. How large a block may get when it is
+  decompressed is limited in coding/compression.py.
 
-What is wrong with the bytes is raised as ValueError: the caller knows the path and the offset.
+Malformed bytes raise ValueError; the caller adds the path and the offset.
+
+Not here: the contents of blocks (block.py), and files (writer.py, reader.py).
 Threading: pure functions.
 """
 
@@ -73,12 +74,12 @@ class Place(NamedTuple):
     store_id: bytes
 
     def seed(self, offset: int) -> int:
-        """Where the checksum of the bytes at `offset` starts from (T1)."""
+        """Return the seed for the checksum of the bytes at `offset`."""
         return place_seed(self.number, offset, self.store_id)
 
 
 class Handle(NamedTuple):
-    """Where a block is: [offset, offset + size) of the file, bytes, its seal included."""
+    """Where a block is in its file: the bytes [offset, offset + size), including its seal."""
 
     offset: int
     size: int
@@ -93,19 +94,19 @@ _HANDLE = struct.Struct("<QI")
 
 
 def pack_handle(handle: Handle) -> bytes:
-    """A handle as the directory holds it."""
+    """Encode a handle for the directory block."""
     return _HANDLE.pack(*handle)
 
 
 def unpack_handle(data: bytes) -> Handle:
-    """A handle from the directory."""
+    """Decode a handle from the directory block."""
     if len(data) != _HANDLE.size:
         raise ValueError(f"a handle of {len(data)} bytes")
     return Handle(*_HANDLE.unpack(data))
 
 
 def pack_header(place: Place, magic: bytes = MAGIC) -> bytes:
-    """The file's first HEADER_SIZE bytes. magic: of another kind of file made of sealed blocks."""
+    """Return the file header. Blob files, which have sealed blocks too, pass their own magic."""
     fields = _HEADER.pack(
         magic, FORMAT_VERSION, KIND_CRC32, 0, place.store_id, place.number, 0
     )[:-_CHECKSUM_SIZE]  # fmt: skip
@@ -113,23 +114,22 @@ def pack_header(place: Place, magic: bytes = MAGIC) -> bytes:
 
 
 def has_header(data: bytes, magic: bytes = MAGIC) -> bool:
-    """Whether `data` begins with an intact header, but for the magic."""
+    """Whether `data` begins with a header that would be intact if it had this magic."""
     end = HEADER_SIZE - _CHECKSUM_SIZE
     checksum = crc32(magic + data[len(magic) : end])
     return len(data) >= HEADER_SIZE and _U32.unpack_from(data, end)[0] == checksum
 
 
 def check_header(data: bytes, place: Place, expected: bytes = MAGIC, what: str = "table") -> None:
-    """Check that a file which starts with `data` is the table `place`.
+    """Check that `data` is the start of the file `place`. Raises ValueError.
 
-    expected, what: the magic, and the word for it, of another kind of file.
-
-    Raises UnsupportedFormat: an intact header of a format this version does not know.
+    expected, what: for a file that is no table, its magic, and what messages call it.
+    Raises UnsupportedFormat if the header is intact, but of a format this release does not know.
     """
     if len(data) < HEADER_SIZE:
         raise ValueError("the file header is cut short")
     magic, version, kind, zero, store_id, number, _ = _HEADER.unpack_from(data)
-    # Not seeded with the place: a foreign file should be called foreign, not damaged.
+    # The header's checksum has no seed, so that a foreign file is reported as foreign, not damaged.
     if is_later(data) and not has_header(data, expected):
         raise LaterFormat(f"a file that begins with {magic!r}")
     if magic != expected:
@@ -154,7 +154,7 @@ def pack_footer(directory: Handle, place: Place) -> bytes:
 
 
 def unpack_footer(data: bytes, file_size: int, place: Place) -> Handle:
-    """Where the directory is, from the last FOOTER_SIZE bytes of a file whose header was right."""
+    """Return the directory's handle from the footer, once the file's header has been checked."""
     if len(data) != FOOTER_SIZE:
         raise ValueError("the footer is cut short")
     offset, size, version, kind, zero, end, number, store_id, magic, checksum = _FOOTER.unpack(data)
@@ -178,10 +178,10 @@ def seal_block(
     offset: int,
     packer: Compressor | None = None,
 ) -> list[bytes]:
-    """A block for `offset`, as parts to write one after the other.
+    """Seal a block that will be written at `offset`; return its parts, to be written in order.
 
-    parts: the payload, at most MAX_PAYLOAD bytes together. packer: None not to compress; what does
-    not shrink by an eighth is stored as it is, for the sake of its readers.
+    parts: the payload, at most MAX_PAYLOAD bytes in all. packer: None for no compression. A payload
+    that does not shrink by an eighth is stored uncompressed, which is faster to read.
     """
     raw_size = stored_size = sum(map(len, parts))
     if raw_size > MAX_PAYLOAD:
@@ -200,7 +200,7 @@ def seal_block(
 
 
 def block_size(data: memoryview) -> int:
-    """How large the block is that starts `data`, by its header; nothing has checked that yet."""
+    """Return the size of the block at the start of `data`, according to its unverified header."""
     if len(data) < BLOCK_OVERHEAD:
         raise ValueError(f"{len(data)} bytes are too few for a block")
     size: int = _BLOCK.unpack_from(data)[2]
@@ -208,11 +208,11 @@ def block_size(data: memoryview) -> int:
 
 
 def unseal_block(data: memoryview, kind: int | None, seed: int) -> memoryview:
-    """The payload of the block that fills `data`; it may point into `data`.
+    """Verify the block that fills `data`, and return its payload, which may point into `data`.
 
-    kind: which it must be, or None for any. seed: place.seed of its offset. Raises
-    UnsupportedFormat: it is intact, but compressed in an unknown way, or with zstd where there is
-    none.
+    kind: the expected block kind, or None for any. seed: FileId.seed() of the block's offset.
+    Raises UnsupportedFormat if the block is intact, but its compression is unknown, or is zstd and
+    that is not installed.
     """
     size = len(data)
     if size < BLOCK_OVERHEAD:

@@ -1,23 +1,22 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-"""Rows that change no more, in key order, of a map or of a merge; for compiled code.
+"""Rows that no longer change, as arrays of addresses that compiled code reads without the GIL.
 
-Owns that order, and where the rows are; not what is made of them (writer.py).
+Whatever a flush does while it holds the GIL delays the store's writers. Building lists of keys and
+values would need the GIL, and a lookup for each key. Instead the map is walked once, in its own
+order, to note the addresses of its keys and values. Sorting the rows, measuring them and copying
+them into blocks (packing.py) then reads those addresses, and needs no GIL.
 
-A flush beside a writer costs that writer whatever it does with the interpreter's lock, and a list
-of keys and one of values cost both the lock and a look-up a key. So the map is walked once, in the
-order it is in memory, for where its keys and values are; what comes after that, sorting them,
-measuring them, copying them into blocks, reads them there and needs no lock.
+Only *plain* rows take this path: strings below a size that the caller gives, with or without a
+deadline. The addresses must stay valid, and there are three ways to get such rows:
 
-Z1  the map neither changes nor goes while this is there: the caller promises the one, and the
-    other is seen to here. So what it holds stays where it is. Where a map does change, copies of
-    its rows are frozen instead, some thousand at a time.
-Z2  a row is *plain* if its value is a string shorter than the caller says; it may have a deadline.
+    FrozenRows(map)  a map that the caller promises not to change; FrozenRows keeps it alive
+    frozen_copies()  copies of a few thousand rows of a map that still changes
+    Copies           copies of a merge's rows, which are in order, but in short-lived blocks
 
-A merge has its rows in order already, but in blocks that go: it copies them, next to each other.
+Interpreted, this module is slow, and only the tests use it.
 
-Interpreted this is slow, and nothing uses it but the tests.
-
-Threading: one thread's, beside any who read the map.
+Not here: writing the rows to a table (writer.py).
+Threading: an object belongs to one thread. Other threads may read the map meanwhile.
 """
 
 from __future__ import annotations
@@ -50,29 +49,30 @@ if not cython.compiled:  # else they are inlined
     from marram.storage.engines.sstable.sorting import sort_words
 
 LARGE_BYTES = 64 * 1024
-"""Values from this size on are not copied into a block's room: they are not plain."""
+"""A value of this size or more is not plain: it is not copied into a buffer of blocks."""
 
-# What is copied at most before it is frozen: bytes, and rows.
+# The capacity of a Copies, in bytes and in rows.
 _COPIES_BYTES = 512 * 1024
 _COPIES = 4096
 
-# Rows found before others may run: half a millisecond.
+# How many rows are visited before other threads may run: half a millisecond's worth.
 _SLICE_ROWS = 16_384
-# Up to so many keys are compared with each other, and sorted by eight of their bytes beyond that.
+# Up to this many keys are sorted by comparison; more are sorted by radix, on eight of their bytes.
 _FEW = 32
-# How often: keys that share more than that are compared.
+# The radix sort's deepest recursion. Keys that are still tied then are sorted by comparison.
 _DEPTH = 12
 _WORD = 8  # bytes
 _NUMBERED = NUMBERED_SIZE
 
 
 class FrozenRows:
-    """Some rows, whose keys ascend.
+    """Rows in ascending key order.
 
-    count: how many; plain_count: how many of them are plain (Z2). places: of the rows in key order,
-    among keys, values and deadlines; keys and values are where those are. Of the values and the
-    deadlines only those of plain rows are there. has_deadlines: whether any is not 0. sequences:
-    as the deadlines; or one for all, and has_sequences is False.
+    count: the number of rows; plain_count: how many of them are plain.
+    places: for each row, in key order, its index in the four arrays that follow.
+    keys, values: addresses. Values and deadlines are valid only for plain rows.
+    deadlines: all are 0 unless has_deadlines.
+    sequences: unless has_sequences, it has a single number, which applies to all rows.
     """
 
     __slots__ = (
@@ -87,10 +87,11 @@ class FrozenRows:
         pause: Callable[[], None],
         sequence: int = 0,
     ) -> None:
-        """The rows of a map.
+        """Freeze and sort the rows of a map, which must not change from now on.
 
-        held: see Z1. least_bytes: of a value that is not plain. pause: lets other threads run.
-        sequence: of all rows, < 2^63. Hot: 0.05 us a row with the interpreter's lock, 0.1 without.
+        least_bytes: values of this size or more are not plain. pause(): lets other threads run.
+        sequence: the sequence number of all rows, < 2^63.
+        Hot: 0.05 us a row with the GIL, and 0.1 us without it.
         """
         self._held = held
         self.has_sequences: bool = False
@@ -135,7 +136,7 @@ class FrozenRows:
         return start
 
     def columns(self, start: int, stop: int) -> tuple[list[bytes], list[Any]]:
-        """Keys and what they hold, of the rows [start, stop), 0 <= start <= stop <= count."""
+        """Return the keys and stored values of the rows [start, stop), within [0, count]."""
         assert 0 <= start <= stop <= self.count
         keys: list[bytes] = []
         held: list[Any] = []
@@ -181,9 +182,9 @@ class FrozenRows:
         return row
 
     def reach(self, start: int, size: int) -> int:
-        """Up to where the plain rows from `start` on come to a size in blocks, bytes; > start.
+        """Return where the plain rows from `start` on reach `size` bytes in blocks; else count.
 
-        0 <= start < count.
+        0 <= start < count. The result is above `start`.
         """
         assert 0 <= start < self.count
         total = 0
@@ -195,7 +196,7 @@ class FrozenRows:
         return self.count
 
     def outlast(self, time_ms: int) -> bool:
-        """Whether no deadline of a plain row comes by then, ms since 1970."""
+        """Whether no plain row has expired at time_ms."""
         if self.has_deadlines:
             for row in range(self.count):
                 if 0 < self.deadlines[self.places[row]] <= time_ms:
@@ -203,7 +204,7 @@ class FrozenRows:
         return True
 
     def _find(self, least_bytes: int, pause: Callable[[], None]) -> None:
-        """Note where keys and values are, in the order of the map. Raises RuntimeError: not Z1."""
+        """Note the addresses of keys and values. Raises RuntimeError if the map changes size."""
         keys, values, plain, places = self.keys, self.values, self._plain, self.places
         at = found = 0
         for key, held in self._held.items():
@@ -259,9 +260,9 @@ class FrozenRows:
 
 
 class Copies:
-    """Rows that are being copied, in the order of their keys, to be frozen.
+    """Builds FrozenRows from copies of rows, which are added in key order.
 
-    count: how many so far.
+    count: the number of rows so far.
     """
 
     __slots__ = ("_room", "_rows", "_strings", "_used", "count")
@@ -286,7 +287,7 @@ class Copies:
         deadline_ms: int,
         sequence: int,
     ) -> bool:
-        """Copy a string and its key, views with their sizes; False where there is no room."""
+        """Copy a key and its string, given as views with sizes. Returns False if it is full."""
         rows, at, used = self._rows, self.count, self._used
         behind = used + room_of(key_size)
         if at == _COPIES or behind + room_of(value_size) > _COPIES_BYTES:
@@ -303,7 +304,7 @@ class Copies:
         return True
 
     def frozen(self) -> FrozenRows:
-        """The rows; no more are added."""
+        """Return the rows. No more may be added afterwards."""
         rows = self._rows
         rows._copies = self._strings, {}
         rows.count = rows.plain_count = self.count
@@ -311,9 +312,9 @@ class Copies:
 
 
 def frozen_copies(strings: Any, count: int, others: dict[int, Stored | None]) -> FrozenRows:
-    """Rows whose keys ascend, from copies that native/packed.py made, and that stay as they are.
+    """Freeze the rows, in key order, that Packed.copies() returned. `strings` must not change.
 
-    others: by their places, the rows that hold another string than was copied; None: they are none.
+    others: by row number, a value to use instead of the copied one; None to leave the row out.
     """
     made = FrozenRows({}, 0, _nothing)
     made._take(strings, count, others)
@@ -334,9 +335,9 @@ def _sort(
     stop: int,
     depth: int,
 ) -> None:
-    """Put the rows [start, stop) in order, by eight bytes of their keys first.
+    """Sort the rows [start, stop) by key, with the method of sorting.sort_keys().
 
-    Those are the bytes behind what all the keys have in common. As sorting.sort_keys().
+    Sort by the eight bytes after the keys' common prefix, then sort each run of ties again.
     """
     if stop - start <= _FEW or depth == _DEPTH:
         _heap_sort(keys, places, start, stop)
@@ -354,7 +355,7 @@ def _sort(
 
 
 def _shared(keys: memoryview, places: memoryview, start: int, stop: int) -> int:
-    """How many bytes all keys of the rows [start, stop) begin with."""
+    """Return the length of the prefix common to the keys of the rows [start, stop)."""
     first = bytes_at(keys[places[start]])
     size = size_at(keys[places[start]])
     for at in range(start + 1, stop):
@@ -368,7 +369,7 @@ def _shared(keys: memoryview, places: memoryview, start: int, stop: int) -> int:
 
 
 def _word(place: Any, skip: int) -> int:
-    """The eight bytes after the first `skip`, as a number with their order; zeros past the end."""
+    """Return the 8 bytes after the first `skip` as a big-endian number, padded with zeros."""
     key, size = bytes_at(place), size_at(place)
     word = 0
     for at in range(skip, skip + _WORD):
@@ -377,7 +378,7 @@ def _word(place: Any, skip: int) -> int:
 
 
 def _heap_sort(keys: memoryview, places: memoryview, start: int, stop: int) -> None:
-    """Put the rows [start, stop) in order, comparing their keys."""
+    """Sort the rows [start, stop) by comparing their keys."""
     count = stop - start
     for top in range(count // 2 - 1, -1, -1):
         _sift(keys, places, start, top, count)
@@ -389,7 +390,7 @@ def _heap_sort(keys: memoryview, places: memoryview, start: int, stop: int) -> N
 
 
 def _sift(keys: memoryview, places: memoryview, start: int, top: int, count: int) -> None:
-    """Let the row at `top` sink in a heap of `count`, whose first is the last in order."""
+    """Sift the row at `top` down in a max-heap of `count` rows that begins at `start`."""
     moved = places[start + top]
     while True:
         child = 2 * top + 1

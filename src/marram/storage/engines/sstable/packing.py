@@ -1,17 +1,18 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-"""Frozen rows as data blocks, in loops over what is there, with no object a row; for compiled code.
+"""Building data blocks from frozen rows in compiled code, without an object per row or the GIL.
 
-Owns the bytes of such blocks, which are those that block.encode_rows() and format.seal_block()
-make of the same rows, and where such a block ends, which the writer does not do otherwise: its
-rules, with the rows read where they are. Not what is known of a table besides (writer.py).
+This is a second implementation of the writer's path for plain rows (frozen.py), and must produce
+the same file. It ends a block at the same row as TableWriter does, and writes the same bytes as
+block.encode_rows() and format.seal_block().
 
-Whole blocks are made next to each other, to be written at once: some megabytes in one go, without
-the interpreter's lock. A thread that needs it back may wait for five milliseconds,
-so a lock a block would make a flush slow beside a busy writer, however little it takes.
+A few megabytes of sealed blocks are built in one buffer, and written at once. A thread may wait
+five milliseconds to get the GIL back. So taking it for each block, however briefly, would make a
+flush slow beside a busy writer.
 
-Interpreted this is slow, and nothing uses it but the tests.
+Interpreted, this module is slow, and only the tests use it.
 
-Threading: one thread's.
+Not here: the table's index, filter and properties (writer.py).
+Threading: an object belongs to one thread.
 """
 
 from __future__ import annotations
@@ -35,24 +36,24 @@ if not cython.compiled:  # else they are inlined, or C
     number_run = number_seed
 
     def crc32_run(data: bytes | bytearray, at: int, stop: int, seed: int) -> int:
-        """As checksum.py has it, compiled."""
+        """The equivalent of compiled checksum.crc32_run()."""
         made: int = crc32(data[at:stop], seed)
         return made
 
 
 KEY_RATIO = 16
-"""Two neighbouring blocks hold more than this many times the last key of the first: it is what
-bounds the index where keys are long (writer.py W2)."""
+"""A block takes more rows until it would have this many times the size of its last key. That key is
+repeated in the index, so this bounds the index if keys are long."""
 
 MAX_ROW_BYTES = MAX_PAYLOAD - MAX_ROW_OVERHEAD
-"""What a row may add to a block, bytes."""
+"""The most bytes that one row may add to a block."""
 
-# What is made at once. Less would be more waits for the lock.
+# The buffer's size. With a smaller one, a flush would wait for the GIL more often.
 _ROOM_BYTES = 2 * 1024 * 1024
 _MOST_BLOCKS = 8192
 
 _KEY_RATIO = KEY_RATIO
-_LONG_BLOCK = MAX_ROW_BYTES // 2  # no more rows join for a long key's sake
+_LONG_BLOCK = MAX_ROW_BYTES // 2  # from this size on, KEY_RATIO no longer applies
 _ENDS = ENDS_SIZE
 _NUMBER = 8  # bytes of a sequence number
 _SEQUENCE_LIMIT = SEQUENCE_LIMIT
@@ -67,11 +68,12 @@ _KIND = DATA
 
 
 class Packing:
-    """Room for blocks, and what the last fill() put there.
+    """A buffer for sealed blocks, and totals of the rows that the last fill() put into it.
 
-    used: bytes; key_bytes, value_bytes: of the rows in it. expirable_rows, expirable_bytes: of
-    those with a deadline; earliest_ms, latest_ms: their deadlines, 0 if there is none.
-    lowest_sequence, highest_sequence: of the rows, where there are any.
+    used: the bytes filled. key_bytes, value_bytes: the sizes of the rows' keys and values.
+    expirable_rows, expirable_bytes: count and size of the rows with a deadline. earliest_ms,
+    latest_ms: the range of their deadlines, 0 if there is none. lowest_sequence, highest_sequence:
+    the range of sequence numbers, if there are rows.
     """
 
     __slots__ = (
@@ -101,25 +103,25 @@ class Packing:
 
     @property
     def data(self) -> memoryview:
-        """The blocks; good until the next fill()."""
+        """The sealed blocks; valid until the next fill()."""
         return memoryview(self._data)[: self.used]
 
     @property
     def blocks(self) -> list[tuple[int, int]]:
-        """Of each block: how many rows it has, and how many bytes."""
+        """The row count and the size in bytes of each block."""
         return [(self._block_rows[at], self._block_sizes[at]) for at in range(self._count)]
 
     @property
     def checksums(self) -> memoryview:
-        """Of each row's key, u32, as filter.py has them; good until the next fill()."""
+        """The checksum of each row's key, u32, for the filter; valid until the next fill()."""
         return memoryview(self._checksums)[: sum(rows for rows, _ in self.blocks)]
 
     def stop_of(
         self, rows: FrozenRows, start: int, stop: int, size: int, last_size: int, block_bytes: int
     ) -> int:
-        """The first of the rows [start, stop) that does not join a block of `size` bytes, or stop.
+        """Return the first of the plain rows [start, stop) that a begun block rejects, or stop.
 
-        They are plain. size: of the rows in the block, > 0; last_size: of the last one's key.
+        size: the bytes of the rows that are in the block, > 0; last_size: that of its last key.
         """
         return self._stop_of(
             rows.keys, rows.values, rows.places, start, stop, size, last_size, block_bytes
@@ -135,11 +137,12 @@ class Packing:
         offset: int,
         seed: int,
     ) -> int:
-        """Make blocks of the rows [start, n), all of them whole: row n <= stop - 1 joins none.
+        """Build full blocks from the plain rows [start, n), and return n.
 
-        Returns n; it is `start` where all of [start, stop) may belong to one block. The rows are
-        plain. offset: of the first block in the file; seed: its place_start(). Raises
-        InvalidArgument: they are not in order, which takes a map that changed.
+        n is below `stop`: the last block is left out, because later rows may still join it. So n is
+        `start` if all rows fit one block. offset: where the first block will be in the file; seed:
+        the file's place_start(). Raises InvalidArgument if the rows are out of order, which means
+        that their map has changed.
         """
         assert 0 <= start < stop <= rows.count
         keys, values, places = rows.keys, rows.values, rows.places
@@ -179,7 +182,10 @@ class Packing:
         offset: int,
         seed: int,
     ) -> int:
-        """fill() as far as there is room: 0; how much the first block wants, bytes; or -1."""
+        """fill() the buffer, and return 0; -1 if the rows are out of order.
+
+        If even the first block does not fit the buffer, return the size that it needs.
+        """
         self.used = self._count = self.key_bytes = self.value_bytes = 0
         self.expirable_rows = self.expirable_bytes = self.earliest_ms = self.latest_ms = 0
         self.lowest_sequence, self.highest_sequence = _SEQUENCE_LIMIT, 0
@@ -233,15 +239,15 @@ class Packing:
         last_size: int,
         block_bytes: int,
     ) -> int:
-        """stop_of(); of a new block, size 0, the first row is one in any case.
+        """See stop_of(). With size 0 it starts a new block, which always takes the first row.
 
-        Adds to key_bytes and value_bytes those of the rows up to there; _size: of the block then.
+        It adds the rows that fit to key_bytes and value_bytes, and sets _size to the block's size.
         """
         for at in range(start, stop):
             place = places[at]
             key_size, value_size = size_at(keys[place]), size_at(values[place])
             total = size + key_size + value_size + _ENDS
-            # A long last key weighs in the index: let more rows share its block.
+            # A long last key would bloat the index: let more rows share its block.
             if (
                 size
                 and total > block_bytes
@@ -267,9 +273,9 @@ class Packing:
         is_numbered: bool,
         key_bytes: int,
     ) -> None:
-        """Write the payload of the next block, but neither deadlines nor sequence numbers.
+        """Write the next block's payload, leaving gaps for deadlines and sequence numbers.
 
-        is_late, is_numbered: whether it has some. key_bytes: of all blocks before it.
+        is_late, is_numbered: whether it has those columns. key_bytes: that of all earlier blocks.
         """
         room = self._room
         count = stop - start
@@ -302,7 +308,7 @@ class Packing:
         stop: int,
         is_late: bool,
     ) -> None:
-        """Write the next block's column of sequence numbers, and note their extent."""
+        """Write the next block's column of sequence numbers, and update their range."""
         at = self.used + _PAYLOAD_AT + _COLUMNS_AT
         at += (_ENDS + _NUMBER * is_late) * (stop - start)
         for row in range(start, stop):
@@ -342,9 +348,9 @@ class Packing:
         start: int,
         stop: int,
     ) -> bool:
-        """Note the checksums of the rows [start, stop); False where one is not in order.
+        """Record the key checksums of the rows [start, stop); return False if they are unordered.
 
-        first: the row whose checksum is the first one.
+        first: the row whose checksum is at index 0.
         """
         for row in range(start, stop):
             key = keys[places[row]]
@@ -357,9 +363,9 @@ class Packing:
 
 
 def _any_of(numbers: memoryview, places: memoryview, step: int, start: int, stop: int) -> bool:
-    """Whether any of the rows [start, stop) has another number than 0.
+    """Whether any of the rows [start, stop) has a number other than 0.
 
-    step: 1; or 0 if all have the first number.
+    step: 1, or 0 if numbers[0] applies to all rows.
     """
     found = 0
     for row in range(start, stop):

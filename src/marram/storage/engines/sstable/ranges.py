@@ -1,11 +1,11 @@
-"""Range deletions of a table, and the block that holds them (docs/formats/sstable.md).
+"""A table's range deletions, and the block that stores them (docs/formats/sstable.md).
 
-Owns what a range deletion is, and the block's payload; not what it hides from whom (lsm/).
+* Decoding is the inverse of encoding: every byte has a meaning, and none is left over.
+* Decoding trusts no count or length, so memory stays in proportion to the payload.
 
-D1  decode is the inverse of encode; every byte has a meaning, and none is left over.
-D2  decode believes no count and no length: memory stays in proportion to the payload.
+A malformed payload raises ValueError; the caller adds the path and the offset.
 
-What is wrong with a payload is raised as ValueError: the caller knows the path and the offset.
+Not here: applying range deletions to reads and merges (lsm/).
 Threading: pure functions and values.
 """
 
@@ -25,11 +25,10 @@ _UNBOUNDED = 1
 
 
 class RangeDeletion(NamedTuple):
-    """Keys of [start, stop) of a keyspace were deleted at `sequence`; stop None: to its end.
+    """The keys in [start, stop) of a keyspace were deleted at `sequence`. stop None: no bound.
 
-    It hides what is older: rows with a smaller sequence number, whatever table they are in. Of a
-    row with the same one, which is of the same batch, whoever applied the batch knew which came
-    first.
+    It hides the rows with a smaller sequence number, in any table. It does not hide a row with the
+    same number: that is from the same batch, and their order was resolved when it was applied.
     """
 
     keyspace: int
@@ -39,9 +38,9 @@ class RangeDeletion(NamedTuple):
 
 
 def encode_ranges(ranges: Iterable[RangeDeletion]) -> bytes:
-    """A ranges block's payload; of ranges that differ in nothing but their stop, the longest.
+    """Return a ranges block's payload. Of ranges that differ only in their stop, the longest stays.
 
-    Raises ValueError: no range, one without keys, or a number out of its range.
+    Raises ValueError if there is no range, a range is empty, or a number is out of bounds.
     """
     ordered = sorted(ranges, key=_order)
     for keyspace, start, stop, sequence in ordered:
@@ -61,7 +60,7 @@ def encode_ranges(ranges: Iterable[RangeDeletion]) -> bytes:
 
 
 def decode_ranges(payload: memoryview) -> tuple[RangeDeletion, ...]:
-    """The range deletions, in the order of their starts; where those are equal, newest first."""
+    """Return the range deletions, ordered by their starts, and newest first for equal starts."""
     if len(payload) < _COUNT.size:
         raise ValueError("a ranges block is cut short")
     (count,) = _COUNT.unpack_from(payload)

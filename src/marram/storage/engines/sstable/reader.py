@@ -1,14 +1,13 @@
-"""Reads a table: by key, in order either way, or all of it to check it.
+"""Reading a table: looking up keys, scanning in either direction, and verifying the whole file.
 
-Owns finding, reading and cross-checking blocks; not their bytes (block.py, filter.py, format.py)
-and not keeping them: a BlockStore does, where whoever opens many tables sees all of them.
+A lookup tests the filter, finds the key's block in the index, and gets that block from the cache
+or the file. Opening keeps the index and the filter in memory; a scan needs READ_BYTES more, or one
+block if that is larger.
 
-R1  a row is returned only after the checksums over it, and over the way to it, were right.
-R2  every byte of the file has a place: header, data blocks, named blocks, directory and footer
-    touch each other and fill it.
-R3  opening costs memory for the index and the filter; reading, for READ_BYTES or one block,
-    whichever is more.
+* A row is returned only if the checksums matched, of its block and of all that led to it.
+* Header, data blocks, named blocks, directory and footer must fill the file without gaps.
 
+Not here: the bytes (block.py, filter.py, format.py), and the cache of blocks (lsm/cache.py).
 Threading: a Table does not change while it is open; any number of threads may read it.
 """
 
@@ -62,46 +61,46 @@ else:
 READ_BYTES = 1024 * 1024
 """How much a long scan reads at a time, bytes."""
 
-# A scan may end early: its first read is small, and each one four times the one before.
+# A scan may end early, so its first read is small. Each further read is four times as large.
 _FIRST_READ_BYTES = 64 * 1024
 # What opening reads first, from the end: footer, directory, properties, and a small index.
 _TAIL_BYTES = 64 * 1024
-# A short scan may end within this many blocks, and then come back: they are worth keeping.
+# A short scan caches its first blocks, this many, because it is likely to be repeated.
 _SHORT_BLOCKS = 8
 _SHORT_ROWS = 16
 _ALL_ROWS = 2**32
 
-# What a range deletion takes in memory beside its keys; and the table itself.
+# Memory estimates, in bytes: a range deletion without its keys, and a Table object.
 _RANGE_MEMORY = 240
 _TABLE_MEMORY = 2000
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
-# What look() asks where there is no filter, or one of no keys.
+# The filter lines that look() tests if the table has no filter: every key passes.
 _PASS_ALL = [-1]
 
-# A block's id is its table's number and its own, of so many bits.
+# A block's id is its table's file number, followed by this many bits for the block's number.
 _TABLE_SHIFT = 32
 
 
 class BlockStore:
-    """Where decoded blocks are kept, from one look-up to the next, by an id of 96 bits.
+    """The interface of a cache of decoded blocks, by their 96-bit block_id().
 
-    This one keeps none; whoever has room overrides all.
+    This class caches nothing; a real cache overrides all methods.
     """
 
     __slots__ = ()
 
     def get(self, block_id: int) -> DataBlock | None:
-        """The block, if it is there."""
+        """Return the block, or None if it is not cached."""
         return None
 
     def put(self, block_id: int, block: DataBlock) -> None:
-        """Keep the block, or do not."""
+        """Offer a block to the cache, which need not keep it."""
 
     def has_room(self, size_bytes: int) -> bool:
-        """Whether it keeps one of about that size, bytes, without letting another one go."""
+        """Whether a block of about this size can be cached without evicting another."""
         return False
 
 
@@ -116,12 +115,12 @@ def table_of(block: int) -> int:
 
 
 class Table(Kept):
-    """An open table; open() makes one.
+    """An open table; see open().
 
-    number: the file's own; size_bytes: of the file; row_count: tombstones included; smallest,
-    largest: stored keys of the first and the last row, b"" where there is none; properties: those
-    the writer was given, and its own ("table.rows" and so on); ranges: its range deletions, which
-    smallest and largest do not cover.
+    number, size_bytes: those of the file. row_count: includes tombstones. smallest, largest: the
+    stored keys of the first and the last row, or b"". properties: those that the writer was given,
+    and its own ("table.rows" and so on). ranges: the range deletions, which may reach beyond
+    smallest and largest.
 
     All methods may raise Corruption, with path and offset; OSError; and Closed after close().
     """
@@ -144,9 +143,9 @@ class Table(Kept):
     ) -> Table:
         """Open table `number` of the store `store_id` (16 bytes); close() will close `file`.
 
-        verify: read and check all of it first. blocks: where to keep blocks that look-ups and
-        short scans read. Raises Corruption: damaged, or another file; UnsupportedFormat: a newer
-        version's. `file` is then the caller's to close.
+        verify: read and check the whole file first. blocks: the cache for lookups and short scans.
+        Raises Corruption if it is damaged or another file; UnsupportedFormat if it is of a newer
+        version. The caller must then close `file`.
         """
         table = cls(file, Place(number, store_id), blocks)
         if verify:
@@ -182,27 +181,22 @@ class Table(Kept):
         )
 
     def may_contain(self, probe: Probe) -> bool:
-        """Whether it may have rows of the key that `probe` (filter.probe_of) is of.
-
-        Always where it has no filter.
-        """
+        """Whether it may have the key of `probe` (filter.probe_of); True if it has no filter."""
         return self._filter is None or self._filter.may_contain(probe)
 
     def get(self, keyspace: int, key: bytes, at: int | None = None) -> Row | None:
         """The newest row of a key (it may be a tombstone), or None. O(log rows), one block read.
 
-        at: with a sequence number <= that.
+        at: consider only versions with a sequence number <= at.
         """
         found = self.find(stored_key(keyspace, key), probe_of(keyspace, key), at)
         return None if found is None else found[:5]
 
     def find(self, wanted: bytes, probe: Probe, at: int | None = None) -> VersionRow | None:
-        """The newest version of a stored key, or None; get() for a tree.
+        """Like get(), but return the version, and take a key that is prepared for many tables.
 
-        wanted, probe: block.stored_key and filter.probe_of of the key, made once for all tables;
-        at: with a sequence number <= that.
-        Hot: 0.2 us where the filter denies the key, 1.8 us where the block is kept, 8 us where one
-        is read for it.
+        wanted, probe: block.stored_key() and filter.probe_of() of the key.
+        Hot: 0.2 us if the filter rejects the key, 1.8 us if the block is cached, else 8 us.
         """
         self._check_open()
         if self._filter is not None and not self._filter.may_contain(probe):
@@ -221,11 +215,10 @@ class Table(Kept):
         return None
 
     def look(self, wanted: bytes, key: bytes, probe: Probe) -> bytes | VersionRow | None:
-        """find() for a tree: of a string without a deadline the value alone, else the row.
+        """Like find(), but return only the value if the key's block is plain (DataBlock.is_plain).
 
-        wanted, key, probe: the stored key, the key in it, and filter.probe_of of them.
-        Hot: 0.2 us where the filter denies the key, 1 us where the block is kept; compiled a
-        quarter of it.
+        wanted, key, probe: the stored key, the key itself, and its filter.probe_of().
+        Hot: 0.2 us if the filter rejects the key, 1 us if the block is cached; compiled a quarter.
         """
         if self._closed:
             self._check_open()
@@ -239,7 +232,7 @@ class Table(Kept):
                 return None
         index = self._index
         number = index.find(wanted)
-        # Of versions in several blocks the newest is in the first.
+        # If the key's versions span several blocks, the newest is in the first.
         if number == index.count or not index.is_in(number, wanted[0]):
             return None
         return self._kept_block(number).look(key)
@@ -247,7 +240,7 @@ class Table(Kept):
     def look_many(
         self, wanted: Sequence[bytes], probes: Sequence[Probe]
     ) -> list[bytes | VersionRow | None]:
-        """look() for stored keys that ascend, each block used once; probes: theirs."""
+        """look() up ascending stored keys, with their probes. Each block is fetched once."""
         self._check_open()
         index = self._index
         found: list[bytes | VersionRow | None] = [None] * len(wanted)
@@ -275,13 +268,13 @@ class Table(Kept):
         reverse: bool = False,
         short: bool = False,
     ) -> Iterator[list[VersionRow]]:
-        """The rows with stored keys in [start, stop), in order, a block's at a time.
+        """Yield the versions with stored keys in [start, stop), in order, a list for each block.
 
-        start, stop: keyspace byte and key (block.stored_key), or None for no bound. reverse: the
-        exact opposite order, so the versions of a key oldest first. A list is of one keyspace.
+        start, stop: stored keys, or None for no bound. reverse: the exact opposite order, so the
+        versions of a key come oldest first. All rows of a list are of one keyspace.
 
         short: the scan is likely to end early. The first lists are then short, of 16 rows, 64 and
-        so on, and the first blocks come from where blocks are kept, and are kept.
+        so on, and the first blocks go through the cache.
         """
         for block, number, first, end in self._stretches(start, stop, reverse, short):
             rows = self._source.checked(self._index.offset(number), block.versions, first, end)
@@ -290,11 +283,11 @@ class Table(Kept):
     def columns(
         self, start: bytes, stop: bytes, *, reverse: bool = False, first: int = 0
     ) -> Iterator[Columns]:
-        """The rows with stored keys in [start, stop), without sequence numbers, by column.
+        """Like versions(), but yield columns, and no sequence numbers.
 
-        Each one ascends, also in reverse, where the later ones come first. first: rows of the first
-        one, four times as many in the next, where the scan is likely to end early: versions(short);
-        0 for whole blocks.
+        In reverse the slices come last to first, but the rows within each one still ascend.
+        first: for a short scan, the rows of the first slice; each further one has four times as
+        many. 0 for whole blocks.
         """
         most = first or _ALL_ROWS
         blocks = Blocks(self, start, stop, reverse, first)
@@ -317,15 +310,15 @@ class Table(Kept):
     def stretches(
         self, start: bytes | None = None, stop: bytes | None = None
     ) -> Iterator[tuple[DataBlock, int, int]]:
-        """The rows with stored keys in [start, stop), as blocks: (block, first row, end)."""
+        """Yield the rows with stored keys in [start, stop) undecoded: (block, first row, end)."""
         blocks = Blocks(self, start, stop, False, 0)
         while blocks.load():
             yield blocks.stretch()
 
     def most_rows(self, start: bytes, stop: bytes) -> int:
-        """About how many rows have stored keys in [start, stop): for making room beforehand.
+        """Estimate how many rows have stored keys in [start, stop), to allocate room for them.
 
-        By the index, which is believed as far as the file could hold them uncompressed.
+        The index's counts are trusted only up to what the file could hold uncompressed.
         """
         index = self._index
         low = index.find(start)
@@ -334,9 +327,9 @@ class Table(Kept):
         return min(rows, self.size_bytes // ENDS_SIZE)
 
     def keep_blocks(self, start: int, count: int) -> int:
-        """Have `count` data blocks from `start` on where blocks are kept; returns where to go on.
+        """Load `count` data blocks from `start` on into the cache; return the next one's number.
 
-        -1: that was the last, or there is no room for more.
+        Returns -1 if the table has ended, or the cache is full.
         """
         self._check_open()
         index, kept = self._index, self._kept
@@ -408,18 +401,18 @@ class Table(Kept):
                 most = min(4 * most, _ALL_ROWS)
 
     def _group_stop(self, first: int, end: int, read_bytes: int) -> int:
-        """Blocks [first, the result) come in one read: of read_bytes at most, or one block."""
+        """Return the n for which one read gets blocks [first, n): read_bytes, or one block."""
         index = self._index
         beyond = index.offset(first) + read_bytes + 1
         return max(index.find_offset(beyond, first + 1, end + 1) - 1, first + 1)
 
     def _group_start(self, first: int, end: int, read_bytes: int) -> int:
-        """Blocks [the result, end) come in one read: of read_bytes at most, or one block."""
+        """Return the n for which one read gets blocks [n, end): read_bytes, or one block."""
         index = self._index
         return index.find_offset(max(0, index.offset(end) - read_bytes), first, end - 1)
 
     def _kept_block(self, number: int) -> DataBlock:
-        """Data block `number`, from the store of blocks or for it."""
+        """Return data block `number` from the cache; on a miss, read it and cache it."""
         if self._kept is None:
             return self._read_block(number)
         its_id = self._first_id + number
@@ -435,7 +428,7 @@ class Table(Kept):
         return self._decode_block(number, self._source.read(offset, size), False)
 
     def _decode_block(self, number: int, data: memoryview, is_copied: bool) -> DataBlock:
-        """Data block `number`, which fills `data`. is_copied: hold none of it but a copy."""
+        """Decode block `number` from `data`. is_copied: copy it, so that `data` can be freed."""
         offset = self._index.offset(number)
         try:
             return self._checked_block(number, data, offset, is_copied)
@@ -445,7 +438,7 @@ class Table(Kept):
     def _checked_block(
         self, number: int, data: memoryview, offset: int, is_copied: bool
     ) -> DataBlock:
-        """_decode_block(). Raises ValueError: not what the index says."""
+        """Like _decode_block(), but raise ValueError if it is damaged or contradicts the index."""
         seed = number_seed(offset, self._file_seed)  # place.seed(offset)
         payload = unseal_block(data, DATA, seed)
         block = DataBlock(bytes(payload) if is_copied else payload)
@@ -454,12 +447,11 @@ class Table(Kept):
 
 
 class Blocks:
-    """The data blocks of a table that have rows with stored keys in [start, stop), one by one.
+    """A cursor over the data blocks of a table that have rows with stored keys in [start, stop).
 
-    block, number: the one at hand, and its place in the index; first, end: its rows in the range.
-    wanted: how many rows are likely to be taken, if those are few; else 0. The first blocks of a
-    short scan come from where blocks are kept, and are kept; all others come many with one read,
-    whose bytes they share.
+    block, number: the current block, and its place in the index. first, end: its rows in the range.
+    wanted: for a short scan, how many rows the caller expects to take; else 0. A short scan's first
+    blocks go through the cache. All other blocks are read many at a time, and share that buffer.
     """
 
     __slots__ = (
@@ -477,7 +469,7 @@ class Blocks:
         self, table: Table, start: bytes | None, stop: bytes | None, reverse: bool, wanted: int
     ) -> None:
         self._table = table
-        index = self._table._index  # by its attribute, whose type is known compiled
+        index = self._table._index  # through the attribute, because that has a C type
         self._start, self._stop, self._reverse = start, stop, reverse
         # Blocks [low, high) are still to come.
         self._low = index.find(start) if start is not None else 0
@@ -486,15 +478,15 @@ class Blocks:
             self._high = min(index.count, index.find(stop, self._low) + 1)
         keeps = wanted and index.count and self._table._kept is not None
         self._kept = _SHORT_BLOCKS if keeps else 0
-        # So many blocks have that many rows, about, if the first one is left half way.
+        # About how many blocks the wanted rows span, if they start in the middle of the first.
         self._ahead = 1 + wanted * index.count // table.row_count if self._kept else 0
         self._read_bytes = _FIRST_READ_BYTES
-        self._data: memoryview | None = None  # of blocks [read low, read high), from `at` on
+        self._data: memoryview | None = None  # blocks [_read_low, _read_high), from offset _at
         self._at = self._read_low = self._read_high = 0
         self.number = self.first = self.end = 0
 
     def expect(self) -> None:
-        """Have the first blocks of a short scan at hand, or on their way from the disk."""
+        """Prefetch a short scan's first blocks, without waiting for the disk."""
         if self._kept and self._low < self._high:
             self.number = self._high - 1 if self._reverse else self._low
             if self._find_kept(self.number) is None:
@@ -505,7 +497,7 @@ class Blocks:
                     self._data, self._at, self._read_low, self._read_high = data, at, low, high
 
     def load(self) -> bool:
-        """Go on to the next block; False at the end."""
+        """Move to the next block; return False at the end."""
         while self._low < self._high:
             if self._reverse:
                 self._high -= 1
@@ -529,17 +521,17 @@ class Blocks:
         return False
 
     def stretch(self) -> tuple[DataBlock, int, int]:
-        """(block, first, end) of the one at hand, whose order is checked."""
+        """Return (block, first, end) for the current block, after checking its order."""
         block = self.block
         try:
-            block.check_order(0, block.count)  # all of it: so a block that is kept is checked once
+            block.check_order(0, block.count)  # all rows, so that a cached block is checked once
         except ValueError as error:
             table = self._table
             raise table._source.wrong(table._index.offset(self.number), error) from error
         return block, self.first, self.end
 
     def _next(self) -> DataBlock:
-        """Block `number`."""
+        """Return block `number`: from the last read, from the cache, or from a new read."""
         table, number = self._table, self.number
         table._check_open()
         is_kept = self._kept > 0
@@ -568,7 +560,7 @@ class Blocks:
         return None if kept is None else kept.get(self._table._first_id + number)
 
     def _read(self, is_kept: bool) -> None:
-        """Read block `number` and those after it that are likely to be taken, or many."""
+        """Read block `number` and some that follow: few for a short scan, else many."""
         table, number = self._table, self.number
         low, high = number, number + 1
         if is_kept:
@@ -584,7 +576,7 @@ class Blocks:
         self._data = table._source.read(self._at, size)
 
     def _together(self) -> tuple[int, int]:
-        """Block `number`, and those beside it that are likely to be taken: one read has all."""
+        """Return the range of uncached blocks, from `number` on, that a short scan may need."""
         low, high = self.number, self.number + 1
         for _ in range(1, min(self._kept, self._ahead)):
             beside = low - 1 if self._reverse else high
@@ -605,7 +597,7 @@ def _last_of(index: Index) -> bytes:
 
 
 class _Source:
-    """The file, read with checks: what is wrong becomes Corruption with path and offset."""
+    """Reads the file, and turns errors about its bytes into Corruption with path and offset."""
 
     __slots__ = ("_file", "_tail", "place", "size")
 
@@ -616,7 +608,7 @@ class _Source:
         self._tail: memoryview | None = None
 
     def read_tail(self) -> None:
-        """Have the end of the file at hand for what is read next."""
+        """Read the end of the file in one go; read() then takes what it can from there."""
         size = min(self.size, _TAIL_BYTES)
         self._tail = self.read(self.size - size, size)
 
@@ -635,7 +627,7 @@ class _Source:
         return memoryview(data)
 
     def expect(self, offset: int, size: int) -> memoryview | None:
-        """read(), if nobody has to wait; else None, and they are on their way."""
+        """Like read() if that would not block; else start a read-ahead, and return None."""
         data = self._file.expect(size, offset)
         return memoryview(data) if data else None
 
@@ -649,14 +641,14 @@ class _Source:
     def checked(
         self, offset: int, compute: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs
     ) -> _T:
-        """compute(...), whose ValueError says what is wrong with the bytes at `offset`."""
+        """Return compute(...). Its ValueError is reported as damage at `offset`."""
         try:
             return compute(*args, **kwargs)
         except (ValueError, UnsupportedFormat) as error:
             raise self.wrong(offset, error) from error
 
     def wrong(self, offset: int, error: Exception) -> Exception:
-        """What is raised for an error about the bytes at `offset`."""
+        """Return the exception to raise for an error about the bytes at `offset`."""
         if isinstance(error, UnsupportedFormat):
             return UnsupportedFormat(f"{self._file.path} @ {offset}: {error}")
         return Corruption(str(error), self._file.path, offset)
@@ -666,7 +658,7 @@ _KNOWN_NAMES = ("filter", "index", "properties", "ranges")
 
 
 class _Contents(NamedTuple):
-    """All but the rows. named: every block the directory names, unknown ones too."""
+    """All of a table but its rows. named: every block in the directory, even unknown ones."""
 
     named: dict[str, Handle]
     data: Index
@@ -677,7 +669,7 @@ class _Contents(NamedTuple):
 
 
 def _read_contents(source: _Source) -> _Contents:
-    """Read and cross-check header, footer, directory, index and properties (R2)."""
+    """Read and cross-check header, footer, directory, index and properties."""
     header = source.read(0, min(source.size, HEADER_SIZE))
     source.checked(0, check_header, bytes(header), source.place)
     source.read_tail()
@@ -701,7 +693,7 @@ def _decode_index(payload: memoryview) -> Index:
 
 
 def _named_blocks(entries: Mapping[str, int | bytes], end: int) -> dict[str, Handle]:
-    """Handles of the blocks the directory names, which must touch up to `end`."""
+    """Return the handles in the directory. Their blocks must reach `end` without gaps."""
     named = {
         name: unpack_handle(value) for name, value in entries.items() if isinstance(value, bytes)
     }
@@ -746,7 +738,7 @@ class _Totals:
         self._sequences: list[int] = []  # lowest and highest so far
 
     def add(self, block: DataBlock) -> list[bytes]:
-        """The next block, in order; returns its keys. Raises ValueError: its rows are not."""
+        """Add the next block, and return its keys. Raises ValueError if rows are out of order."""
         rows = block.versions(0, block.count)
         sequences = [row[5] for row in rows]
         first = stored_key(*rows[0][:2])
@@ -765,7 +757,7 @@ class _Totals:
         return [row[1] for row in rows]
 
     def properties(self) -> dict[str, int | bytes]:
-        """The properties the table should have, but for those the index has checked."""
+        """Return the properties that the table should have, except those checked on opening."""
         lowest, highest = self._sequences or (0, 0)
         return {
             "table.key_bytes": self._key_bytes,

@@ -1,11 +1,12 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True
-"""Sorting many keys at once, as recovery does.
+"""Sorting many keys at once: a radix sort in compiled code, list.sort() in interpreted code.
 
-Owns nothing but that: compiled, a radix sort over the eight bytes that follow what all keys have in
-common; interpreted, list.sort(). A comparison sort of a million keys looks at each of them twenty
-times, wherever it lies in memory; this looks twice, and at its eight bytes eight times.
+A key's *word* is the eight bytes that follow the prefix common to all keys, read as a number. The
+words are sorted by radix, and keys with equal words are then sorted among themselves. This is fast
+because it avoids cache misses: a comparison sort of a million keys reads each key twenty times,
+wherever it lies in memory. This reads each key twice, and its word, in a dense array, eight times.
 
-Threading: pure functions; the caller's list.
+Threading: pure functions, which change only their arguments.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ _FEW = 256
 _WORD = 8  # bytes
 
 STARTS = 256 * _WORD
-"""How many numbers sort_words() counts with."""
+"""How many counters sort_words() needs: 256 for each byte of a word."""
 _STARTS = STARTS
 
 
 def sort_keys(keys: list[bytes]) -> None:
-    """keys.sort().
+    """Sort the keys in place, like keys.sort().
 
     Hot: a million random keys of 16 bytes in 0.13 s, where list.sort() takes 0.55.
     """
@@ -50,7 +51,7 @@ def sort_keys(keys: list[bytes]) -> None:
 
 
 def _shared(keys: list[bytes]) -> int:
-    """How many bytes all of them begin with."""
+    """Return the length of the prefix that all keys have in common."""
     first = keys[0]
     size = len(first)
     for key in keys:
@@ -64,7 +65,7 @@ def _shared(keys: list[bytes]) -> int:
 
 
 def _word(key: bytes, skip: int) -> int:
-    """The eight bytes after the first `skip`, as a number with their order; zeros past the end."""
+    """Return the 8 bytes after the first `skip` as a big-endian number, padded with zeros."""
     where = key  # compiled, a pointer
     word = 0
     for at in range(skip, min(len(key), skip + _WORD)):
@@ -84,11 +85,11 @@ def sort_words(
     start: int,
     stop: int,
 ) -> None:
-    """Put the rows [start, stop) of two columns in the order of the words; start < stop.
+    """Sort words[start:stop], start < stop, and reorder places[start:stop] in the same way.
 
-    Byte by byte from the last one: it is stable. other_words, other_places: of the same lengths,
-    changed in [start, stop); starts: room for STARTS numbers. Compiled, it does not need the
-    interpreter's lock.
+    It is a stable radix sort, least significant byte first. other_words, other_places: scratch
+    arrays of the same lengths, overwritten in [start, stop). starts: room for STARTS counters.
+    Compiled, it does not need the GIL.
     """
     for at in range(_STARTS):
         starts[at] = 0
@@ -97,10 +98,10 @@ def sort_words(
         for byte in range(_WORD):
             starts[256 * byte + (word & 0xFF)] += 1
             word >>= 8
-    is_there = True  # else it is in the other columns
+    is_there = True  # False while the rows are in the scratch arrays
     for byte in range(_WORD):
         if starts[256 * byte + (words[start] >> 8 * byte & 0xFF)] == stop - start:
-            continue  # they have this byte in common
+            continue  # all words agree in this byte
         if is_there:
             _deal(words, places, other_words, other_places, starts, byte, start, stop)
         else:
@@ -122,7 +123,7 @@ def _deal(
     start: int,
     stop: int,
 ) -> None:
-    """Move rows to the other columns, ordered by one byte of their words, which `starts` counts."""
+    """Copy rows to the other arrays, ordered by one byte of their words. starts: its counts."""
     base = 256 * byte
     total = start
     for at in range(base, base + 256):
@@ -139,7 +140,7 @@ def _deal(
 
 
 def _sort_equals(keys: list[bytes], words: memoryview) -> None:
-    """Put keys in order whose words are equal: they lie side by side."""
+    """Sort each run of keys that have equal words."""
     count = len(keys)
     start = 0
     while start < count:

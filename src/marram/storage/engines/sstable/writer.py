@@ -1,14 +1,14 @@
-"""Writes a table: rows in order in, one immutable file out (docs/formats/sstable.md).
+"""Writing a table: rows go in, in order, and one immutable file comes out.
 
-Owns which rows share a block, and the totals; not the bytes (block.py, format.py), and neither
-making the file durable nor removing it after an error: both are the caller's.
+The writer decides which rows share a block, and keeps the totals for the table's properties. It
+writes the file (docs/formats/sstable.md) once, front to back; only after finish() is it a table.
 
-W1  rows are refused unless they ascend by (keyspace, key) and, within a key, descend by sequence.
-W2  memory stays bounded however large the table: the rows of the block at hand, WRITE_BYTES of
-    blocks to be written, the index, whose keys are at most an eighth of the file, and for a filter
-    4 bytes a key, and the filter itself at the end.
-W3  the file is written once, front to back, and is a table only after finish().
+* Rows are refused unless they ascend by (keyspace, key) and, within a key, descend by sequence.
+* The rows are never all in memory. The writer keeps those of the current block; WRITE_BYTES of
+  finished blocks; the index, whose keys are at most an eighth of the file; and for a filter 4 bytes
+  a key, plus the filter itself at the end.
 
+Not here: the bytes (block.py, format.py). The caller syncs the file, or removes it after an error.
 Threading: one thread at a time.
 """
 
@@ -61,24 +61,23 @@ __all__ = ["TOMBSTONE", "Output", "Row", "TableInfo", "TableOptions", "TableWrit
 WRITE_BYTES = 256 * 1024
 """Blocks are collected up to about this size before they are written, bytes."""
 
-_PAGE_BYTES = 64 * 1024  # of memory, on any machine, or a multiple
+_PAGE_BYTES = 64 * 1024  # a multiple of the memory page size on any machine
 
 OWN_PREFIX = "table."
 """Names of the properties that the writer fills in itself start like this."""
 
-# Rows taken apart in one step. More is no faster; fewer hold the interpreter less at a time.
+# Rows that are split into columns in one step. More would be no faster, and hold the GIL longer.
 _SLICE_ROWS = 1024
 
 
 @dataclass(frozen=True, slots=True)
 class TableOptions:
-    """How a table is written; any reader reads all of them.
+    """How a table is written. A reader needs none of these settings.
 
-    block_bytes: rows share a block up to this size, bytes, 1 to 64 MiB. compression: "none",
-    "zlib", or "zstd", which Python has from 3.14, and before with the package backports.zstd;
-    compression_level: 1 (fast) to 9 for zlib, to 19 for zstd. filter_bits_per_key: bits the filter
-    spends on each key, 0 for no filter, up to 64; filter.DEFAULT_BITS_PER_KEY is 10.
-    Raises InvalidArgument: none of these, or no zstd here.
+    block_bytes: rows share a block up to this size, 1 byte to 64 MiB. compression: "none", "zlib",
+    or "zstd", which needs Python 3.14 or the package backports.zstd. filter_bits_per_key: 0 for no
+    filter, up to 64; filter.DEFAULT_BITS_PER_KEY is 10.
+    Raises InvalidArgument for any other value, or if zstd is not installed.
     """
 
     block_bytes: int = 8 * 1024
@@ -96,7 +95,7 @@ class TableOptions:
             raise InvalidArgument(
                 f"compression_level must be 1 to {levels[-1]}, not {self.compression_level}"
             )
-        self.compressor()  # refuse what is not here now, rather than with a table half written
+        self.compressor()  # fail now if it is not installed, not with a table half written
         if not 0 <= self.filter_bits_per_key <= MAX_BITS_PER_KEY:
             raise InvalidArgument(
                 f"filter_bits_per_key must be 0 to {MAX_BITS_PER_KEY}, "
@@ -104,7 +103,7 @@ class TableOptions:
             )
 
     def compressor(self) -> Compressor | None:
-        """What compresses one writer's blocks, or None. Raises InvalidArgument: no zstd here."""
+        """Return a new compressor, or None. Raises InvalidArgument if zstd is not installed."""
         try:
             return compressor(self.compression, self.compression_level)
         except UnsupportedFormat as error:
@@ -112,14 +111,14 @@ class TableOptions:
 
 
 class TableInfo(NamedTuple):
-    """What finish() made.
+    """A summary of the table that finish() completed. Fields that do not apply are 0 or b"".
 
-    rows: tombstones included; size_bytes: of the file; smallest, largest: stored keys of the
-    first and the last row, b"" where there is none. tombstones: of the rows. min_sequence,
-    max_sequence: of the rows; 0 where there is none. expirable_rows, expirable_bytes: rows with a
-    deadline, and the bytes of their keys and values; earliest_deadline_ms, latest_deadline_ms:
-    their deadlines, 0 where there is none. range_deletions: how many the file has;
-    min_range_sequence, max_range_sequence: of them, 0 where there is none.
+    rows: the number of rows, including the `tombstones`. size_bytes: the file's size.
+    smallest, largest: the stored keys of the first and the last row.
+    min_sequence, max_sequence: the range of the rows' sequence numbers.
+    expirable_rows, expirable_bytes: the rows with a deadline; the size of their keys and values.
+    earliest_deadline_ms, latest_deadline_ms: the range of their deadlines.
+    range_deletions, min_range_sequence, max_range_sequence: their count and sequence numbers.
     """
 
     rows: int
@@ -139,10 +138,11 @@ class TableInfo(NamedTuple):
 
 
 class TableWriter:
-    """One table being written to `file`, which is open for writing and empty.
+    """Writes one table to `file`, which is empty and open for writing.
 
-    number, store_id: the place the file is bound to; store_id is 16 bytes. After any error the
-    writer refuses to go on, and the file is no table. Raises InvalidArgument, OSError.
+    number, store_id: the file's number and the store's 16-byte id, which seed the checksums. After
+    any error the writer refuses to go on, and the file is no table.
+    Raises InvalidArgument, OSError.
     """
 
     def __init__(
@@ -153,7 +153,7 @@ class TableWriter:
         options: TableOptions = TableOptions(),
     ) -> None:
         if len(store_id) != 16 or not 0 <= number < U64_LIMIT:
-            raise InvalidArgument(f"no place for a table: number {number}, store id {store_id!r}")
+            raise InvalidArgument(f"invalid table number {number}, or store id {store_id!r}")
         if file.size():
             raise InvalidArgument(f"{file.path} is not empty")
         self._place = Place(number, store_id)
@@ -171,7 +171,7 @@ class TableWriter:
         self._last_keys: list[bytes] = []
         self._block_rows: list[int] = []
         self._block_sizes: list[int] = []
-        # What the properties say about all rows.
+        # Totals of all rows, for the properties.
         self._rows = 0
         self._tombstones = 0
         self._key_bytes = 0
@@ -180,7 +180,7 @@ class TableWriter:
         self._last: tuple[int, bytes, int] | None = None  # keyspace, key, sequence
         self._min_sequence = SEQUENCE_LIMIT
         self._max_sequence = 0
-        # What only TableInfo says about them.
+        # Totals for TableInfo only.
         self._expirable_rows = 0
         self._expirable_bytes = 0
         self._earliest_ms = 0
@@ -196,18 +196,18 @@ class TableWriter:
         sequence: int = 0,
         tombstone: bool = False,
     ) -> None:
-        """Add one row; where there are many, add_many() is ten times as fast.
+        """Add one row. For many rows, add_many() is ten times as fast.
 
-        Raises InvalidArgument: out of order (W1), or a number out of its range; OSError.
+        Raises InvalidArgument if the row is out of order or a number out of range; OSError.
         """
         if tombstone:
             type_ = TOMBSTONE
         self.add_many([(keyspace, key, value, deadline_ms, type_)], [sequence])
 
     def add_many(self, rows: Sequence[Row], sequences: Sequence[int] | None = None) -> None:
-        """Add rows (block.py says what a row is), with their sequence numbers where kept.
+        """Add rows (see block.py), with their sequence numbers if the table is to keep those.
 
-        Raises InvalidArgument: out of order (W1), or a number out of its range; OSError.
+        Raises InvalidArgument if a row is out of order or a number out of range; OSError.
         Hot: rows of 16 + 100 bytes go in at 2.6 M/s and core, interpreted, in slices of 256.
         """
         self._begin()
@@ -240,7 +240,7 @@ class TableWriter:
         types: Sequence[int] | None = None,
         sequences: Sequence[int] | None = None,
     ) -> None:
-        """add_many() for rows of one keyspace in columns of one length, None for all zeros.
+        """Like add_many(), for rows of one keyspace in equally long columns; None means zeros.
 
         Hot: rows of 16 + 100 bytes go in at 2.6 M/s and core, interpreted, some hundred at a time.
         """
@@ -255,12 +255,12 @@ class TableWriter:
         self._usable = True
 
     def add_frozen(self, keyspace: int, rows: FrozenRows, start: int, stop: int) -> int:
-        """Add the rows [start, n), n > start; returns n. The file is as by add_columns().
+        """Add some of the plain rows [start, stop), start < stop; return the first one not added.
 
-        The rows [start, stop), start < stop, are plain and of a keyspace; who has them added asks
-        again until n is stop. Raises InvalidArgument: out of order (W1), or a number out of its
-        range; OSError.
-        Hot: compiled, 0.2 us a row of 16 + 100 bytes, nearly all without the interpreter's lock.
+        At least one is added. Call it again from there until it returns `stop`. The file is the
+        same as with add_columns(). Raises InvalidArgument if a row is out of order or a number out
+        of range; OSError.
+        Hot: compiled, 0.2 us for a row of 16 + 100 bytes, nearly all of it without the GIL.
         """
         self._begin()
         _check_range("keyspace", keyspace, keyspace, 256)
@@ -270,7 +270,7 @@ class TableWriter:
             pending = self._pending
             joined = start
             if pending.keys and pending.keyspace == keyspace:
-                # All that is pending is in one block: what made another one whole was written.
+                # The pending rows fit one block, since full ones were written. Fill that up first.
                 size, last_size = pending.bytes, len(pending.keys[-1])
                 joined = packing.stop_of(rows, start, stop, size, last_size, self._block_bytes)
             if joined == start:
@@ -279,7 +279,7 @@ class TableWriter:
                 if packed > start:
                     self._usable = True
                     return packed
-                joined = stop  # which may go on in the last block
+                joined = stop  # less than a full block: later rows may join it
         keys, values, deadlines, sequences = rows.plain_columns(start, joined)
         self._add_columns(keyspace, keys, values, deadlines or None, None, sequences)
         self._usable = True
@@ -287,21 +287,22 @@ class TableWriter:
 
     @property
     def size_bytes(self) -> int:
-        """About what the file would have if it ended here, without what finish() adds, bytes."""
+        """An estimate of the file's size so far, without what finish() will add."""
         return self._output.end + self._pending.bytes
 
     def finish(
         self, properties: Mapping[str, int | bytes], ranges: Iterable[RangeDeletion] = ()
     ) -> TableInfo:
-        """Write what is left, the filter, the index and so on; the caller syncs the file.
+        """Write the remaining rows, the filter, the index and the footer. The caller syncs.
 
-        properties: the caller's own, found again in Table.properties; ints are of 64 bits, signed.
-        ranges: in any order, found again in Table.ranges, where of those that differ in nothing but
-        their stop there is the longest; the properties do not count them. Raises InvalidArgument: a
-        name that starts with "table.", an unfit value, an empty range; OSError.
+        properties: the caller's own, for Table.properties; ints are signed, of 64 bits.
+        ranges: range deletions in any order, for Table.ranges. Of those that differ only in their
+        stop, the longest is kept. The table's own properties do not count them.
+        Raises InvalidArgument for a name that starts with "table.", a value that cannot be encoded,
+        or an empty range; OSError.
         """
         self._begin()
-        self._packing = None  # its room is not needed any more
+        self._packing = None  # free its buffer
         if any(name.startswith(OWN_PREFIX) for name in properties):
             raise InvalidArgument(f"property names with {OWN_PREFIX!r} are the table's own")
         self._write_rest()
@@ -331,7 +332,7 @@ class TableWriter:
     # -- inside ----------------------------------------------------------------------------------
 
     def _begin(self) -> None:
-        """Claim the writer for a change; who claimed it sets _usable when all went well."""
+        """Mark the writer as unusable. The caller sets _usable again if its change succeeds."""
         if not self._usable:
             raise InvalidArgument("the table is finished, or an earlier error ended it")
         self._usable = False
@@ -345,7 +346,7 @@ class TableWriter:
         types: Sequence[int] | None,
         sequences: Sequence[int] | None,
     ) -> None:
-        """Add rows, in columns of one length, >= 1."""
+        """Add one or more rows, in equally long columns."""
         distinct = self._check_order(keyspace, keys, sequences)
         _check_range("keyspace", keyspace, keyspace, 256)
         if deadlines is not None and any(deadlines):
@@ -377,9 +378,9 @@ class TableWriter:
     def _check_order(
         self, keyspace: int, keys: list[bytes], sequences: Sequence[int] | None
     ) -> bool:
-        """Refuse rows that do not go on, in order, from the last one (W1).
+        """Raise InvalidArgument unless the rows are in order and follow the last one.
 
-        Returns whether no two of them can be versions of one key.
+        Returns whether their keys are distinct.
         """
         first, last = (0, 0) if sequences is None else (sequences[0], sequences[-1])
         if self._last is not None:
@@ -395,7 +396,7 @@ class TableWriter:
     def _count_expirable(
         self, keys: Sequence[bytes], values: Sequence[bytes], deadlines: Sequence[int]
     ) -> None:
-        """Count rows with a deadline; there is one."""
+        """Add the rows with a deadline, of which there is at least one, to the totals."""
         timed = [
             (deadline_ms, len(key) + len(value))
             for key, value, deadline_ms in zip(keys, values, deadlines, strict=True)
@@ -411,7 +412,7 @@ class TableWriter:
         self._latest_ms = max(self._latest_ms, latest_ms)
 
     def _write_full_blocks(self) -> None:
-        """Write the pending rows, all but those that later ones may still join in a block."""
+        """Write the pending rows, except for the last block, which later rows may still join."""
         pending = self._pending
         start = written = 0
         totals = list(accumulate(pending.sizes))
@@ -423,12 +424,12 @@ class TableWriter:
         pending.drop(start, written)
 
     def _block_stop(self, totals: list[int], start: int, written: int) -> int:
-        """Where the block ends that begins with the pending row `start`.
+        """Return the end of the block that begins with the pending row `start`.
 
-        totals: running sum of the row sizes, `written` of it before `start`, bytes.
+        totals: the running sum of the row sizes; written: the sum before `start`.
         """
         stop = max(start + 1, bisect_right(totals, written + self._block_bytes, start))
-        # A long last key weighs in the index: let more rows share its block.
+        # A long last key would bloat the index: let more rows share its block.
         while (
             stop < len(totals)
             and totals[stop] - written < KEY_RATIO * len(self._pending.keys[stop - 1])
@@ -445,7 +446,7 @@ class TableWriter:
         start: int,
         stop: int,
     ) -> int:
-        """Write what add_frozen() can in whole blocks, where no row is pending; `start`: none."""
+        """Write full blocks of frozen rows; return the first row left. No row may be pending."""
         first = rows.key(start)
         if self._last is not None:
             _check_pair(self._last, (keyspace, first, rows.sequence(start)))
@@ -489,7 +490,7 @@ class TableWriter:
             self._pending.drop(count, self._pending.bytes)
 
     def _write_rows(self, start: int, stop: int) -> None:
-        """Write the pending rows [start, stop) as a block; dropping them is the caller's."""
+        """Write the pending rows [start, stop) as one block. The caller drops them."""
         pending = self._pending
         payload = encode_rows(pending.keyspace, *pending.columns(start, stop))
         handle = self._write_block(DATA, payload)
@@ -522,7 +523,7 @@ class TableWriter:
 
 
 class _Pending:
-    """Rows that no block holds yet, in columns. They are of one keyspace."""
+    """Rows of one keyspace that are not yet written to a block, in columns."""
 
     __slots__ = (
         "_deadlines", "_sequences", "_types", "bytes", "keys", "keyspace", "sizes", "values",
@@ -532,11 +533,11 @@ class _Pending:
         self.keyspace = 0
         self.keys: list[bytes] = []
         self.values: list[bytes] = []
-        # As long as the keys; or empty, where all are 0.
+        # Each is as long as `keys`, or empty if all its numbers are 0.
         self._deadlines: list[int] = []
         self._types: list[int] = []
         self._sequences: list[int] = []
-        # Of the rows, bytes: what they add to a block.
+        # How many bytes each row adds to a block.
         self.sizes: list[int] = []
         self.bytes = 0  # sum of the sizes
 
@@ -582,7 +583,7 @@ class _Pending:
 
 
 def _extend(column: list[int], more: Sequence[int] | None, before: int, count: int) -> None:
-    """Add `count` numbers to a column that has `before`, or is empty for zeros; None: zeros."""
+    """Append `count` numbers to a column of `before` rows. None or [] stands for zeros."""
     if more is None and not column:
         return
     if not column:
@@ -620,11 +621,11 @@ class Output:
         self._file = file
         self._parts: list[bytes] = []
         self._written = 0  # bytes handed to the file
-        self._sent = 0  # bytes that are on the disk, or on their way
-        self.end: int = 0  # bytes appended, so the offset of what is appended next
+        self._sent = 0  # bytes whose write-back to the disk was started
+        self.end: int = 0  # bytes appended, and so the offset of the next part
 
     def append(self, parts: Sequence[bytes]) -> None:
-        """Append these, written now or later. Raises OSError."""
+        """Append the parts; they may be buffered. Raises OSError."""
         for part in parts:
             self.end += len(part)
             if len(part) >= WRITE_BYTES:  # on its own, rather than copied into a larger one
@@ -636,7 +637,7 @@ class Output:
             self.flush()
 
     def write(self, data: memoryview) -> None:
-        """Append and write at once; the caller may change it then. Raises OSError."""
+        """Append `data` without buffering, so that the caller may reuse it. Raises OSError."""
         self.flush()
         self.end += len(data)
         self._write(data)
@@ -651,7 +652,7 @@ class Output:
     def _write(self, data: bytes | memoryview) -> None:
         self._file.write(data, self._written)
         self._written += len(data)
-        ready = self._written - self._written % _PAGE_BYTES  # what comes next changes the last page
+        ready = self._written - self._written % _PAGE_BYTES  # the last page will change again
         if ready - self._sent >= WRITE_BYTES:
             self._file.write_back(ready - self._sent, self._sent)
             self._sent = ready
@@ -690,13 +691,13 @@ def _map_payload(pairs: Mapping[str, int | bytes]) -> bytes:
 
 
 def _ranges_payload(ranges: Iterable[RangeDeletion]) -> tuple[bytes, list[int]]:
-    """The payload for `ranges`, b"" where there is none, and the sequences of those it holds."""
+    """Return the payload for `ranges`, b"" if there are none, and their sequence numbers."""
     deletions = list(ranges)
     if not deletions:
         return b"", []
     try:
         payload = encode_ranges(deletions)
-        # Of what is written, which may be fewer.
+        # Decode it again, because encoding may have dropped some.
         return payload, [kept.sequence for kept in decode_ranges(memoryview(payload))]
     except ValueError as error:
         raise InvalidArgument(str(error)) from error
