@@ -9,7 +9,7 @@ import pytest
 
 from marram.errors import UnsupportedFormat
 from marram.foundation.coding.checksum import crc32
-from marram.foundation.coding.compression import Compressor, load_zstd
+from marram.foundation.coding.compression import Compressor, compressor, load_zstd
 from marram.storage.engines.sstable.block import encode_index, encode_map, encode_rows, stored_key
 from marram.storage.engines.sstable.format import (
     DATA,
@@ -53,13 +53,19 @@ def make_table(
     properties: Mapping[str, int | bytes] | None = None,
     place: Place = PLACE,
     ranges: Iterable[RangeDeletion] = (),
+    compression_level: int | None = None,
     **options: int | str,
 ) -> tuple[bytes, TableInfo]:
-    """A table's bytes, and what finish() said of it. options: of TableOptions."""
+    """A table's bytes, and what finish() said of it. options: of TableOptions.
+
+    compression_level: another than the writer's own, since the format allows any.
+    """
     env = MemoryEnv()
     env.make_dir("/db")
     file = env.open(PATH, write=True, create=True)
     writer = TableWriter(file, *place, TableOptions(**options))  # type: ignore[arg-type]
+    if compression_level is not None:
+        writer._compressor = compressor(str(options["compression"]), compression_level)
     writer.add_many(rows, sequences)
     info = writer.finish(properties or {}, ranges)
     return env.contents(PATH), info

@@ -253,10 +253,6 @@ def test_what_a_writer_is_made_with_is_checked() -> None:
         {"block_bytes": 0},
         {"block_bytes": 2**26 + 1},
         {"compression": "lz4"},
-        {"compression": "zlib", "compression_level": 10},
-        {"compression": "zstd", "compression_level": 20},
-        {"compression_level": 0},
-        {"compression_level": 10},
     ):
         with pytest.raises(InvalidArgument):
             TableOptions(**options)  # type: ignore[arg-type]

@@ -69,6 +69,9 @@ OWN_PREFIX = "table."
 # Rows that are split into columns in one step. More would be no faster, and hold the GIL longer.
 _SLICE_ROWS = 1024
 
+# The fastest level. Higher ones save few bytes for much time (docs/formats/sstable.md).
+_COMPRESSION_LEVEL = 1
+
 
 @dataclass(frozen=True, slots=True)
 class TableOptions:
@@ -82,19 +85,13 @@ class TableOptions:
 
     block_bytes: int = 8 * 1024
     compression: str = "none"
-    compression_level: int = 1
     filter_bits_per_key: int = 0
 
     def __post_init__(self) -> None:
         if not 1 <= self.block_bytes <= 64 * 1024 * 1024:
             raise InvalidArgument(f"block_bytes must be 1 to 67108864, not {self.block_bytes}")
-        levels = COMPRESSION_LEVELS.get(self.compression)
-        if levels is None:
+        if self.compression not in COMPRESSION_LEVELS:
             raise InvalidArgument(f"unknown compression {self.compression!r}")
-        if self.compression_level not in levels:
-            raise InvalidArgument(
-                f"compression_level must be 1 to {levels[-1]}, not {self.compression_level}"
-            )
         self.compressor()  # fail now if it is not installed, not with a table half written
         if not 0 <= self.filter_bits_per_key <= MAX_BITS_PER_KEY:
             raise InvalidArgument(
@@ -105,7 +102,7 @@ class TableOptions:
     def compressor(self) -> Compressor | None:
         """Return a new compressor, or None. Raises InvalidArgument if zstd is not installed."""
         try:
-            return compressor(self.compression, self.compression_level)
+            return compressor(self.compression, _COMPRESSION_LEVEL)
         except UnsupportedFormat as error:
             raise InvalidArgument(f"compression {self.compression!r}: {error}") from error
 
