@@ -76,6 +76,9 @@ cdef class Copies:
 @cython.locals(made=FrozenRows)
 cpdef FrozenRows frozen_copies(bytearray strings, Py_ssize_t count, dict others)
 
+@cython.locals(rows=FrozenRows)
+cdef FrozenRows _blank_rows(Py_ssize_t count, bint has_sequences)
+
 @cython.locals(skip=Py_ssize_t, at=Py_ssize_t, first=Py_ssize_t)
 cdef void _sort(
     unsigned long long[::1] keys, unsigned int[::1] places, unsigned long long[::1] words,

@@ -227,7 +227,6 @@ class FrozenRows:
     def _take(self, strings: Any, count: int, others: dict[int, Stored | None]) -> None:
         """See frozen_copies()."""
         self._copies = strings, others
-        self._make_room(count)
         keys, values, plain, places = self.keys, self.values, self._plain, self.places
         at = found = 0
         for row in range(count):
@@ -273,10 +272,7 @@ class Copies:
         self.count = self._used = 0
         self._strings = bytearray(_COPIES_BYTES)
         self._room = self._strings
-        self._rows = FrozenRows({}, 0, _nothing)
-        self._rows._make_room(_COPIES)
-        self._rows.sequences = memoryview(array("Q", bytes(8 * _COPIES)))
-        self._rows.has_sequences = True
+        self._rows = _blank_rows(_COPIES, True)
 
     def add(
         self,
@@ -316,12 +312,19 @@ def frozen_copies(strings: Any, count: int, others: dict[int, Stored | None]) ->
 
     others: by row number, a value to use instead of the copied one; None to leave the row out.
     """
-    made = FrozenRows({}, 0, _nothing)
+    made = _blank_rows(count, False)
     made._take(strings, count, others)
     return made
 
 
-def _nothing() -> None: ...
+def _blank_rows(count: int, has_sequences: bool) -> FrozenRows:
+    """Return FrozenRows that belong to no map, with room for `count` copied rows."""
+    rows = FrozenRows.__new__(FrozenRows)
+    rows._held = {}
+    rows.has_sequences = has_sequences
+    rows.sequences = memoryview(array("Q", bytes(8 * (count if has_sequences else 1))))
+    rows._make_room(count)
+    return rows
 
 
 def _sort(
