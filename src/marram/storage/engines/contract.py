@@ -115,13 +115,13 @@ class DueFields(NamedTuple):
     gone: int
 
     @classmethod
-    def of(cls, key: bytes, held: Stored, now_ms: int, limit: int) -> DueFields | None:
+    def of(cls, key: bytes, stored: Stored, now_ms: int, limit: int) -> DueFields | None:
         """Return up to `limit` expired fields of a hash, or None if it has none.
 
         If all of its fields have expired, the result deletes the key, regardless of `limit`.
         """
-        live = live_in(held, HASH)
-        fields = decoded(held, HASH, 0) if live is None else live
+        live = live_in(stored, HASH)
+        fields = decoded(stored, HASH, 0) if live is None else live
         assert isinstance(fields, Hash)
         due = fields.due(now_ms, limit)
         if not due:
@@ -551,13 +551,13 @@ def rows_of(
             rows = next(scan, None)
             if rows is None:
                 break
-            yield [_row(keyspace, key, held) for key, held in rows]
+            yield [_row(keyspace, key, stored) for key, stored in rows]
             done += len(rows)
             if progress is not None:
                 progress(min(done, total), max(done, total))
 
 
-def _row(keyspace: int, key: bytes, held: Stored) -> Row:
-    if isinstance(held, bytes):
-        return keyspace, key, held, 0, 0
-    return keyspace, key, *flat(entry_of(held))
+def _row(keyspace: int, key: bytes, stored: Stored) -> Row:
+    if isinstance(stored, bytes):
+        return keyspace, key, stored, 0, 0
+    return keyspace, key, *flat(entry_of(stored))

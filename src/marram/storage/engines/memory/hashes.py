@@ -48,9 +48,9 @@ class Hashes:
     def due_fields(self, now_ms: int, limit: int) -> list[DueFields]:
         """Return up to `limit` expired fields, grouped by hash. It does not remove them."""
         found = []
-        for key, held in self._ready(now_ms, limit):
-            is_over = is_expired(held, now_ms)
-            due = DueFields(key, [], 0) if is_over else DueFields.of(key, held, now_ms, limit)
+        for key, stored in self._ready(now_ms, limit):
+            is_over = is_expired(stored, now_ms)
+            due = DueFields(key, [], 0) if is_over else DueFields.of(key, stored, now_ms, limit)
             if due is not None:
                 found.append(due)
                 limit -= due.gone or 1
@@ -64,10 +64,12 @@ class Hashes:
         while True:
             keys, found = self._due.due(now_ms, asked), list[tuple[bytes, Entry]]()
             for key in keys:
-                held = self._map.get(key)
-                first_ms = first_due_of(held.value, held.type) if isinstance(held, Entry) else 0
-                if isinstance(held, Entry) and 0 < first_ms <= now_ms:
-                    found.append((key, held))
+                stored = self._map.get(key)
+                first_ms = (
+                    first_due_of(stored.value, stored.type) if isinstance(stored, Entry) else 0
+                )
+                if isinstance(stored, Entry) and 0 < first_ms <= now_ms:
+                    found.append((key, stored))
                 else:
                     self.expect(key, first_ms)
             if len(found) >= limit or len(keys) < asked:

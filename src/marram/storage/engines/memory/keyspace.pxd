@@ -19,4 +19,4 @@ cdef class Keyspace:
     cdef _remember(self, bytes key, int64_t sequence, int64_t pinned)
 
 @cython.locals(link=tuple)
-cpdef held_at(tuple link, object held, int64_t position)
+cpdef stored_at(tuple link, object stored, int64_t position)

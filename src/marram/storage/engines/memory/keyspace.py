@@ -58,9 +58,9 @@ class Keyspace:
 
     def get_at(self, key: bytes, position: int) -> Stored | None:
         """The value as of `position`, which a live snapshot pins."""
-        held = self.get(key)
+        stored = self.get(key)
         link = self.history.get(key)
-        return held if link is None else held_at(link, held, position)
+        return stored if link is None else stored_at(link, stored, position)
 
     def changed_since(self, key: bytes, position: int) -> bool:
         """Whether the key was written after `position`, which a live snapshot pins."""
@@ -117,12 +117,12 @@ class Keyspace:
         assert all(link[0] <= self.kept_at for link in self.history.values()), "a link is too new"
 
 
-def held_at(link: Link | None, held: Any, position: int) -> Any:
+def stored_at(link: Link | None, stored: Any, position: int) -> Any:
     """Return a key's value at a pinned position, given its newest link and its current value."""
     while link is not None and link[0] > position:
-        held = link[1]
+        stored = link[1]
         link = link[2]
-    return held
+    return stored
 
 
 def _cut(link: Link, oldest: int) -> Link | None:

@@ -120,12 +120,12 @@ class Snapshot:
         Hot: usually no key has a deadline, and then no interpreted code runs per key.
         """
         space: Space = self.spaces[keyspace]
-        keys, held, onward = space.pass_by(start, limit, self.position, len(self.pins) == 1)
-        if set(map(type, held)) <= {bytes}:
-            return (keys, held, None, None), onward  # type: ignore[return-value]
+        keys, entries, onward = space.pass_by(start, limit, self.position, len(self.pins) == 1)
+        if set(map(type, entries)) <= {bytes}:
+            return (keys, entries, None, None), onward  # type: ignore[return-value]
         rows = [
             (key, *flat(entry_of(value)))
-            for key, value in zip(keys, held, strict=True)
+            for key, value in zip(keys, entries, strict=True)
             if value is not None and not is_expired(value, now_ms)
         ]
         if not rows:

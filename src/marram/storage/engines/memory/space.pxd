@@ -6,7 +6,7 @@ from marram.foundation.coding.collections cimport first_due_of
 from marram.foundation.coding.entry cimport entry_of, stored
 from marram.foundation.coding.live cimport edit_bytes, edit_in_place
 from marram.foundation.coding.raw cimport first_of
-from marram.storage.engines.memory.keyspace cimport Keyspace, held_at
+from marram.storage.engines.memory.keyspace cimport Keyspace, stored_at
 from marram.storage.engines.sstable.block cimport DataBlock
 from marram.foundation.native.packed cimport Packed
 
@@ -32,7 +32,7 @@ cdef class Space(Keyspace):
     )
 
     @cython.locals(
-        keys=list, held=list, changed=list, onward=bytes, at=Py_ssize_t, link=tuple,
+        keys=list, entries=list, changed=list, onward=bytes, at=Py_ssize_t, link=tuple,
     )
     cpdef tuple pass_by(self, bytes start, Py_ssize_t limit, int64_t position, bint alone)
 
@@ -50,7 +50,7 @@ cdef class Space(Keyspace):
     cpdef load(self, DataBlock block, Py_ssize_t start, Py_ssize_t stop)
 
     @cython.locals(first_ms=int64_t)
-    cpdef put(self, bytes key, object held, int64_t sequence, int64_t pinned)
+    cpdef put(self, bytes key, object entry, int64_t sequence, int64_t pinned)
 
     @cython.locals(at=Py_ssize_t, stop=Py_ssize_t)
     cpdef put_many(self, list keys, list values, int64_t sequence, int64_t pinned)

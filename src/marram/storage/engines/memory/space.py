@@ -39,7 +39,7 @@ from marram.foundation.coding.live import DECODED, decoded, edit_bytes, edit_in_
 from marram.foundation.native.packed import KEY_BYTES, Packed
 from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
 from marram.storage.engines.memory.hashes import Hashes
-from marram.storage.engines.memory.keyspace import Keyspace, held_at
+from marram.storage.engines.memory.keyspace import Keyspace, stored_at
 from marram.storage.engines.sstable.block import DataBlock
 from marram.storage.engines.sstable.frozen import LARGE_BYTES
 
@@ -182,9 +182,9 @@ class Space(Keyspace):
         keys = self.map.keys(start, stop, limit, reverse, True)
         rows = []
         for key in keys:
-            held = self.get_at(key, position)
-            if held is not None and not is_expired(held, now_ms):
-                rows.append((key, held))
+            entry = self.get_at(key, position)
+            if entry is not None and not is_expired(entry, now_ms):
+                rows.append((key, entry))
         if len(keys) < limit:
             return rows, None
         return rows, keys[-1] if reverse else keys[-1] + b"\0"
@@ -197,17 +197,17 @@ class Space(Keyspace):
         Expired values are included. A key that did not exist at `position` has the value None.
         alone: no other snapshot is live, so these keys' old versions are dropped.
         """
-        keys, held, onward = self.map.columns(start, limit, position, bool(self.ghosts))
+        keys, entries, onward = self.map.columns(start, limit, position, bool(self.ghosts))
         changed: list[bytes] = []
         if self.history:
             for at in range(len(keys)):
                 link = self.history.get(keys[at])
                 if link is not None:
-                    held[at] = held_at(link, held[at], position)
+                    entries[at] = stored_at(link, entries[at], position)
                     changed.append(keys[at])
         if alone:
             self._pass(changed, onward)
-        return keys, held, onward
+        return keys, entries, onward
 
     def pass_copies(
         self, start: bytes, limit: int, position: int, alone: bool
@@ -223,28 +223,28 @@ class Space(Keyspace):
             return None
         others: dict[int, Stored | None] = {}
         for at in range(len(keys)):
-            held = held_at(self.history[keys[at]], ..., position)
-            if held is ...:
+            entry = stored_at(self.history[keys[at]], ..., position)
+            if entry is ...:
                 if keys[at] not in self.ghosts:
                     continue
-                held = None
-            elif held is not None:
-                value, _, type_ = entry_of(held)
+                entry = None
+            elif entry is not None:
+                value, _, type_ = entry_of(entry)
                 if type_ != TYPE_STRING or len(value) >= LARGE_BYTES:
                     for key in keys:  # so that the next copies() reports them as changed again
                         self.map.keep(key)
                     return None
-            others[places[at]] = held
+            others[places[at]] = entry
         if alone:
             self._pass(keys, onward)
         return strings, count, others, onward
 
     def get_at(self, key: bytes, position: int) -> Stored | None:
         """See Keyspace. Needs no lock either: a key stays hidden while a snapshot needs that."""
-        held = Keyspace.get_at(self, key, position)
-        if held is None or not self.map.hides(position):
-            return held
-        return None if self.map.hidden_since(key) > position else held
+        entry = Keyspace.get_at(self, key, position)
+        if entry is None or not self.map.hides(position):
+            return entry
+        return None if self.map.hidden_since(key) > position else entry
 
     def changed_since(self, key: bytes, position: int) -> bool:
         """See Keyspace."""
@@ -277,27 +277,27 @@ class Space(Keyspace):
             return
         keys, values, deadlines, types = block.columns(start, stop)
         # Not strict: a column may be missing, and then is endless zeros.
-        held = list(map(stored, values, deadlines or repeat(0), types or repeat(0)))
-        self.map.append_many(keys, held)
+        entries = list(map(stored, values, deadlines or repeat(0), types or repeat(0)))
+        self.map.append_many(keys, entries)
         for key, value, type_ in zip(keys, values, types or (), strict=False):
             first_ms = first_due_of(value, type_)
             if first_ms:
                 self._await(key, first_ms)
 
-    def put(self, key: bytes, held: Stored, sequence: int, pinned: int) -> None:
+    def put(self, key: bytes, entry: Stored, sequence: int, pinned: int) -> None:
         """Store a value.
 
         sequence: the number of the batch; pinned: the newest live snapshot's position, or -1.
         """
         if pinned < 0 or not self._is_wanted(key) or Keyspace.changed_since(self, key, pinned):
-            self.map.put(key, held)  # the old value is not needed, or is saved already
-        elif not self.map.put_hidden(key, held, pinned):
+            self.map.put(key, entry)  # the old value is not needed, or is saved already
+        elif not self.map.put_hidden(key, entry, pinned):
             self._keep(key, sequence, pinned)
-            self.map.put(key, held)
+            self.map.put(key, entry)
             self.map.keep(key)
         if self.ghosts:
             self.ghosts.discard(key)
-        first_ms = 0 if isinstance(held, bytes) else first_due_of(held.value, held.type)
+        first_ms = 0 if isinstance(entry, bytes) else first_due_of(entry.value, entry.type)
         if first_ms or self.hashes is not None:
             self._await(key, first_ms)
 
@@ -336,11 +336,11 @@ class Space(Keyspace):
 
     def expire(self, key: bytes, deadline_ms: int, sequence: int, pinned: int) -> None:
         """Set or drop (0) a deadline; a missing key stays missing."""
-        held = self.map.get(key)
-        if isinstance(held, bytes):
-            self.put(key, stored(held, deadline_ms, TYPE_STRING), sequence, pinned)
-        elif held is not None:
-            self.put(key, stored(held.value, deadline_ms, held.type), sequence, pinned)
+        entry = self.map.get(key)
+        if isinstance(entry, bytes):
+            self.put(key, stored(entry, deadline_ms, TYPE_STRING), sequence, pinned)
+        elif entry is not None:
+            self.put(key, stored(entry.value, deadline_ms, entry.type), sequence, pinned)
 
     def patch(self, key: bytes, offset: int, data: bytes, sequence: int, pinned: int) -> None:
         """Overwrite a string from `offset` on, zero-filling a gap."""
@@ -371,8 +371,8 @@ class Space(Keyspace):
         before_ms = 0 if live is None else first_due_of(live, type_)
         grown = None if live is None else edit_in_place(live, steps, pinned)
         if grown is None:
-            held = self.map.get(key)
-            self.put(key, edited(held, type_, steps, sequence), sequence, pinned)
+            entry = self.map.get(key)
+            self.put(key, edited(entry, type_, steps, sequence), sequence, pinned)
             return
         if grown:
             self.map.grow(key, grown)
@@ -382,11 +382,11 @@ class Space(Keyspace):
 
     def thaw(self, key: bytes) -> Stored | None:
         """Like get(), but decode a collection, and keep it decoded in the map from now on."""
-        held = self.map.get(key)
-        if type(held) is Entry and held.type != TYPE_STRING and type(held.value) is bytes:
-            held = held._replace(value=decoded(held, held.type, 0))  # type: ignore[arg-type]
-            self.map.put(key, held)
-        return held  # type: ignore[no-any-return]
+        entry = self.map.get(key)
+        if type(entry) is Entry and entry.type != TYPE_STRING and type(entry.value) is bytes:
+            entry = entry._replace(value=decoded(entry, entry.type, 0))  # type: ignore[arg-type]
+            self.map.put(key, entry)
+        return entry  # type: ignore[no-any-return]
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """See contract.Space."""
@@ -441,7 +441,7 @@ class Space(Keyspace):
         assert places == sorted({*keys, *self.ghosts}), "the order is not the keys and the ghosts"
         assert len(places) == len(keys) + len(self.ghosts), "a ghost has a value"
         assert self.ghosts <= self.history.keys(), "a ghost has no old version"
-        held = {key: entry_of(self.map.get(key) or b"") for key in keys}
+        entries = {key: entry_of(self.map.get(key) or b"") for key in keys}
         self._check_history()
-        assert self.volatile == sum(entry.deadline_ms > 0 for entry in held.values())
-        assert self.data_bytes == sum(len(key) + len(entry.value) for key, entry in held.items())
+        assert self.volatile == sum(entry.deadline_ms > 0 for entry in entries.values())
+        assert self.data_bytes == sum(len(key) + len(entry.value) for key, entry in entries.items())

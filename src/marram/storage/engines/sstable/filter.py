@@ -139,8 +139,8 @@ class Filter:
     def may_contain(self, probe: Probe) -> bool:
         """Whether the key may be in the table; False is certain. Hot: 0.15 us interpreted."""
         if not cython.compiled:
-            place, bits = probe
-            found: bool = self.lines[place * self._count >> 32] & bits == bits
+            line_hash, bits = probe
+            found: bool = self.lines[line_hash * self._count >> 32] & bits == bits
             return found
         number = probe
         at = ((number >> 32) * self._count >> 32) * 8

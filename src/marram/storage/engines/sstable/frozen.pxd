@@ -12,7 +12,7 @@ cdef int _DEPTH
 
 @cython.final
 cdef class FrozenRows:
-    cdef dict _held
+    cdef dict _map
     cdef tuple _copies
     cdef unsigned char[::1] _plain
     cdef readonly Py_ssize_t count, plain_count
@@ -24,7 +24,7 @@ cdef class FrozenRows:
     cpdef unsigned long long sequence(self, Py_ssize_t row) except? 1
     @cython.locals(wanted="unsigned long long", middle=Py_ssize_t)
     cpdef Py_ssize_t find(self, bytes key, Py_ssize_t start, Py_ssize_t stop) except -1
-    @cython.locals(keys=list, held=list, row=Py_ssize_t, place="unsigned int", key=bytes)
+    @cython.locals(keys=list, entries=list, row=Py_ssize_t, place="unsigned int", key=bytes)
     cpdef tuple columns(self, Py_ssize_t start, Py_ssize_t stop)
     @cython.locals(
         keys=list, values=list, deadlines=list, sequences=list, row=Py_ssize_t,

@@ -76,13 +76,13 @@ class FrozenRows:
     """
 
     __slots__ = (
-        "_copies", "_held", "_plain", "count", "deadlines", "has_deadlines", "has_sequences",
+        "_copies", "_map", "_plain", "count", "deadlines", "has_deadlines", "has_sequences",
         "keys", "places", "plain_count", "sequences", "values",
     )  # fmt: skip
 
     def __init__(
         self,
-        held: dict[bytes, Any],
+        source: dict[bytes, Any],
         least_bytes: int,
         pause: Callable[[], None],
         sequence: int = 0,
@@ -93,10 +93,10 @@ class FrozenRows:
         sequence: the sequence number of all rows, < 2^63.
         Hot: 0.05 us a row with the GIL, and 0.1 us without it.
         """
-        self._held = held
+        self._map = source
         self.has_sequences: bool = False
         self.sequences: memoryview = memoryview(array("Q", (sequence,)))
-        self._make_room(len(held))
+        self._make_room(len(source))
         self._find(least_bytes, pause)
         self._sort()
 
@@ -139,16 +139,16 @@ class FrozenRows:
         """Return the keys and stored values of the rows [start, stop), within [0, count]."""
         assert 0 <= start <= stop <= self.count
         keys: list[bytes] = []
-        held: list[Any] = []
+        entries: list[Any] = []
         for row in range(start, stop):
             place = self.places[row]
             key = text_at(self.keys[place])
             keys.append(key)
             if self._plain[place]:
-                held.append(stored(text_at(self.values[place]), self.deadlines[place], 0))
+                entries.append(stored(text_at(self.values[place]), self.deadlines[place], 0))
             else:
-                held.append(self._held[key])
-        return keys, held
+                entries.append(self._map[key])
+        return keys, entries
 
     def plain_columns(
         self, start: int, stop: int
@@ -207,13 +207,13 @@ class FrozenRows:
         """Note the addresses of keys and values. Raises RuntimeError if the map changes size."""
         keys, values, plain, places = self.keys, self.values, self._plain, self.places
         at = found = 0
-        for key, held in self._held.items():
+        for key, entry in self._map.items():
             keys[at] = address(key)
             places[at] = at
-            value = held
-            if type(held) is Entry and held.type == TYPE_STRING:
-                value = held.value
-                self.deadlines[at] = held.deadline_ms
+            value = entry
+            if type(entry) is Entry and entry.type == TYPE_STRING:
+                value = entry.value
+                self.deadlines[at] = entry.deadline_ms
                 self.has_deadlines = True
             if type(value) is bytes and len(value) < least_bytes:
                 values[at] = address(value)
@@ -320,7 +320,7 @@ def frozen_copies(strings: Any, count: int, others: dict[int, Stored | None]) ->
 def _blank_rows(count: int, has_sequences: bool) -> FrozenRows:
     """Return FrozenRows that belong to no map, with room for `count` copied rows."""
     rows = FrozenRows.__new__(FrozenRows)
-    rows._held = {}
+    rows._map = {}
     rows.has_sequences = has_sequences
     rows.sequences = memoryview(array("Q", bytes(8 * (count if has_sequences else 1))))
     rows._make_room(count)

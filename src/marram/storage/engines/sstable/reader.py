@@ -226,9 +226,9 @@ class Table(Kept):
             if self._filter is not None and not self._filter.may_contain(probe):
                 return None
         else:
-            place, bits = probe
+            line_hash, bits = probe
             # Filter.may_contain(), without the call.
-            if self._lines[place * self._line_count >> 32] & bits != bits:
+            if self._lines[line_hash * self._line_count >> 32] & bits != bits:
                 return None
         index = self._index
         number = index.find(wanted)
