@@ -16,8 +16,8 @@ from marram.storage.engines.sstable.format import (
     DIRECTORY,
     INDEX,
     PROPERTIES,
+    FileId,
     Handle,
-    Place,
     pack_footer,
     pack_handle,
     pack_header,
@@ -30,7 +30,7 @@ from tests.simulated.disk import MemoryEnv
 
 NUMBER = 7
 STORE_ID = bytes(range(16))
-PLACE = Place(NUMBER, STORE_ID)
+PLACE = FileId(NUMBER, STORE_ID)
 PATH = "/db/7.sst"
 
 
@@ -51,7 +51,7 @@ def make_table(
     rows: Sequence[Row],
     sequences: Sequence[int] | None = None,
     properties: Mapping[str, int | bytes] | None = None,
-    place: Place = PLACE,
+    place: FileId = PLACE,
     ranges: Iterable[RangeDeletion] = (),
     compression_level: int | None = None,
     **options: int | str,
@@ -71,7 +71,7 @@ def make_table(
     return env.contents(PATH), info
 
 
-def open_table(data: bytes, place: Place = PLACE, *, verify: bool = False) -> Table:
+def open_table(data: bytes, place: FileId = PLACE, *, verify: bool = False) -> Table:
     """The table in `data`."""
     env = MemoryEnv()
     env.put_file(PATH, data)

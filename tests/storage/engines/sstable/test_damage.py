@@ -33,8 +33,8 @@ from marram.storage.engines.sstable.format import (
     INDEX,
     PROPERTIES,
     RANGES,
+    FileId,
     Handle,
-    Place,
     check_header,
     pack_footer,
     pack_handle,
@@ -81,7 +81,7 @@ FUZZ_INPUTS = deep(50_000)
 """How many mutated inputs the fuzz test tries; more on request."""
 
 
-def small_table(compression: str = "none", place: Place = PLACE) -> bytes:
+def small_table(compression: str = "none", place: FileId = PLACE) -> bytes:
     """A table with every kind of block."""
     return make_table(
         ROWS, SEQUENCES, {"epoch": 3}, place, DELETIONS,
@@ -89,7 +89,7 @@ def small_table(compression: str = "none", place: Place = PLACE) -> bytes:
     )[0]  # fmt: skip
 
 
-def assert_refused(data: bytes, place: Place = PLACE) -> Corruption:
+def assert_refused(data: bytes, place: FileId = PLACE) -> Corruption:
     """What opening `data` and reading all its rows raises: it must, and name path and offset."""
     with pytest.raises(Corruption) as caught:
         read_all(open_table(data, place))
@@ -175,7 +175,7 @@ def test_exchanged_blocks_are_found() -> None:
 
 def test_a_block_of_another_file_or_store_is_found() -> None:
     data = small_table()
-    for place in (Place(NUMBER + 1, STORE_ID), Place(NUMBER, b"another store id")):
+    for place in (FileId(NUMBER + 1, STORE_ID), FileId(NUMBER, b"another store id")):
         other = small_table(place=place)
         assert read_all(open_table(other, place)) == MODEL
         for handle in [*handles_of(data), Handle(len(data) - FOOTER_SIZE, FOOTER_SIZE)]:
@@ -187,8 +187,10 @@ def test_a_block_of_another_file_or_store_is_found() -> None:
 def test_a_foreign_or_renamed_table_is_called_that() -> None:
     data = small_table()
 
-    assert "another store" in str(assert_refused(data, Place(NUMBER, bytes(16))))
-    assert "number 7 by its header, not 8" in str(assert_refused(data, Place(NUMBER + 1, STORE_ID)))
+    assert "another store" in str(assert_refused(data, FileId(NUMBER, bytes(16))))
+    assert "number 7 by its header, not 8" in str(
+        assert_refused(data, FileId(NUMBER + 1, STORE_ID))
+    )
     assert "not a table" in str(assert_refused(b"#!/bin/sh\n" * 30))
 
 

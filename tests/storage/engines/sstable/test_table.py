@@ -16,7 +16,7 @@ from marram.foundation.env.posix import posix_env
 from marram.storage.engines.sstable import writer as writer_module
 from marram.storage.engines.sstable.block import stored_key
 from marram.storage.engines.sstable.filter import probe_of
-from marram.storage.engines.sstable.format import Place
+from marram.storage.engines.sstable.format import FileId
 from marram.storage.engines.sstable.ranges import RangeDeletion
 from marram.storage.engines.sstable.reader import READ_BYTES, Table
 from marram.storage.engines.sstable.writer import (
@@ -496,6 +496,6 @@ def test_columns_are_the_rows_turned(
 
 def test_the_place_is_part_of_the_table() -> None:
     rows = [(0, b"k", b"v", 0, 0)]
-    elsewhere = Place(2**64 - 1, b"\xff" * 16)
+    elsewhere = FileId(2**64 - 1, b"\xff" * 16)
 
     assert open_table(make_table(rows, place=elsewhere)[0], elsewhere, verify=True).row_count == 1

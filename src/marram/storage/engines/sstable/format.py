@@ -67,7 +67,7 @@ RANGES = 6
 BLOB = 7
 
 
-class Place(NamedTuple):
+class FileId(NamedTuple):
     """Which file this is: its own number, and the 16-byte id of the store it belongs to."""
 
     number: int
@@ -76,6 +76,9 @@ class Place(NamedTuple):
     def seed(self, offset: int) -> int:
         """Return the seed for the checksum of the bytes at `offset`."""
         return place_seed(self.number, offset, self.store_id)
+
+
+Place = FileId  # the name that lsm/blob.py imports
 
 
 class Handle(NamedTuple):
@@ -105,10 +108,10 @@ def unpack_handle(data: bytes) -> Handle:
     return Handle(*_HANDLE.unpack(data))
 
 
-def pack_header(place: Place, magic: bytes = MAGIC) -> bytes:
+def pack_header(file_id: FileId, magic: bytes = MAGIC) -> bytes:
     """Return the file header. Blob files, which have sealed blocks too, pass their own magic."""
     fields = _HEADER.pack(
-        magic, FORMAT_VERSION, KIND_CRC32, 0, place.store_id, place.number, 0
+        magic, FORMAT_VERSION, KIND_CRC32, 0, file_id.store_id, file_id.number, 0
     )[:-_CHECKSUM_SIZE]  # fmt: skip
     return fields + _U32.pack(crc32(fields))
 
@@ -120,8 +123,10 @@ def has_header(data: bytes, magic: bytes = MAGIC) -> bool:
     return len(data) >= HEADER_SIZE and _U32.unpack_from(data, end)[0] == checksum
 
 
-def check_header(data: bytes, place: Place, expected: bytes = MAGIC, what: str = "table") -> None:
-    """Check that `data` is the start of the file `place`. Raises ValueError.
+def check_header(
+    data: bytes, file_id: FileId, expected: bytes = MAGIC, what: str = "table"
+) -> None:
+    """Check that `data` is the start of the file `file_id`. Raises ValueError.
 
     expected, what: for a file that is no table, its magic, and what messages call it.
     Raises UnsupportedFormat if the header is intact, but of a format this release does not know.
@@ -138,31 +143,31 @@ def check_header(data: bytes, place: Place, expected: bytes = MAGIC, what: str =
         raise ValueError("wrong checksum of the file header")
     if version != FORMAT_VERSION or kind != KIND_CRC32 or zero:
         raise LaterFormat(f"a {what} of format version {version}, checksum kind {kind}, {zero}")
-    if store_id != place.store_id:
+    if store_id != file_id.store_id:
         raise ValueError(f"the {what} belongs to another store")
-    if number != place.number:
-        raise ValueError(f"the {what} is number {number} by its header, not {place.number}")
+    if number != file_id.number:
+        raise ValueError(f"the {what} is number {number} by its header, not {file_id.number}")
 
 
-def pack_footer(directory: Handle, place: Place) -> bytes:
+def pack_footer(directory: Handle, file_id: FileId) -> bytes:
     """The file's last FOOTER_SIZE bytes, which follow the directory."""
     fields = _FOOTER.pack(
-        *directory, FORMAT_VERSION, KIND_CRC32, 0, directory.stop + FOOTER_SIZE, place.number,
-        place.store_id, FOOTER_MAGIC, 0,
+        *directory, FORMAT_VERSION, KIND_CRC32, 0, directory.stop + FOOTER_SIZE, file_id.number,
+        file_id.store_id, FOOTER_MAGIC, 0,
     )[:-_CHECKSUM_SIZE]  # fmt: skip
-    return fields + _U32.pack(crc32(fields, place.seed(directory.stop)))
+    return fields + _U32.pack(crc32(fields, file_id.seed(directory.stop)))
 
 
-def unpack_footer(data: bytes, file_size: int, place: Place) -> Handle:
+def unpack_footer(data: bytes, file_size: int, file_id: FileId) -> Handle:
     """Return the directory's handle from the footer, once the file's header has been checked."""
     if len(data) != FOOTER_SIZE:
         raise ValueError("the footer is cut short")
     offset, size, version, kind, zero, end, number, store_id, magic, checksum = _FOOTER.unpack(data)
-    seed = place.seed(file_size - FOOTER_SIZE)
+    seed = file_id.seed(file_size - FOOTER_SIZE)
     if magic != FOOTER_MAGIC or crc32(data[:-_CHECKSUM_SIZE], seed) != checksum:
         raise ValueError("no intact footer at the end of the file")
     if (version, kind, zero, end) != (FORMAT_VERSION, KIND_CRC32, 0, file_size) or (
-        (number, store_id) != place
+        (number, store_id) != file_id
     ):
         raise ValueError("the footer does not fit its file")
     directory = Handle(offset, size)
@@ -174,7 +179,7 @@ def unpack_footer(data: bytes, file_size: int, place: Place) -> Handle:
 def seal_block(
     kind: int,
     parts: Sequence[bytes],
-    place: Place,
+    file_id: FileId,
     offset: int,
     packer: Compressor | None = None,
 ) -> list[bytes]:
@@ -192,7 +197,7 @@ def seal_block(
         if len(packed) <= raw_size - raw_size // 8:
             compression, parts, stored_size = packer.kind, [packed], len(packed)
     sealed = [_BLOCK.pack(kind, compression, stored_size, raw_size), *parts]
-    checksum = place.seed(offset)
+    checksum = file_id.seed(offset)
     for part in sealed:
         checksum = crc32(part, checksum)
     sealed.append(_U32.pack(checksum))

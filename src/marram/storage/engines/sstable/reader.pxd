@@ -14,7 +14,7 @@ cdef class BlockStore:
 
 cdef class _Source:
     cdef object _file, _tail
-    cdef readonly object place
+    cdef readonly object file_id
     cdef readonly Py_ssize_t size
 
     @cython.locals(at=Py_ssize_t)

@@ -44,8 +44,8 @@ from marram.storage.engines.sstable.format import (
     INDEX,
     PROPERTIES,
     RANGES,
+    FileId,
     Handle,
-    Place,
     check_header,
     unpack_footer,
     unpack_handle,
@@ -147,19 +147,19 @@ class Table(Kept):
         Raises Corruption if it is damaged or another file; UnsupportedFormat if it is of a newer
         version. The caller must then close `file`.
         """
-        table = cls(file, Place(number, store_id), blocks)
+        table = cls(file, FileId(number, store_id), blocks)
         if verify:
             table.verify()
         return table
 
-    def __init__(self, file: File, place: Place, blocks: BlockStore | None = None) -> None:
+    def __init__(self, file: File, file_id: FileId, blocks: BlockStore | None = None) -> None:
         self._file = file
         self._closed = False
         self._kept = blocks
-        self._first_id = block_id(place.number, 0)
+        self._first_id = block_id(file_id.number, 0)
         self.recent = False
-        self._source = _Source(file, place)
-        self._file_seed = place_start(place.number, place.store_id)
+        self._source = _Source(file, file_id)
+        self._file_seed = place_start(file_id.number, file_id.store_id)
         contents = _read_contents(self._source)
         self._source.forget_tail()
         self._index = contents.data
@@ -167,7 +167,7 @@ class Table(Kept):
         self._lines = _PASS_ALL if contents.filter is None else contents.filter.lines
         self._line_count = len(self._lines)
         self.ranges: tuple[RangeDeletion, ...] = contents.ranges
-        self.number: int = place.number
+        self.number: int = file_id.number
         self.size_bytes: int = self._source.size
         self.properties: Mapping[str, int | bytes] = MappingProxyType(contents.properties)
         self.row_count: int = contents.data.total_rows
@@ -356,7 +356,7 @@ class Table(Kept):
     def verify(self) -> None:
         """Read every byte and check every invariant of the format. Raises Corruption."""
         self._check_open()
-        source = _Source(self._file, self._source.place)
+        source = _Source(self._file, self._source.file_id)
         contents = _read_contents(source)
         for name, handle in contents.named.items():
             if name not in _KNOWN_NAMES:  # a newer writer's: its checksum must be right
@@ -599,11 +599,11 @@ def _last_of(index: Index) -> bytes:
 class _Source:
     """Reads the file, and turns errors about its bytes into Corruption with path and offset."""
 
-    __slots__ = ("_file", "_tail", "place", "size")
+    __slots__ = ("_file", "_tail", "file_id", "size")
 
-    def __init__(self, file: File, place: Place) -> None:
+    def __init__(self, file: File, file_id: FileId) -> None:
         self._file = file
-        self.place = place
+        self.file_id = file_id
         self.size = file.size()
         self._tail: memoryview | None = None
 
@@ -634,7 +634,7 @@ class _Source:
     def payload(self, handle: Handle, kind: int | None, decode: Callable[[memoryview], _T]) -> _T:
         """What a block holds, decoded."""
         data = self.read(*handle)
-        seed = self.place.seed(handle.offset)
+        seed = self.file_id.seed(handle.offset)
         payload = self.checked(handle.offset, unseal_block, data, kind, seed)
         return self.checked(handle.offset, decode, payload)
 
@@ -671,11 +671,11 @@ class _Contents(NamedTuple):
 def _read_contents(source: _Source) -> _Contents:
     """Read and cross-check header, footer, directory, index and properties."""
     header = source.read(0, min(source.size, HEADER_SIZE))
-    source.checked(0, check_header, bytes(header), source.place)
+    source.checked(0, check_header, bytes(header), source.file_id)
     source.read_tail()
     footer_at = max(HEADER_SIZE, source.size - FOOTER_SIZE)
     footer = bytes(source.read(footer_at, source.size - footer_at))
-    directory = source.checked(footer_at, unpack_footer, footer, source.size, source.place)
+    directory = source.checked(footer_at, unpack_footer, footer, source.size, source.file_id)
     entries = source.payload(directory, DIRECTORY, decode_map)
     named = source.checked(directory.offset, _named_blocks, entries, directory.offset)
     index = source.payload(named["index"], INDEX, _decode_index)

@@ -45,8 +45,8 @@ from marram.storage.engines.sstable.format import (
     MAX_PAYLOAD,
     PROPERTIES,
     RANGES,
+    FileId,
     Handle,
-    Place,
     pack_footer,
     pack_handle,
     pack_header,
@@ -153,17 +153,17 @@ class TableWriter:
             raise InvalidArgument(f"invalid table number {number}, or store id {store_id!r}")
         if file.size():
             raise InvalidArgument(f"{file.path} is not empty")
-        self._place = Place(number, store_id)
+        self._file_id = FileId(number, store_id)
         self._block_bytes = options.block_bytes
         self._compressor = options.compressor()
         self._bits_per_key = options.filter_bits_per_key
         self._filter = FilterBuilder()
         self._output = Output(file)
-        self._output.append([pack_header(self._place)])
+        self._output.append([pack_header(self._file_id)])
         self._usable = True
         self._pending = _Pending()
         self._packing: Packing | None = None
-        self._place_start = place_start(number, store_id)
+        self._file_seed = place_start(number, store_id)
         # The index, one entry a data block.
         self._last_keys: list[bytes] = []
         self._block_rows: list[int] = []
@@ -317,7 +317,7 @@ class TableWriter:
         handles["properties"] = self._write_block(PROPERTIES, [pairs])
         entries = {name: pack_handle(handle) for name, handle in handles.items()}
         directory = self._write_block(DIRECTORY, [_map_payload(entries)])
-        self._output.append([pack_footer(directory, self._place)])
+        self._output.append([pack_footer(directory, self._file_id)])
         self._output.flush()
         return TableInfo(
             self._rows, self._output.end, self._smallest, largest,
@@ -448,7 +448,7 @@ class TableWriter:
         if self._last is not None:
             _check_pair(self._last, (keyspace, first, rows.sequence(start)))
         end = packing.fill(
-            rows, keyspace, start, stop, self._block_bytes, self._output.end, self._place_start
+            rows, keyspace, start, stop, self._block_bytes, self._output.end, self._file_seed
         )
         if end == start:
             return start
@@ -499,7 +499,7 @@ class TableWriter:
         offset = self._output.end
         packer = self._compressor if compress else None
         try:
-            parts = seal_block(kind, payload, self._place, offset, packer)
+            parts = seal_block(kind, payload, self._file_id, offset, packer)
         except ValueError as error:
             raise InvalidArgument(str(error)) from error
         self._output.append(parts)
