@@ -24,13 +24,13 @@ cdef class FrameWriter:
     cdef public long long synced
     cdef public unsigned int chain
     cdef unsigned int _place
-    cdef unsigned long long _look_ms
+    cdef unsigned long long _next_check_ms
     cdef object _window
     cdef unsigned char[::1] _memory
     cdef long long _window_start
     cdef long long _window_stop
     cdef Mutex _syncing
-    cdef bint _is_lost
+    cdef bint _has_sync_failed
 
     @cython.locals(
         size=Py_ssize_t, end="long long", stop="long long", at="long long",
@@ -48,7 +48,7 @@ cdef class FrameWriter:
         unsigned int chain
     ) except *
 
-    cdef _look(self, unsigned long long time_ms)
+    cdef _check_path(self, unsigned long long time_ms)
 
     @cython.locals(end="long long")
     cpdef sync(self)
@@ -63,7 +63,7 @@ cdef class FrameWriter:
     @cython.locals(size=Py_ssize_t, at="long long")
     cdef _store(self, bytes frame)
 
-    cdef _leave_window(self)
+    cdef _release_window(self)
 
 
 cdef class LogWriter(FrameWriter):

@@ -94,8 +94,8 @@ class FrameWriter:
     """A file of frames, open for appending. chain: the checksum of its last payload."""
 
     __slots__ = (
-        "_is_lost", "_look_ms", "_memory", "_place", "_syncing", "_window", "_window_start",
-        "_window_stop", "chain", "end", "file", "header", "synced",
+        "_has_sync_failed", "_memory", "_next_check_ms", "_place", "_syncing", "_window",
+        "_window_start", "_window_stop", "chain", "end", "file", "header", "synced",
     )  # fmt: skip
 
     def __init__(self, file: File, kind: FileKind, header: LogHeader, end: int, chain: int) -> None:
@@ -110,11 +110,11 @@ class FrameWriter:
         # The window again, for compiled code, if it is real memory and not simulated. This view of
         # it prevents the mapping from being released while it is in use.
         self._memory: memoryview | None = None
-        self._look_ms = 0  # when to check next that the file is still at its path
+        self._next_check_ms = 0  # when to check next that the file is still at its path
         self._window_start = 0  # the window's offsets in the file
         self._window_stop = 0
         self._syncing = Mutex()
-        self._is_lost = False  # then earlier frames may never reach the disk
+        self._has_sync_failed = False  # then earlier frames may never reach the disk
 
     def write_frame(
         self,
@@ -131,8 +131,8 @@ class FrameWriter:
         kind: the frame kind. count: how many items the payload has; first: the first one's number.
         chain: the payload's checksum, if the caller has verified it; -1 to compute it here.
         """
-        if time_ms >= self._look_ms:
-            self._look(time_ms)
+        if time_ms >= self._next_check_ms:
+            self._check_path(time_ms)
         size = len(payload)
         if size > _SIZE_MAX:
             raise OverflowError(f"a frame of {size} bytes")
@@ -193,12 +193,12 @@ class FrameWriter:
         seed = number_seed(self.end, self._place)
         put_u32(memory, 52, crc32_run(memory, 0, _CHECKED, seed))
 
-    def _look(self, time_ms: int) -> None:
+    def _check_path(self, time_ms: int) -> None:
         """Raise OSError unless the file is still at its path."""
         if not self.file.is_in_place():
             why = "this file, or its directory, was removed, moved or replaced"
             raise FileNotFoundError(errno.ENOENT, why, self.file.path)
-        self._look_ms = time_ms + LOOK_MS
+        self._next_check_ms = time_ms + LOOK_MS
 
     def sync(self) -> None:
         """Make all frames written so far durable. Raises OSError."""
@@ -227,25 +227,25 @@ class FrameWriter:
         """
         self._syncing.enter()
         try:
-            if self._is_lost:
+            if self._has_sync_failed:
                 raise OSError(errno.EIO, "an earlier sync failed", self.file.path)
             self.file.sync_data()
         except OSError:
-            self._is_lost = True
+            self._has_sync_failed = True
             raise
         finally:
             self._syncing.leave()
 
     def close(self) -> None:
         """Close the file; what was not synced is not made durable."""
-        self._leave_window()
+        self._release_window()
         self.file.close()
 
     def _store(self, frame: bytes) -> None:
         """Put a frame's bytes into the file at `end`. Raises OSError."""
         self.file.write(frame, self.end)
 
-    def _leave_window(self) -> None:
+    def _release_window(self) -> None:
         window, self._window = self._window, None
         self._memory = None
         self._window_start = self._window_stop = 0
@@ -353,7 +353,7 @@ class LogWriter(FrameWriter):
 
     def give_back(self, pending: int) -> None:
         """Free the reserved space, except for `pending` bytes of batches. Raises OSError."""
-        self._leave_window()
+        self._release_window()
         self._allocated = min(self._allocated, self.end + pending + _SPARE)
         self.roomy_until = 0
         self.file.truncate(self._allocated)
@@ -370,12 +370,12 @@ class LogWriter(FrameWriter):
 
     def mark(self, last_sequence: int, epoch: int, time_ms: int) -> None:
         """Write a mark: an empty frame that promises all before it is synced. Raises OSError."""
-        self._look(time_ms)  # always: a later log must not follow one that is missing
+        self._check_path(time_ms)  # always: a later log must not follow one that is missing
         self.write_frame(b"", KIND_MARK, 0, last_sequence + 1, epoch, time_ms, self.chain)
 
     def trim(self) -> None:
         """Free the unused reserved space and sync, for a log that ends here. Raises OSError."""
-        self._leave_window()
+        self._release_window()
         self.file.truncate(self.end)
         self.file.sync()
         self._allocated = self.synced = self.end
@@ -387,7 +387,11 @@ class LogWriter(FrameWriter):
         Such a write never blocks, and no signal handler runs during it. time_ms: the frame's time.
         """
         stop = self.end + _FRAME_SIZE + size_bytes
-        return size_bytes <= _STORED_MAX and stop <= self._window_stop and time_ms < self._look_ms
+        return (
+            size_bytes <= _STORED_MAX
+            and stop <= self._window_stop
+            and time_ms < self._next_check_ms
+        )
 
     def _store(self, frame: bytes) -> None:
         size = len(frame)
@@ -402,7 +406,7 @@ class LogWriter(FrameWriter):
 
     def _move_window(self) -> None:
         """Map a new window that starts at `end`, if there is room for one. Raises OSError."""
-        self._leave_window()
+        self._release_window()
         size = min(_WINDOW, self._allocated - self.end)
         if size < _WINDOW_MIN:
             return  # the log is about to grow

@@ -106,7 +106,7 @@ def test_a_snapshot_by_column_is_the_snapshot_by_row(seed: int) -> None:
     for keyspace in range(2):
         start: bytes | None = b""
         while start is not None:
-            columns, start = pin.pass_by(keyspace, start, 100, 100)
+            columns, start = pin.stream_columns(keyspace, start, 100, 100)
             for _, batch in [(keyspace, columns)]:
                 zeros = [0] * len(batch[0])
                 found += zip(

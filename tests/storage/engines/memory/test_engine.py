@@ -135,8 +135,8 @@ class EngineMachine(RuleBasedStateMachine):
             found.append({})
             start: bytes | None = b""
             while start is not None:
-                copied = pin.pass_copies(keyspace, start, limit) if copies else None
-                rows, start = copied or pin.pass_by(keyspace, start, limit, 0)
+                copied = pin.stream_copies(keyspace, start, limit) if copies else None
+                rows, start = copied or pin.stream_columns(keyspace, start, limit, 0)
                 if isinstance(rows, FrozenRows):
                     rows = (*rows.plain_columns(0, rows.count)[:3], None)
                 keys, values, deadlines, _ = rows
@@ -237,7 +237,7 @@ def test_what_comes_after_a_checkpoint_began_has_no_history() -> None:
     engine.apply(put_of(None, 0, b"a", b"longer than before"), 3)
 
     assert not engine.spaces[0].history
-    assert pin.pass_by(0, b"", 10, 0)[0] == ([b"old"], [b"0"], None, None)
+    assert pin.stream_columns(0, b"", 10, 0)[0] == ([b"old"], [b"0"], None, None)
     later = engine.snapshot(3)
     engine.apply(put_of(None, 0, b"a", b"3"), 4)
     assert [one.get(0, b"a") for one in (pin, later)] == [None, b"longer than before"]

@@ -62,7 +62,7 @@ class MemoryGeneration:
         self._number = number
         self._pin = pin
         self._release = release
-        self._is_ours = False  # whether end() has to remove checkpoint.N
+        self._must_remove = False  # whether end() has to remove checkpoint.N
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Stream the pinned state to checkpoint.N. Raises OSError."""
@@ -71,23 +71,23 @@ class MemoryGeneration:
         copies = compression == "none" and state() == "compiled"
         # Include expired rows (now_ms 0): a command that began earlier may still remove a deadline.
         slices = _slices_of(self._pin, 0, lock, check, progress, copies=copies)
-        self._is_ours = True
+        self._must_remove = True
         write_checkpoint(env, directory, self._number, origin, slices, compression)
 
     @contextlib.contextmanager
     def switching(self) -> Iterator[None]:
         """Keep the checkpoint if the switch of `version` happened, or may have happened."""
-        self._is_ours = False
+        self._must_remove = False
         try:
             yield
         except OSError:  # only this error means that `version` is unchanged
-            self._is_ours = True
+            self._must_remove = True
             raise
 
     def end(self) -> None:
         """Release the snapshot. Remove the checkpoint, unless it became a generation."""
         env, directory, _, lock, *_ = self._context
-        if self._is_ours:
+        if self._must_remove:
             path = checkpoint_path(directory, self._number)
             with contextlib.suppress(OSError):  # recovery removes it as well
                 if env.exists(path):
@@ -120,7 +120,7 @@ class MemoryReplacement:
         self._origin = origin
         self._into = into
         self._take_over = take_over
-        self._is_ours = True  # whether end() has to remove checkpoint.N
+        self._must_remove = True  # whether end() has to remove checkpoint.N
         self._writer = CheckpointWriter(
             context.env, context.directory, number, origin, context.options.compression
         )
@@ -140,11 +140,11 @@ class MemoryReplacement:
     @contextlib.contextmanager
     def switching(self) -> Iterator[Callable[[], None]]:
         """See contract.Replacement."""
-        self._is_ours = False
+        self._must_remove = False
         try:
             yield self._take_over
         except OSError:
-            self._is_ours = True
+            self._must_remove = True
             raise
 
     def files(self) -> frozenset[str]:
@@ -155,7 +155,7 @@ class MemoryReplacement:
         """Remove the checkpoint, unless it became a generation."""
         with contextlib.suppress(OSError):  # recovery removes it as well
             self._writer.close()
-            if self._is_ours:
+            if self._must_remove:
                 self._context.env.remove(checkpoint_path(self._context.directory, self._number))
 
 
@@ -281,8 +281,8 @@ def _slices_of(
         while start is not None:
             check()
             with lock:
-                found = pin.pass_copies(keyspace, start, _COPIES) if copies else None
-                rows, start = found or pin.pass_by(keyspace, start, _SLICE, now_ms)
+                found = pin.stream_copies(keyspace, start, _COPIES) if copies else None
+                rows, start = found or pin.stream_columns(keyspace, start, _SLICE, now_ms)
             count = rows.count if isinstance(rows, FrozenRows) else len(rows[0])
             if count:
                 yield keyspace, rows

@@ -159,7 +159,7 @@ class MemoryEngine(EngineBase):
         self._pins.add(position)
         self.pinned = position
         for space in self.spaces:
-            space.passed = b""
+            space.streamed_to = b""
         return Snapshot(self._pins, position, tuple(self.spaces))
 
     def release(self, snapshot: Snapshot) -> list[dict[bytes, Link]]:

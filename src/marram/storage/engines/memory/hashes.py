@@ -21,7 +21,7 @@ from marram.foundation.native.packed import Packed
 from marram.storage.engines.contract import DueFields
 
 
-class Holder(Protocol):
+class KeyLookup(Protocol):
     """The keyspace in which the hashes are looked up."""
 
     def get(self, key: bytes) -> Stored | None:
@@ -34,7 +34,7 @@ class Hashes:
 
     __slots__ = ("_due", "_map")
 
-    def __init__(self, map_: Holder) -> None:
+    def __init__(self, map_: KeyLookup) -> None:
         self._map = map_
         self._due = Packed(Entry)  # key -> an empty value with the earliest deadline
 
@@ -49,8 +49,8 @@ class Hashes:
         """Return up to `limit` expired fields, grouped by hash. It does not remove them."""
         found = []
         for key, stored in self._ready(now_ms, limit):
-            is_over = is_expired(stored, now_ms)
-            due = DueFields(key, [], 0) if is_over else DueFields.of(key, stored, now_ms, limit)
+            has_expired = is_expired(stored, now_ms)
+            due = DueFields(key, [], 0) if has_expired else DueFields.of(key, stored, now_ms, limit)
             if due is not None:
                 found.append(due)
                 limit -= due.gone or 1

@@ -5,8 +5,8 @@ cdef class Keyspace:
     cdef public dict history
     cdef public set ghosts
     cdef readonly int64_t kept_at
-    cdef int64_t _birth_at
-    cdef tuple _birth
+    cdef int64_t _new_key_sequence
+    cdef tuple _new_key_link
 
     cpdef get(self, bytes key)
 

@@ -36,14 +36,18 @@ class Keyspace:
     ghosts: deleted keys that keep their place in the key order, because a snapshot may see them.
     """
 
-    __slots__ = ("_birth", "_birth_at", "ghosts", "history", "kept_at")
+    __slots__ = ("_new_key_link", "_new_key_sequence", "ghosts", "history", "kept_at")
 
     def __init__(self) -> None:
         self.history: dict[bytes, Link] = {}
         self.ghosts: set[bytes] = set()
         self.kept_at = 0
-        self._birth_at = 0
-        self._birth: Link = (0, None, None)  # shared by new keys; _birth_at is its sequence
+        self._new_key_sequence = 0
+        self._new_key_link: Link = (
+            0,
+            None,
+            None,
+        )  # shared by new keys; _new_key_sequence is its sequence
 
     # -- for subclasses, which have the map ------------------------------------------------------
 
@@ -86,7 +90,7 @@ class Keyspace:
         """Drop the links that no snapshot at `oldest` or later can reach."""
         kept: dict[bytes, Link] = {}
         for key, link in self.history.items():
-            short = _cut(link, oldest)
+            short = _trimmed(link, oldest)
             if short is not None:
                 kept[key] = short
             elif key in self.ghosts:
@@ -105,10 +109,10 @@ class Keyspace:
             return  # no snapshot lies between the last change and this one
         before = self.get(key)
         if link is None and before is None:
-            if self._birth_at != pinned + 1:
-                self._birth_at = pinned + 1
-                self._birth = (pinned + 1, None, None)
-            self.history[key] = self._birth
+            if self._new_key_sequence != pinned + 1:
+                self._new_key_sequence = pinned + 1
+                self._new_key_link = (pinned + 1, None, None)
+            self.history[key] = self._new_key_link
         else:
             self.history[key] = (sequence, before, link)
 
@@ -125,10 +129,10 @@ def stored_at(link: Link | None, stored: Any, position: int) -> Any:
     return stored
 
 
-def _cut(link: Link, oldest: int) -> Link | None:
+def _trimmed(link: Link, oldest: int) -> Link | None:
     """The chain without links at or before `oldest`."""
     if link[0] <= oldest:
         return None
     if link[2] is None:
         return link
-    return (link[0], link[1], _cut(link[2], oldest))
+    return (link[0], link[1], _trimmed(link[2], oldest))

@@ -110,7 +110,7 @@ class Snapshot:
         space: Space = self.spaces[keyspace]
         return space.rows_at(start, stop, limit, self.position, now_ms, reverse)
 
-    def pass_by(
+    def stream_columns(
         self, keyspace: int, start: bytes, limit: int, now_ms: int
     ) -> tuple[RowColumns, bytes | None]:
         """Like chunk() from `start` on, but by column, and for a single pass, as in a checkpoint.
@@ -120,24 +120,28 @@ class Snapshot:
         Hot: usually no key has a deadline, and then no interpreted code runs per key.
         """
         space: Space = self.spaces[keyspace]
-        keys, entries, onward = space.pass_by(start, limit, self.position, len(self.pins) == 1)
+        keys, entries, resume_at = space.stream_columns(
+            start, limit, self.position, len(self.pins) == 1
+        )
         if set(map(type, entries)) <= {bytes}:
-            return (keys, entries, None, None), onward  # type: ignore[return-value]
+            return (keys, entries, None, None), resume_at  # type: ignore[return-value]
         rows = [
             (key, *flat(entry_of(value)))
             for key, value in zip(keys, entries, strict=True)
             if value is not None and not is_expired(value, now_ms)
         ]
         if not rows:
-            return ([], [], None, None), onward
+            return ([], [], None, None), resume_at
         columns = [list(column) for column in zip(*rows, strict=True)]
-        return (columns[0], columns[1], columns[2], columns[3]), onward
+        return (columns[0], columns[1], columns[2], columns[3]), resume_at
 
-    def pass_copies(
+    def stream_copies(
         self, keyspace: int, start: bytes, limit: int
     ) -> tuple[FrozenRows, bytes | None] | None:
-        """Like pass_by(), for plain rows; None, with no row consumed, if the next are not."""
-        found = self.spaces[keyspace].pass_copies(start, limit, self.position, len(self.pins) == 1)
+        """Like stream_columns(), for plain rows. Returns None if the next ones are not plain."""
+        found = self.spaces[keyspace].stream_copies(
+            start, limit, self.position, len(self.pins) == 1
+        )
         return None if found is None else (frozen_copies(*found[:3]), found[3])
 
     def scan(
@@ -157,11 +161,11 @@ class Snapshot:
         """
         space: Space = self.spaces[keyspace]
         position = self.position
-        onward: bytes | None = b""
-        while onward is not None:
+        resume_at: bytes | None = b""
+        while resume_at is not None:
             with lock:
-                rows, onward = space.rows_at(start, stop, chunk, position, now_ms, reverse)
-            if onward is not None:
-                start, stop = (start, onward) if reverse else (onward, stop)
+                rows, resume_at = space.rows_at(start, stop, chunk, position, now_ms, reverse)
+            if resume_at is not None:
+                start, stop = (start, resume_at) if reverse else (resume_at, stop)
             if rows:
                 yield rows

@@ -14,38 +14,38 @@ from marram.foundation.native.packed cimport Packed
 @cython.final
 cdef class Space(Keyspace):
     cdef readonly Packed map
-    cdef public bytes passed
+    cdef public bytes streamed_to
     cdef readonly object hashes
 
     cpdef list keys(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse)
 
     cpdef list rows(self, bytes start, bytes stop, Py_ssize_t limit, bint reverse)
 
-    @cython.locals(rows=list, row=tuple, onward=bytes, size=Py_ssize_t)
+    @cython.locals(rows=list, row=tuple, resume_at=bytes, size=Py_ssize_t)
     cpdef tuple rows_at(
         self, bytes start, bytes stop, Py_ssize_t limit, int64_t position, object now_ms, bint reverse
     )
 
     @cython.locals(keys=list, rows=list, key=bytes)
-    cdef tuple _rows_then(
+    cdef tuple _older_rows(
         self, bytes start, bytes stop, Py_ssize_t limit, int64_t position, object now_ms, bint reverse
     )
 
     @cython.locals(
-        keys=list, entries=list, changed=list, onward=bytes, at=Py_ssize_t, link=tuple,
+        keys=list, entries=list, changed=list, resume_at=bytes, at=Py_ssize_t, link=tuple,
     )
-    cpdef tuple pass_by(self, bytes start, Py_ssize_t limit, int64_t position, bint alone)
+    cpdef tuple stream_columns(self, bytes start, Py_ssize_t limit, int64_t position, bint is_only_reader)
 
     @cython.locals(count=Py_ssize_t, places=list, keys=list, others=dict, at=Py_ssize_t)
-    cpdef tuple pass_copies(self, bytes start, Py_ssize_t limit, int64_t position, bint alone)
+    cpdef tuple stream_copies(self, bytes start, Py_ssize_t limit, int64_t position, bint is_only_reader)
 
-    cdef _await(self, bytes key, int64_t first_ms)
+    cdef _track_fields(self, bytes key, int64_t first_ms)
 
-    cdef _pass(self, list changed, bytes onward)
+    cdef _advance_stream(self, list changed, bytes resume_at)
 
-    cdef bint _is_wanted(self, bytes key) except -1
+    cdef bint _is_needed(self, bytes key) except -1
 
-    cdef _keep(self, bytes key, int64_t sequence, int64_t pinned)
+    cdef _save_version(self, bytes key, int64_t sequence, int64_t pinned)
 
     cpdef load(self, DataBlock block, Py_ssize_t start, Py_ssize_t stop)
 

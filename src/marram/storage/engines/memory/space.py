@@ -8,8 +8,8 @@ A checkpoint is a snapshot that lives long. Two things keep its history small:
 
 * A key that is created during a checkpoint gets no link in `history`, because a link takes more
   memory than the key. Instead `map` marks the key as *hidden* from older positions.
-* A checkpoint reads each key once, in order. While it is the only snapshot, `passed` records how
-  far it has got: the keys below it, or all keys if it is None, need no old versions any more.
+* A checkpoint reads each key once, in order. While it is the only snapshot, `streamed_to` records
+  how far it has got: the keys below it, or all keys if it is None, need no old versions any more.
   Taking another snapshot resets it.
 
 Not here: the layout in memory and the index of deadlines (native/packed.py); sequence numbers and
@@ -55,11 +55,11 @@ if not cython.compiled:  # else it is inlined
 class Space(Keyspace):
     """One keyspace; a contract.Space. hashes: None until a hash has a field with a deadline."""
 
-    __slots__ = ("hashes", "map", "passed")
+    __slots__ = ("hashes", "map", "streamed_to")
 
     def __init__(self) -> None:
         super().__init__()
-        self.passed: bytes | None = b""
+        self.streamed_to: bytes | None = b""
         self.map: Packed = Packed(Entry)
         self.hashes: Hashes | None = None
 
@@ -158,19 +158,19 @@ class Space(Keyspace):
         limit: how many keys to examine, > 0. Returns the rows and where to continue, or None.
         """
         if position < self.kept_at or self.map.hides(position):
-            return self._rows_then(start, stop, limit, position, now_ms, reverse)
+            return self._older_rows(start, stop, limit, position, now_ms, reverse)
         rows = self.map.rows(start, stop, limit, reverse)
-        onward: bytes | None = None
+        resume_at: bytes | None = None
         size = len(rows)
         if size == limit:
-            onward = rows[size - 1][0]
+            resume_at = rows[size - 1][0]
             if not reverse:
-                onward += b"\0"
+                resume_at += b"\0"
         if self.map.volatile:
             rows = [row for row in rows if not is_expired(row[1], now_ms)]
-        return rows, onward
+        return rows, resume_at
 
-    def _rows_then(
+    def _older_rows(
         self,
         start: bytes,
         stop: bytes | None,
@@ -189,15 +189,15 @@ class Space(Keyspace):
             return rows, None
         return rows, keys[-1] if reverse else keys[-1] + b"\0"
 
-    def pass_by(
-        self, start: bytes, limit: int, position: int, alone: bool
+    def stream_columns(
+        self, start: bytes, limit: int, position: int, is_only_reader: bool
     ) -> tuple[list[bytes], list[Stored | None], bytes | None]:
         """Like rows_at() from `start` on, but return (keys, values, where to continue).
 
         Expired values are included. A key that did not exist at `position` has the value None.
-        alone: no other snapshot is live, so these keys' old versions are dropped.
+        is_only_reader: no other snapshot is live, so these keys' old versions are dropped.
         """
-        keys, entries, onward = self.map.columns(start, limit, position, bool(self.ghosts))
+        keys, entries, resume_at = self.map.columns(start, limit, position, bool(self.ghosts))
         changed: list[bytes] = []
         if self.history:
             for at in range(len(keys)):
@@ -205,21 +205,23 @@ class Space(Keyspace):
                 if link is not None:
                     entries[at] = stored_at(link, entries[at], position)
                     changed.append(keys[at])
-        if alone:
-            self._pass(changed, onward)
-        return keys, entries, onward
+        if is_only_reader:
+            self._advance_stream(changed, resume_at)
+        return keys, entries, resume_at
 
-    def pass_copies(
-        self, start: bytes, limit: int, position: int, alone: bool
+    def stream_copies(
+        self, start: bytes, limit: int, position: int, is_only_reader: bool
     ) -> tuple[Any, int, dict[int, Stored | None], bytes | None] | None:
-        """Like pass_by(), but return the arguments of frozen_copies(), and where to continue.
+        """Like stream_columns(), but return frozen_copies()'s arguments, and where to continue.
 
         Returns None, and consumes nothing, if the next row is not plain (sstable/frozen.py), or if
         one of the rows was not plain at `position`.
         Hot: copying rows takes a fifth of the time of creating objects for them.
         """
-        strings, count, places, keys, onward = self.map.copies(start, limit, position, self.history)
-        if onward == start:
+        strings, count, places, keys, resume_at = self.map.copies(
+            start, limit, position, self.history
+        )
+        if resume_at == start:
             return None
         others: dict[int, Stored | None] = {}
         for at in range(len(keys)):
@@ -235,9 +237,9 @@ class Space(Keyspace):
                         self.map.keep(key)
                     return None
             others[places[at]] = entry
-        if alone:
-            self._pass(keys, onward)
-        return strings, count, others, onward
+        if is_only_reader:
+            self._advance_stream(keys, resume_at)
+        return strings, count, others, resume_at
 
     def get_at(self, key: bytes, position: int) -> Stored | None:
         """See Keyspace. Needs no lock either: a key stays hidden while a snapshot needs that."""
@@ -282,30 +284,30 @@ class Space(Keyspace):
         for key, value, type_ in zip(keys, values, types or (), strict=False):
             first_ms = first_due_of(value, type_)
             if first_ms:
-                self._await(key, first_ms)
+                self._track_fields(key, first_ms)
 
     def put(self, key: bytes, entry: Stored, sequence: int, pinned: int) -> None:
         """Store a value.
 
         sequence: the number of the batch; pinned: the newest live snapshot's position, or -1.
         """
-        if pinned < 0 or not self._is_wanted(key) or Keyspace.changed_since(self, key, pinned):
+        if pinned < 0 or not self._is_needed(key) or Keyspace.changed_since(self, key, pinned):
             self.map.put(key, entry)  # the old value is not needed, or is saved already
         elif not self.map.put_hidden(key, entry, pinned):
-            self._keep(key, sequence, pinned)
+            self._save_version(key, sequence, pinned)
             self.map.put(key, entry)
             self.map.keep(key)
         if self.ghosts:
             self.ghosts.discard(key)
         first_ms = 0 if isinstance(entry, bytes) else first_due_of(entry.value, entry.type)
         if first_ms or self.hashes is not None:
-            self._await(key, first_ms)
+            self._track_fields(key, first_ms)
 
     def put_many(self, keys: list[bytes], values: list[Stored], sequence: int, pinned: int) -> None:
         """put() each key with the value at the same index."""
         at, stop = 0, len(keys)
         while at < stop:
-            if pinned < 0 or (self.passed is None and not self.ghosts):
+            if pinned < 0 or (self.streamed_to is None and not self.ghosts):
                 at = self.map.put_many(keys, values, at)
             if at < stop:
                 self.put(keys[at], values[at], sequence, pinned)
@@ -314,7 +316,7 @@ class Space(Keyspace):
     def put_rows(self, rows: FramedPuts, sequence: int, pinned: int) -> None:
         """put() each row. Sorting the new keys may be deferred (Packed.put_rows)."""
         for at in range(rows.count):
-            if pinned < 0 or (self.passed is None and not self.ghosts):
+            if pinned < 0 or (self.streamed_to is None and not self.ghosts):
                 self.map.put_rows(first_of(rows.data), rows.places, at, rows.count)
                 break
             one = rows.columns(Puts(rows.keyspace), at, at + 1)
@@ -324,8 +326,8 @@ class Space(Keyspace):
         """Remove a key, if it is there."""
         if pinned >= 0 and self.map.deadline(key) < 0:
             return  # it is missing, or a ghost already
-        if pinned >= 0 and self._is_wanted(key):
-            self._keep(key, sequence, pinned)
+        if pinned >= 0 and self._is_needed(key):
+            self._save_version(key, sequence, pinned)
             self.ghosts.add(key)
             self.map.put(key, None)
             self.map.keep(key)
@@ -344,13 +346,13 @@ class Space(Keyspace):
 
     def patch(self, key: bytes, offset: int, data: bytes, sequence: int, pinned: int) -> None:
         """Overwrite a string from `offset` on, zero-filling a gap."""
-        if (pinned < 0 or not self._is_wanted(key)) and self.map.overwrite(key, offset, data):
+        if (pinned < 0 or not self._is_needed(key)) and self.map.overwrite(key, offset, data):
             return
         self.put(key, patched(self.map.get(key), offset, data), sequence, pinned)
 
     def patch_bytes(self, key: bytes, stop: int, pinned: int) -> int:
         """Estimate the bytes that patch() allocates at once, for data that ends at `stop`."""
-        if (pinned < 0 or not self._is_wanted(key)) and self.map.overwrites(key, stop):
+        if (pinned < 0 or not self._is_needed(key)) and self.map.overwrites(key, stop):
             return 0
         found = self.map.weigh(key)
         return stop if found is None else max(stop, found[0])
@@ -366,7 +368,7 @@ class Space(Keyspace):
     def edit(self, key: bytes, type_: int, steps: bytes, sequence: int, pinned: int) -> None:
         """Change a collection's elements."""
         live = self.map.live(key, type_, 0)  # whatever its deadline
-        if pinned >= 0 and not self._is_wanted(key):
+        if pinned >= 0 and not self._is_needed(key):
             pinned = -1
         before_ms = 0 if live is None else first_due_of(live, type_)
         grown = None if live is None else edit_in_place(live, steps, pinned)
@@ -378,7 +380,7 @@ class Space(Keyspace):
             self.map.grow(key, grown)
         after_ms = first_due_of(live, type_)
         if before_ms != after_ms:
-            self._await(key, after_ms)
+            self._track_fields(key, after_ms)
 
     def thaw(self, key: bytes) -> Stored | None:
         """Like get(), but decode a collection, and keep it decoded in the map from now on."""
@@ -402,18 +404,18 @@ class Space(Keyspace):
 
     # -- private ---------------------------------------------------------------------------------
 
-    def _await(self, key: bytes, first_ms: int) -> None:
+    def _track_fields(self, key: bytes, first_ms: int) -> None:
         """See Hashes.expect()."""
         if self.hashes is None:
             self.hashes = Hashes(self.map)  # not self: that would be a reference cycle
         self.hashes.expect(key, first_ms)
 
-    def _is_wanted(self, key: bytes) -> bool:
+    def _is_needed(self, key: bytes) -> bool:
         """Whether a snapshot may still read this key."""
-        return self.passed is not None and key >= self.passed
+        return self.streamed_to is not None and key >= self.streamed_to
 
-    def _pass(self, changed: list[bytes], onward: bytes | None) -> None:
-        """Record that the only snapshot has read all keys below `onward`.
+    def _advance_stream(self, changed: list[bytes], resume_at: bytes | None) -> None:
+        """Record that the only snapshot has read all keys below `resume_at`.
 
         changed: the keys just read that have old versions; those are dropped.
         """
@@ -422,9 +424,9 @@ class Space(Keyspace):
             if key in self.ghosts:
                 self.ghosts.discard(key)
                 self.map.remove(key)
-        self.passed = onward
+        self.streamed_to = resume_at
 
-    def _keep(self, key: bytes, sequence: int, pinned: int) -> None:
+    def _save_version(self, key: bytes, sequence: int, pinned: int) -> None:
         """Like _remember(), but first give a hidden key the link that records its creation."""
         since = self.map.hidden_since(key)
         if since and key not in self.history:

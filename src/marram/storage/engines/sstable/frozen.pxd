@@ -90,7 +90,7 @@ cdef void _sort(
     first="const unsigned char*", other="const unsigned char*", size=Py_ssize_t, same=Py_ssize_t,
     at=Py_ssize_t,
 )
-cdef Py_ssize_t _shared(
+cdef Py_ssize_t _common_prefix(
     unsigned long long[::1] keys, unsigned int[::1] places, Py_ssize_t start, Py_ssize_t stop,
 ) noexcept nogil
 

@@ -345,7 +345,7 @@ def _sort(
     if stop - start <= _FEW or depth == _DEPTH:
         _heap_sort(keys, places, start, stop)
         return
-    skip = _shared(keys, places, start, stop)
+    skip = _common_prefix(keys, places, start, stop)
     for at in range(start, stop):
         words[at] = _word(keys[places[at]], skip)
     sort_words(words, places, other_words, other_places, starts, start, stop)
@@ -357,7 +357,7 @@ def _sort(
             first = at
 
 
-def _shared(keys: memoryview, places: memoryview, start: int, stop: int) -> int:
+def _common_prefix(keys: memoryview, places: memoryview, start: int, stop: int) -> int:
     """Return the length of the prefix common to the keys of the rows [start, stop)."""
     first = bytes_at(keys[places[start]])
     size = size_at(keys[places[start]])

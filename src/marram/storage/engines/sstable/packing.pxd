@@ -39,8 +39,8 @@ cdef class Packing:
     cdef _make_room(self, Py_ssize_t size)
     @cython.locals(
         first=Py_ssize_t, end=Py_ssize_t, size=Py_ssize_t, at=Py_ssize_t, stop_at=Py_ssize_t,
-        key_bytes=Py_ssize_t, value_bytes=Py_ssize_t, checksum="unsigned int", is_late=cython.bint,
-        is_numbered=cython.bint,
+        key_bytes=Py_ssize_t, value_bytes=Py_ssize_t, checksum="unsigned int", with_deadlines=cython.bint,
+        with_sequences=cython.bint,
     )
     cdef Py_ssize_t _fill(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,
@@ -68,12 +68,12 @@ cdef class Packing:
     cdef void _put_columns(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,
         unsigned int[::1] places, unsigned char keyspace, Py_ssize_t start, Py_ssize_t stop,
-        bint is_late, bint is_numbered, Py_ssize_t key_bytes,
+        bint with_deadlines, bint with_sequences, Py_ssize_t key_bytes,
     ) noexcept nogil
     @cython.locals(at=Py_ssize_t, row=Py_ssize_t, number="unsigned long long")
     cdef void _put_sequences(
         self, unsigned long long[::1] sequences, bint has_sequences, unsigned int[::1] places,
-        Py_ssize_t start, Py_ssize_t stop, bint is_late,
+        Py_ssize_t start, Py_ssize_t stop, bint with_deadlines,
     ) noexcept nogil
     @cython.locals(
         at=Py_ssize_t, row=Py_ssize_t, place="unsigned int", deadline_ms="unsigned long long",

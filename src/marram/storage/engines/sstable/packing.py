@@ -194,24 +194,32 @@ class Packing:
             first, key_bytes, value_bytes = self._next, self.key_bytes, self.value_bytes
             end = self._stop_of(keys, values, places, first, stop, 0, 0, block_bytes)
             size = _COLUMNS_AT + self._size
-            is_numbered = _any_of(sequences, places, has_sequences, first, end)
-            if is_numbered:
+            with_sequences = _any_of(sequences, places, has_sequences, first, end)
+            if with_sequences:
                 size += _NUMBER * (end - first)
-            is_late = has_deadlines and _any_of(deadlines, places, 1, first, end)
-            if is_late:
+            with_deadlines = has_deadlines and _any_of(deadlines, places, 1, first, end)
+            if with_deadlines:
                 size += _NUMBER * (end - first)
             if end == stop or self.used + size + _OVERHEAD > self._room_bytes:
                 self.key_bytes, self.value_bytes = key_bytes, value_bytes
                 return size + _OVERHEAD if end < stop and not self._count else 0
             at = self.used
             self._put_columns(
-                keys, values, places, keyspace, first, end, is_late, is_numbered, key_bytes
+                keys,
+                values,
+                places,
+                keyspace,
+                first,
+                end,
+                with_deadlines,
+                with_sequences,
+                key_bytes,
             )
-            if is_numbered:
-                self._put_sequences(sequences, has_sequences, places, first, end, is_late)
+            if with_sequences:
+                self._put_sequences(sequences, has_sequences, places, first, end, with_deadlines)
             else:
                 self.lowest_sequence = 0
-            if is_late:
+            if with_deadlines:
                 self._put_deadlines(keys, values, deadlines, places, first, end)
             if not self._note_keys(keys, places, keyspace, start, first, end):
                 return -1
@@ -269,23 +277,26 @@ class Packing:
         keyspace: int,
         start: int,
         stop: int,
-        is_late: bool,
-        is_numbered: bool,
+        with_deadlines: bool,
+        with_sequences: bool,
         key_bytes: int,
     ) -> None:
         """Write the next block's payload, leaving gaps for deadlines and sequence numbers.
 
-        is_late, is_numbered: whether it has those columns. key_bytes: that of all earlier blocks.
+        with_deadlines, with_sequences: whether it has those columns.
+        key_bytes: that of all earlier blocks.
         """
         room = self._room
         count = stop - start
         at = self.used + _PAYLOAD_AT
         put_u32(room, at, count)
-        flags = (_HAS_DEADLINES if is_late else 0) | (_HAS_SEQUENCES if is_numbered else 0)
+        flags = (_HAS_DEADLINES if with_deadlines else 0) | (
+            _HAS_SEQUENCES if with_sequences else 0
+        )
         put_u32(room, at + 4, keyspace | flags)
         key_end_at = at + _COLUMNS_AT
         value_end_at = key_end_at + 4 * count
-        key_at = value_end_at + 4 * count + _NUMBER * count * (is_late + is_numbered)
+        key_at = value_end_at + 4 * count + _NUMBER * count * (with_deadlines + with_sequences)
         value_at = key_at + self.key_bytes - key_bytes
         key_end = value_end = 0
         for row in range(start, stop):
@@ -306,11 +317,11 @@ class Packing:
         places: memoryview,
         start: int,
         stop: int,
-        is_late: bool,
+        with_deadlines: bool,
     ) -> None:
         """Write the next block's column of sequence numbers, and update their range."""
         at = self.used + _PAYLOAD_AT + _COLUMNS_AT
-        at += (_ENDS + _NUMBER * is_late) * (stop - start)
+        at += (_ENDS + _NUMBER * with_deadlines) * (stop - start)
         for row in range(start, stop):
             number = sequences[places[row] * has_sequences]
             self.lowest_sequence = min(self.lowest_sequence, number)

@@ -25,7 +25,7 @@ cdef class Table(Kept):
     cdef _Source _source
     cdef unsigned int _file_seed
     cdef bint _closed
-    cdef BlockStore _kept
+    cdef BlockStore _cache
     cdef Index _index
     cdef Filter _filter
     cdef list _lines
@@ -48,7 +48,7 @@ cdef class Table(Kept):
     @cython.locals(index=Index)
     cdef Py_ssize_t _group_start(self, Py_ssize_t first, Py_ssize_t end, Py_ssize_t read_bytes) except -1
     @cython.locals(block=DataBlock)
-    cdef DataBlock _kept_block(self, Py_ssize_t number)
+    cdef DataBlock _cached_block(self, Py_ssize_t number)
     @cython.locals(offset=Py_ssize_t, size=Py_ssize_t)
     cdef DataBlock _read_block(self, Py_ssize_t number)
     cdef DataBlock _decode_block(self, Py_ssize_t number, data, bint is_copied)
@@ -61,7 +61,7 @@ cdef class Blocks:
     cdef Table _table
     cdef bytes _start, _stop
     cdef bint _reverse
-    cdef Py_ssize_t _low, _high, _kept, _ahead, _read_bytes, _at, _read_low, _read_high
+    cdef Py_ssize_t _low, _high, _cached_left, _ahead, _read_bytes, _at, _read_low, _read_high
     cdef object _data
     cdef readonly DataBlock block
     cdef readonly Py_ssize_t number, first, end
@@ -71,15 +71,15 @@ cdef class Blocks:
     @cython.locals(block=DataBlock, table=Table)
     cpdef tuple stretch(self)
     @cython.locals(block=DataBlock, table=Table, index=Index, number=Py_ssize_t, start=Py_ssize_t,
-                   stop=Py_ssize_t, is_kept=bint, is_shared=bint)
+                   stop=Py_ssize_t, uses_cache=bint, is_shared=bint)
     cdef DataBlock _next(self)
-    cdef DataBlock _find_kept(self, Py_ssize_t number)
+    cdef DataBlock _find_cached(self, Py_ssize_t number)
     @cython.locals(low=Py_ssize_t, high=Py_ssize_t, at=Py_ssize_t, size=Py_ssize_t)
     cpdef expect(self)
     @cython.locals(table=Table, low=Py_ssize_t, high=Py_ssize_t, size=Py_ssize_t)
-    cdef _read(self, bint is_kept)
+    cdef _read(self, bint uses_cache)
     @cython.locals(low=Py_ssize_t, high=Py_ssize_t, beside=Py_ssize_t)
-    cdef tuple _together(self)
+    cdef tuple _likely_blocks(self)
     @cython.locals(index=Index)
     cdef tuple _bytes_of(self, Py_ssize_t low, Py_ssize_t high)
 

@@ -126,9 +126,9 @@ class Table(Kept):
     """
 
     __slots__ = (
-        "_closed", "_file", "_file_seed", "_filter", "_first_id", "_index", "_kept",
-        "_line_count", "_lines", "_source", "largest", "number", "properties", "ranges",
-        "row_count", "size_bytes", "smallest",
+        "_cache", "_closed", "_file", "_file_seed", "_filter", "_first_id", "_index", "_line_count",
+        "_lines", "_source", "largest", "number", "properties", "ranges", "row_count", "size_bytes",
+        "smallest",
     )  # fmt: skip
 
     @classmethod
@@ -155,7 +155,7 @@ class Table(Kept):
     def __init__(self, file: File, file_id: FileId, blocks: BlockStore | None = None) -> None:
         self._file = file
         self._closed = False
-        self._kept = blocks
+        self._cache = blocks
         self._first_id = block_id(file_id.number, 0)
         self.recent = False
         self._source = _Source(file, file_id)
@@ -204,7 +204,7 @@ class Table(Kept):
         index = self._index
         number = index.find(wanted)
         while number < index.count and index.is_in(number, wanted[0]):
-            block = self._kept_block(number)
+            block = self._cached_block(number)
             row = block.find(wanted[1:], at)
             if row >= 0:
                 return block.version(row)
@@ -235,7 +235,7 @@ class Table(Kept):
         # If the key's versions span several blocks, the newest is in the first.
         if number == index.count or not index.is_in(number, wanted[0]):
             return None
-        return self._kept_block(number).look(key)
+        return self._cached_block(number).look(key)
 
     def look_many(
         self, wanted: Sequence[bytes], probes: Sequence[Probe]
@@ -256,7 +256,7 @@ class Table(Kept):
             if not index.is_in(number, row[0]):
                 continue
             if number != current or block is None:
-                block, current = self._kept_block(number), number
+                block, current = self._cached_block(number), number
             found[at] = block.look(row[1:])
         return found
 
@@ -303,7 +303,7 @@ class Table(Kept):
                 try:
                     found = block.columns(begin, end)
                 except ValueError as error:
-                    raise self._source.wrong(self._index.offset(blocks.number), error) from error
+                    raise self._source.error_at(self._index.offset(blocks.number), error) from error
                 yield found
                 most = min(4 * most, _ALL_ROWS)
 
@@ -332,13 +332,13 @@ class Table(Kept):
         Returns -1 if the table has ended, or the cache is full.
         """
         self._check_open()
-        index, kept = self._index, self._kept
+        index, cache = self._index, self._cache
         for number in range(start, start + count):
-            if number == index.count or kept is None:
+            if number == index.count or cache is None:
                 return -1
-            if not kept.has_room(index.offset(number + 1) - index.offset(number)):
+            if not cache.has_room(index.offset(number + 1) - index.offset(number)):
                 return -1
-            kept.put(self._first_id + number, self._read_block(number))
+            cache.put(self._first_id + number, self._read_block(number))
         return start + count
 
     def key_at(self, row: int) -> bytes:
@@ -348,7 +348,7 @@ class Table(Kept):
             raise IndexError(row)
         for number, rows in enumerate(self._index.rows):
             if row < rows:
-                block = self._kept_block(number)
+                block = self._cached_block(number)
                 return stored_key(block.keyspace, block.key(row))
             row -= rows
         raise IndexError(row)
@@ -411,15 +411,15 @@ class Table(Kept):
         index = self._index
         return index.find_offset(max(0, index.offset(end) - read_bytes), first, end - 1)
 
-    def _kept_block(self, number: int) -> DataBlock:
+    def _cached_block(self, number: int) -> DataBlock:
         """Return data block `number` from the cache; on a miss, read it and cache it."""
-        if self._kept is None:
+        if self._cache is None:
             return self._read_block(number)
-        its_id = self._first_id + number
-        block = self._kept.get(its_id)
+        cache_key = self._first_id + number
+        block = self._cache.get(cache_key)
         if block is None:
             block = self._read_block(number)
-            self._kept.put(its_id, block)
+            self._cache.put(cache_key, block)
         return block
 
     def _read_block(self, number: int) -> DataBlock:
@@ -433,7 +433,7 @@ class Table(Kept):
         try:
             return self._checked_block(number, data, offset, is_copied)
         except (ValueError, UnsupportedFormat) as error:
-            raise self._source.wrong(offset, error) from error
+            raise self._source.error_at(offset, error) from error
 
     def _checked_block(
         self, number: int, data: memoryview, offset: int, is_copied: bool
@@ -455,7 +455,7 @@ class Blocks:
     """
 
     __slots__ = (
-        "_ahead", "_at", "_data", "_high", "_kept", "_low", "_read_bytes", "_read_high",
+        "_ahead", "_at", "_cached_left", "_data", "_high", "_low", "_read_bytes", "_read_high",
         "_read_low", "_reverse", "_start", "_stop", "_table", "block", "end", "first", "number",
     )  # fmt: skip
 
@@ -476,10 +476,10 @@ class Blocks:
         self._high = index.count
         if stop is not None:
             self._high = min(index.count, index.find(stop, self._low) + 1)
-        keeps = wanted and index.count and self._table._kept is not None
-        self._kept = _SHORT_BLOCKS if keeps else 0
+        uses_cache = wanted and index.count and self._table._cache is not None
+        self._cached_left = _SHORT_BLOCKS if uses_cache else 0
         # About how many blocks the wanted rows span, if they start in the middle of the first.
-        self._ahead = 1 + wanted * index.count // table.row_count if self._kept else 0
+        self._ahead = 1 + wanted * index.count // table.row_count if self._cached_left else 0
         self._read_bytes = _FIRST_READ_BYTES
         self._data: memoryview | None = None  # blocks [_read_low, _read_high), from offset _at
         self._at = self._read_low = self._read_high = 0
@@ -487,10 +487,10 @@ class Blocks:
 
     def expect(self) -> None:
         """Prefetch a short scan's first blocks, without waiting for the disk."""
-        if self._kept and self._low < self._high:
+        if self._cached_left and self._low < self._high:
             self.number = self._high - 1 if self._reverse else self._low
-            if self._find_kept(self.number) is None:
-                low, high = self._together()
+            if self._find_cached(self.number) is None:
+                low, high = self._likely_blocks()
                 at, size = self._bytes_of(low, high)
                 data = self._table._source.expect(at, size)
                 if data is not None:
@@ -527,44 +527,44 @@ class Blocks:
             block.check_order(0, block.count)  # all rows, so that a cached block is checked once
         except ValueError as error:
             table = self._table
-            raise table._source.wrong(table._index.offset(self.number), error) from error
+            raise table._source.error_at(table._index.offset(self.number), error) from error
         return block, self.first, self.end
 
     def _next(self) -> DataBlock:
         """Return block `number`: from the last read, from the cache, or from a new read."""
         table, number = self._table, self.number
         table._check_open()
-        is_kept = self._kept > 0
+        uses_cache = self._cached_left > 0
         if not self._read_low <= number < self._read_high:
-            if is_kept:
-                block = self._find_kept(number)
+            if uses_cache:
+                block = self._find_cached(number)
                 if block is not None:
-                    self._kept -= 1
+                    self._cached_left -= 1
                     self._ahead -= 1
                     return block
-            self._read(is_kept)
+            self._read(uses_cache)
         index = table._index
         start, stop = index.offset(number) - self._at, index.offset(number + 1) - self._at
         assert self._data is not None
         is_shared = self._read_high - self._read_low > 1
-        block = table._decode_block(number, self._data[start:stop], is_kept and is_shared)
-        if is_kept:
-            self._kept -= 1
+        block = table._decode_block(number, self._data[start:stop], uses_cache and is_shared)
+        if uses_cache:
+            self._cached_left -= 1
             self._ahead -= 1
-            assert table._kept is not None
-            table._kept.put(table._first_id + number, block)
+            assert table._cache is not None
+            table._cache.put(table._first_id + number, block)
         return block
 
-    def _find_kept(self, number: int) -> DataBlock | None:
-        kept = self._table._kept
-        return None if kept is None else kept.get(self._table._first_id + number)
+    def _find_cached(self, number: int) -> DataBlock | None:
+        cache = self._table._cache
+        return None if cache is None else cache.get(self._table._first_id + number)
 
-    def _read(self, is_kept: bool) -> None:
+    def _read(self, uses_cache: bool) -> None:
         """Read block `number` and some that follow: few for a short scan, else many."""
         table, number = self._table, self.number
         low, high = number, number + 1
-        if is_kept:
-            low, high = self._together()
+        if uses_cache:
+            low, high = self._likely_blocks()
         elif self._reverse:
             low = table._group_start(self._low, high, self._read_bytes)
             self._read_bytes = min(4 * self._read_bytes, READ_BYTES)
@@ -575,12 +575,12 @@ class Blocks:
         self._at, size = self._bytes_of(low, high)
         self._data = table._source.read(self._at, size)
 
-    def _together(self) -> tuple[int, int]:
+    def _likely_blocks(self) -> tuple[int, int]:
         """Return the range of uncached blocks, from `number` on, that a short scan may need."""
         low, high = self.number, self.number + 1
-        for _ in range(1, min(self._kept, self._ahead)):
+        for _ in range(1, min(self._cached_left, self._ahead)):
             beside = low - 1 if self._reverse else high
-            if not self._low <= beside < self._high or self._find_kept(beside) is not None:
+            if not self._low <= beside < self._high or self._find_cached(beside) is not None:
                 break
             low, high = min(low, beside), max(high, beside + 1)
         return low, high
@@ -645,9 +645,9 @@ class _Source:
         try:
             return compute(*args, **kwargs)
         except (ValueError, UnsupportedFormat) as error:
-            raise self.wrong(offset, error) from error
+            raise self.error_at(offset, error) from error
 
-    def wrong(self, offset: int, error: Exception) -> Exception:
+    def error_at(self, offset: int, error: Exception) -> Exception:
         """Return the exception to raise for an error about the bytes at `offset`."""
         if isinstance(error, UnsupportedFormat):
             return UnsupportedFormat(f"{self._file.path} @ {offset}: {error}")

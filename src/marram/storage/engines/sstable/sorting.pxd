@@ -15,12 +15,12 @@ cdef Py_ssize_t _STARTS
 cpdef sort_keys(list keys)
 
 @cython.locals(first=bytes, key=bytes, size=Py_ssize_t, at=Py_ssize_t, where=chars, other=chars)
-cdef Py_ssize_t _shared(list keys) except -1
+cdef Py_ssize_t _common_prefix(list keys) except -1
 
 @cython.locals(where=chars, word=cython.ulonglong, at=Py_ssize_t, missing=Py_ssize_t)
 cdef unsigned long long _word(bytes key, Py_ssize_t skip) except? 1
 
-@cython.locals(at=Py_ssize_t, word=cython.ulonglong, byte=Py_ssize_t, is_there=cython.bint)
+@cython.locals(at=Py_ssize_t, word=cython.ulonglong, byte=Py_ssize_t, is_in_place=cython.bint)
 cdef void sort_words(
     unsigned long long[::1] words, unsigned int[::1] places,
     unsigned long long[::1] other_words, unsigned int[::1] other_places,
@@ -31,7 +31,7 @@ cdef void sort_words(
     at=Py_ssize_t, word=cython.ulonglong, base=Py_ssize_t, total=cython.ulonglong,
     number=cython.ulonglong, slot=Py_ssize_t, target=Py_ssize_t,
 )
-cdef void _deal(
+cdef void _scatter(
     unsigned long long[::1] words, unsigned int[::1] places,
     unsigned long long[::1] other_words, unsigned int[::1] other_places,
     unsigned long long[::1] starts, Py_ssize_t byte, Py_ssize_t start, Py_ssize_t stop,

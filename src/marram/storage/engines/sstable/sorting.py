@@ -36,7 +36,7 @@ def sort_keys(keys: list[bytes]) -> None:
     if not _COMPILED or count < _FEW or count >= 2**32:
         keys.sort()
         return
-    skip = _shared(keys)
+    skip = _common_prefix(keys)
     words = memoryview(array("Q", bytes(8 * count)))
     places = memoryview(array("I", bytes(4 * count)))
     for at in range(count):
@@ -50,7 +50,7 @@ def sort_keys(keys: list[bytes]) -> None:
     _sort_equals(keys, words)
 
 
-def _shared(keys: list[bytes]) -> int:
+def _common_prefix(keys: list[bytes]) -> int:
     """Return the length of the prefix that all keys have in common."""
     first = keys[0]
     size = len(first)
@@ -98,22 +98,22 @@ def sort_words(
         for byte in range(_WORD):
             starts[256 * byte + (word & 0xFF)] += 1
             word >>= 8
-    is_there = True  # False while the rows are in the scratch arrays
+    is_in_place = True  # False while the rows are in the scratch arrays
     for byte in range(_WORD):
         if starts[256 * byte + (words[start] >> 8 * byte & 0xFF)] == stop - start:
             continue  # all words agree in this byte
-        if is_there:
-            _deal(words, places, other_words, other_places, starts, byte, start, stop)
+        if is_in_place:
+            _scatter(words, places, other_words, other_places, starts, byte, start, stop)
         else:
-            _deal(other_words, other_places, words, places, starts, byte, start, stop)
-        is_there = not is_there
-    if not is_there:
+            _scatter(other_words, other_places, words, places, starts, byte, start, stop)
+        is_in_place = not is_in_place
+    if not is_in_place:
         for at in range(start, stop):
             words[at] = other_words[at]
             places[at] = other_places[at]
 
 
-def _deal(
+def _scatter(
     words: memoryview,
     places: memoryview,
     other_words: memoryview,
