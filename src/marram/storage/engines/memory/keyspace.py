@@ -42,12 +42,9 @@ class Keyspace:
         self.history: dict[bytes, Link] = {}
         self.ghosts: set[bytes] = set()
         self.kept_at = 0
+        # The link that all new keys share, and its sequence number.
+        self._new_key_link: Link = (0, None, None)
         self._new_key_sequence = 0
-        self._new_key_link: Link = (
-            0,
-            None,
-            None,
-        )  # shared by new keys; _new_key_sequence is its sequence
 
     # -- for subclasses, which have the map ------------------------------------------------------
 

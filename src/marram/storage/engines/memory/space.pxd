@@ -34,10 +34,14 @@ cdef class Space(Keyspace):
     @cython.locals(
         keys=list, entries=list, changed=list, resume_at=bytes, at=Py_ssize_t, link=tuple,
     )
-    cpdef tuple stream_columns(self, bytes start, Py_ssize_t limit, int64_t position, bint is_only_reader)
+    cpdef tuple stream_columns(
+        self, bytes start, Py_ssize_t limit, int64_t position, bint is_only_reader
+    )
 
     @cython.locals(count=Py_ssize_t, places=list, keys=list, others=dict, at=Py_ssize_t)
-    cpdef tuple stream_copies(self, bytes start, Py_ssize_t limit, int64_t position, bint is_only_reader)
+    cpdef tuple stream_copies(
+        self, bytes start, Py_ssize_t limit, int64_t position, bint is_only_reader
+    )
 
     cdef _track_fields(self, bytes key, int64_t first_ms)
 

@@ -39,8 +39,8 @@ cdef class Packing:
     cdef _make_room(self, Py_ssize_t size)
     @cython.locals(
         first=Py_ssize_t, end=Py_ssize_t, size=Py_ssize_t, at=Py_ssize_t, stop_at=Py_ssize_t,
-        key_bytes=Py_ssize_t, value_bytes=Py_ssize_t, checksum="unsigned int", with_deadlines=cython.bint,
-        with_sequences=cython.bint,
+        key_bytes=Py_ssize_t, value_bytes=Py_ssize_t, checksum="unsigned int",
+        with_deadlines=cython.bint, with_sequences=cython.bint,
     )
     cdef Py_ssize_t _fill(
         self, unsigned long long[::1] keys, unsigned long long[::1] values,

@@ -205,16 +205,9 @@ class Packing:
                 return size + _OVERHEAD if end < stop and not self._count else 0
             at = self.used
             self._put_columns(
-                keys,
-                values,
-                places,
-                keyspace,
-                first,
-                end,
-                with_deadlines,
-                with_sequences,
+                keys, values, places, keyspace, first, end, with_deadlines, with_sequences,
                 key_bytes,
-            )
+            )  # fmt: skip
             if with_sequences:
                 self._put_sequences(sequences, has_sequences, places, first, end, with_deadlines)
             else:
@@ -290,9 +283,8 @@ class Packing:
         count = stop - start
         at = self.used + _PAYLOAD_AT
         put_u32(room, at, count)
-        flags = (_HAS_DEADLINES if with_deadlines else 0) | (
-            _HAS_SEQUENCES if with_sequences else 0
-        )
+        flags = _HAS_DEADLINES if with_deadlines else 0
+        flags |= _HAS_SEQUENCES if with_sequences else 0
         put_u32(room, at + 4, keyspace | flags)
         key_end_at = at + _COLUMNS_AT
         value_end_at = key_end_at + 4 * count
