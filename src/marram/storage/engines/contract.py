@@ -19,7 +19,7 @@ Every engine keeps these rules:
 
 * Its state depends only on the batches that were applied, and their order; it reads no clock. So an
   expired key stays in the map until it is removed, and a reader must check the deadline.
-* apply() applies a whole batch and cannot fail. All that can fail is done by prepare(), which
+* apply() applies a whole batch and must not fail. All that can fail is done by prepare(), which
   changes nothing. The store's rule refuse-before-apply depends on this.
 * A pin shows the state at its position until it is released, whatever is written meanwhile.
 
