@@ -47,9 +47,9 @@ from marram.foundation.env.api import (
     DirectoryBusy,
     File,
     LockedDirectory,
+    MappedRange,
     Task,
     Timer,
-    Window,
 )
 from marram.foundation.env.posix import posix_env
 
@@ -250,7 +250,7 @@ class MemoryEnv:
             self._timers.append(timer)
         return timer
 
-    def apart(self, work: Callable[[], T]) -> T:
+    def uninterrupted(self, work: Callable[[], T]) -> T:
         return work()
 
     def pause(self) -> None:
@@ -592,7 +592,7 @@ class _MemoryFile:
         with self._env._lock:
             self._inode.grow(offset + size)
 
-    def window(self, offset: int, size: int) -> Window | None:
+    def window(self, offset: int, size: int) -> MappedRange | None:
         self._check(offset >= 0 and size > 0, self._writable)
         with self._env._lock:
             content = self._inode.content

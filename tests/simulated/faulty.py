@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TypeVar
 
-from marram.foundation.env.api import Child, Env, File, LockedDirectory, Task, Timer, Window
+from marram.foundation.env.api import Child, Env, File, LockedDirectory, MappedRange, Task, Timer
 
 _FILE_CALLS = [
     "read", "size", "write", "write_back", "allocate", "window", "truncate", "sync_data", "sync",
@@ -171,7 +171,7 @@ class FaultyEnv:
     def later(self, seconds: float, name: str, work: Callable[[], None]) -> Timer:
         return self.inner.later(seconds, name, work)
 
-    def apart(self, work: Callable[[], T]) -> T:
+    def uninterrupted(self, work: Callable[[], T]) -> T:
         return work()
 
     def pause(self) -> None:
@@ -235,7 +235,7 @@ class _FaultyFile:
         self._env._call("allocate", self.path)
         self._inner.allocate(offset, size)
 
-    def window(self, offset: int, size: int) -> Window | None:
+    def window(self, offset: int, size: int) -> MappedRange | None:
         self._env._call("window", self.path)
         window = self._inner.window(offset, size)
         return None if window is None else _FaultyWindow(self._env, self.path, window)
@@ -266,7 +266,7 @@ class _FaultyWindow:
 
     __slots__ = ("_env", "_inner", "_path")
 
-    def __init__(self, env: FaultyEnv, path: str, inner: Window) -> None:
+    def __init__(self, env: FaultyEnv, path: str, inner: MappedRange) -> None:
         self._env = env
         self._path = path
         self._inner = inner

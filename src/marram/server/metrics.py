@@ -102,8 +102,8 @@ class Metrics:
             "marram_data_bytes", "Size of keys and values, without overhead.", labels=["keyspace"]
         )
         for number, space in enumerate(store.engine.spaces[:DATABASES]):
-            if space.about() or number == 0:
-                keys.add_metric([str(number)], space.about())
+            if space.estimate_count() or number == 0:
+                keys.add_metric([str(number)], space.estimate_count())
                 volatile.add_metric([str(number)], space.volatile)
                 data.add_metric([str(number)], space.data_bytes)
         yield from (keys, volatile, data)

@@ -123,12 +123,12 @@ def check(packed: Packed, model: dict[bytes, Any], rng: random.Random) -> None:
         assert found == [row for row in rows if row[0] >= start][:limit]
         assert onward == (found[-1][0] + b"\0" if len(found) == limit else None)
     if there:
-        assert {packed.near(0), packed.near(0.999), packed.drawn(rng.randrange)} <= set(there)
+        assert {packed.near(0), packed.near(0.999), packed.random_key(rng.randrange)} <= set(there)
     else:
         with pytest.raises(IndexError):
             packed.near(0.5)
         with pytest.raises(IndexError):
-            packed.drawn(rng.randrange)
+            packed.random_key(rng.randrange)
 
 
 def change(packed: Packed, model: dict[bytes, Any], key: bytes, held: Any) -> None:

@@ -407,7 +407,7 @@ def test_an_interrupt_while_a_batch_is_applied_latches(batch: Batch, durability:
     db = marram.open(DIRECTORY, env=env, durability=durability)
     db.put(b"a", b"1")
     engine = InterruptedEngine()
-    engine.go_back(db.store.engine)  # type: ignore[arg-type]
+    engine.roll_back_to(db.store.engine)  # type: ignore[arg-type]
     db.store.writer.engine = engine
 
     with pytest.raises(KeyboardInterrupt):

@@ -103,7 +103,7 @@ def open_db(
     if isinstance(path, bytes):
         raise InvalidArgument("give the directory as str")
     chosen = {"engine": engine, "durability": durability, "create": create, **options}
-    store = env.apart(partial(Store.open, path, env, options_from(chosen)))
+    store = env.uninterrupted(partial(Store.open, path, env, options_from(chosen)))
     if not store.read_only and store.env.exists(f"{path}/{MEMBER}"):
         store.close()
         raise InvalidArgument(

@@ -219,7 +219,7 @@ def committed_entry(
     positions: LogPositions = store.positions
     if positions.stepwise > committed:
         # The entry may come from a half-applied batch (store/positions.py), so read it again.
-        entry, position = store.env.apart(partial(_read_locked, store, keyspace, key))
+        entry, position = store.env.uninterrupted(partial(_read_locked, store, keyspace, key))
     else:
         position = positions.committed_at(key)
     if position:

@@ -120,7 +120,7 @@ class LocalSource(LocalFeed[ThreadListener]):
         while self._is_open:
             self._listener.clear()
             if not self._ready:
-                env.apart(self._read)
+                env.uninterrupted(self._read)
             events, self._ready = self._ready, []  # no call until the return, so no interrupt
             if events:
                 return events

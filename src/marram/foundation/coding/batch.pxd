@@ -3,7 +3,7 @@ cimport cython
 from marram.foundation.coding.entry cimport entry_of, stored
 from marram.foundation.coding.fields cimport chars
 from marram.foundation.coding.raw cimport (
-    blank, first_of, headed, let_go, put_bytes, put_u32, put_u64, resized, u32s, u64s, zeros,
+    blank, first_of, headed, free_numbers, put_bytes, put_u32, put_u64, resized, u32s, u64s, zeros,
 )
 
 cdef bint _COMPILED
@@ -99,7 +99,7 @@ cpdef Puts puts_of(object reply, Py_ssize_t keyspace, list keys, list values)
 
 cpdef tuple delete(keyspace, key)
 cpdef tuple expire(keyspace, key, deadline_ms)
-cpdef held_by(Put batch)
+cpdef stored_by(Put batch)
 
 @cython.locals(single=Put, it=Edit, puts=Puts, rows=FramedPuts)
 cpdef list changes_of(Batch batch)

@@ -57,8 +57,8 @@ if not cython.compiled:  # else they are inlined
     from marram.foundation.coding.raw import (
         blank,
         first_of,
+        free_numbers,
         headed,
-        let_go,
         put_bytes,
         put_u32,
         put_u64,
@@ -230,7 +230,7 @@ class FramedPuts(Batch):
 
     def __dealloc__(self) -> None:
         """Runs only when compiled: the interpreter calls no method of this name."""
-        let_go(self.places)
+        free_numbers(self.places)
 
     def take(self, start: int, end: int) -> bool:
         """Add the batch in data[start:end] if it has only such PUTs; return whether it was added.
@@ -385,7 +385,7 @@ def swap(first: int, second: int) -> Change:
     return (SWAP, first, b"", b"", second, 0)
 
 
-def held_by(batch: Put) -> Stored:
+def stored_by(batch: Put) -> Stored:
     """What a map stores for the batch's key (entry.py)."""
     return stored(batch.value, batch.deadline_ms, TYPE_STRING)
 

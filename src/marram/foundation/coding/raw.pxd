@@ -139,7 +139,7 @@ cdef inline unsigned long long* doubled(unsigned long long* numbers, Py_ssize_t 
     memcpy(numbers + count, numbers, count * sizeof(unsigned long long))
     return numbers
 
-cdef inline void let_go(unsigned long long* numbers) noexcept:
+cdef inline void free_numbers(unsigned long long* numbers) noexcept:
     PyMem_Free(numbers)
 
 cdef inline void open_gap(unsigned long long* numbers, Py_ssize_t at, Py_ssize_t count) noexcept:

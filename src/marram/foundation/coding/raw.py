@@ -96,14 +96,14 @@ def insert_into(items: list[Any], at: int, item: object) -> None:
 def resized(numbers: array[int] | None, count: int) -> array[int]:
     """An array of `count` 8-byte numbers that begins with as many of the old ones as fit.
 
-    Compiled: a pointer, valid until let_go().
+    Compiled: a pointer, valid until free_numbers().
     """
     kept = array("Q") if numbers is None else numbers
     return array("Q", (*kept, *bytes(count))[:count])
 
 
 def zeros(count: int) -> array[int]:
-    """An array of `count` 8-byte zeros. Compiled: a pointer, valid until let_go()."""
+    """An array of `count` 8-byte zeros. Compiled: a pointer, valid until free_numbers()."""
     return array("Q", bytes(8 * count))
 
 
@@ -115,7 +115,7 @@ def doubled(numbers: array[int], count: int) -> array[int]:
     return numbers + numbers[:count]
 
 
-def let_go(numbers: array[int] | None) -> None:
+def free_numbers(numbers: array[int] | None) -> None:
     """Free what resized(), zeros() or doubled() made."""
 
 

@@ -25,7 +25,7 @@ from typing import Protocol, TypeVar
 T = TypeVar("T")
 
 
-class Window(Protocol):
+class MappedRange(Protocol):
     """A memory-mapped part of a file: `window[start:stop] = data` writes like File.write().
 
     Offsets count from the window's start; start <= stop <= its size, and data has stop - start
@@ -93,7 +93,7 @@ class File(Protocol):
         """
         ...
 
-    def window(self, offset: int, size: int) -> Window | None:
+    def window(self, offset: int, size: int) -> MappedRange | None:
         """Map [offset, offset + size) into memory for writing; return None if that is not safe.
 
         The range must be allocated and read as zeros. A store to memory cannot report a full disk,
@@ -314,7 +314,7 @@ class Env(Protocol):
         """
         ...
 
-    def apart(self, work: Callable[[], T]) -> T:
+    def uninterrupted(self, work: Callable[[], T]) -> T:
         """Return work(), run where no signal handler can interrupt it (uninterrupted.py).
 
         A simulated env calls it directly.

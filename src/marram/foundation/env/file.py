@@ -17,7 +17,7 @@ import os
 import time
 from typing import Final
 
-from marram.foundation.env.api import Window
+from marram.foundation.env.api import MappedRange
 from marram.foundation.native.pages import cached, expect, write_back
 
 NO_FD: Final = 2**31 - 1  # no descriptor has this number: use of a closed file fails with EBADF
@@ -114,7 +114,7 @@ class PosixFile:
                 os.ftruncate(self.fd, before)
             raise
 
-    def window(self, offset: int, size: int) -> Window | None:
+    def window(self, offset: int, size: int) -> MappedRange | None:
         if not self._has_windows:
             return None
         # Write the range once with pwrite(), so that any failure happens here, where it can be

@@ -444,9 +444,9 @@ class PosixEnv:
 
     if TYPE_CHECKING:
 
-        def apart(self, work: Callable[[], T]) -> T: ...
+        def uninterrupted(self, work: Callable[[], T]) -> T: ...
     else:
-        apart = staticmethod(
+        uninterrupted = staticmethod(
             run_uninterrupted
         )  # a method would be one more frame of the interpreter
 

@@ -134,7 +134,7 @@ def shielded(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, 
 
     @wraps(method)
     def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self._env.apart(partial(method, self, *args, **kwargs))
+        return self._env.uninterrupted(partial(method, self, *args, **kwargs))
 
     return call  # type: ignore[return-value]  # mypy gives `self` a name
 

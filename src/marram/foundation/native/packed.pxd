@@ -39,7 +39,7 @@ cdef class Packed:
     cpdef tuple columns(self, bytes start, Py_ssize_t limit, int64_t position, bint gone=*)
     cpdef tuple copies(self, bytes start, Py_ssize_t limit, int64_t position, dict changed)
     cpdef bytes near(self, double part)
-    cpdef bytes drawn(self, random_below)
+    cpdef bytes random_key(self, random_below)
 
     cdef _walk(
         self, bytes start, bytes stop, Py_ssize_t limit, bint reverse, bint gone, int64_t position,

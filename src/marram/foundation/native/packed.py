@@ -318,7 +318,7 @@ class Packed:
         found = self._order[at : at + 1] or self.keys(b"", None, 1, True)
         return found[0]
 
-    def drawn(self, random_below: Callable[[int], int]) -> bytes:
+    def random_key(self, random_below: Callable[[int], int]) -> bytes:
         """A random key, each about equally likely. Raises IndexError if there is no key.
 
         random_below(n): returns a number in [0, n), for n < 2**31.

@@ -539,7 +539,7 @@ cdef class Packed:
             at += 1
         return self.keys(b"", None, 1, True)[0]
 
-    cpdef bytes drawn(self, random_below):
+    cpdef bytes random_key(self, random_below):
         cdef Map* map = <Map*>self._map
         cdef uint64_t segment
         cdef Item* item

@@ -231,7 +231,7 @@ class ReplicaConnection:
             self._rows = store.rows(self._pin, 0)
             self.full_syncs += 1
             self._replication.full_syncs += 1
-            about = sum(space.about() for space in store.engine.spaces)
+            about = sum(space.estimate_count() for space in store.engine.spaces)
             own = Mark(*mark)
             return self.feed.pinned(own, about, self._replication.upstream_status(), self._now())
 

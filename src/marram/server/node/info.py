@@ -51,7 +51,7 @@ def memory(node: Node) -> dict[bytes, int | float]:
     used = engine.memory_bytes()
     dataset = min(engine.data_bytes(), used)
     resident = usage(node.env).resident_bytes
-    keys = sum(space.about() for space in engine.spaces[:DATABASES])
+    keys = sum(space.estimate_count() for space in engine.spaces[:DATABASES])
     return {
         b"peak.allocated": max(node.peak_bytes, used),
         b"total.allocated": used,
@@ -328,9 +328,9 @@ def _cluster(node: Node) -> Fields:
 
 def _keyspace(node: Node) -> Fields:
     return {
-        f"db{number}": f"keys={space.about()},expires={space.volatile},avg_ttl=0"
+        f"db{number}": f"keys={space.estimate_count()},expires={space.volatile},avg_ttl=0"
         for number, space in enumerate(node.store.engine.spaces[:DATABASES])
-        if space.about()
+        if space.estimate_count()
     }
 
 

@@ -56,7 +56,7 @@ Range = tuple[int, bytes, bytes | None]
 """(keyspace, start, stop): the keys in [start, stop). A stop of None means no upper bound."""
 
 ANY, VOLATILE = range(2)
-"""Which keys Space.some() samples: all keys, or only those with a deadline."""
+"""Which keys Space.sample() samples: all keys, or only those with a deadline."""
 
 SLICE_KEYS = 256
 """How many keys a long scan reads at a time, so that it holds the lock for well under 1 ms."""
@@ -153,7 +153,7 @@ class Space(Protocol):
         """The exact number of keys. Counting them may take a while."""
         ...
 
-    def about(self) -> int:
+    def estimate_count(self) -> int:
         """Return a quick estimate of the number of keys."""
         ...
 
@@ -177,7 +177,7 @@ class Space(Protocol):
         """Return a key whose rank in key order is roughly `index`, which is in [0, len)."""
         ...
 
-    def some(
+    def sample(
         self, count: int, random_below: Callable[[int], int], among: int
     ) -> list[tuple[bytes, int]]:
         """Return a random sample of about `count` keys, as (key, deadline). Keys may repeat.
@@ -344,7 +344,7 @@ class BackgroundWork(Protocol):
         """Check in the background whether there is any work."""
         ...
 
-    def await_rest(self) -> None:
+    def poke_when_idle(self) -> None:
         """Like poke(), but only once writes have stopped. Called when the log has grown."""
         ...
 
@@ -437,18 +437,19 @@ class Engine(Protocol):
         """Take a snapshot of the current state, from which generation `number` will start."""
         ...
 
-    def go_back(self, earlier: Any) -> None:
+    def roll_back_to(self, earlier: Any) -> None:
         """Roll back: take over the state of `earlier`, an engine loaded from the same directory.
 
-        Call it within held() and under the store's lock, and close `earlier` afterwards. Existing
-        snapshots keep their contents, but changed_since() reports all of their keys as changed.
+        Call it within hold_files() and under the store's lock, and close `earlier` afterwards.
+        Existing snapshots keep their contents, but changed_since() reports all of their keys as
+        changed.
         """
         ...
 
     def begin_replacement(self, context: EngineContext, number: int, origin: Origin) -> Replacement:
         """Start writing generation `number` from the rows of another store. Raises OSError.
 
-        The effect on existing snapshots is that of go_back().
+        The effect on existing snapshots is that of roll_back_to().
         """
         ...
 
@@ -514,7 +515,7 @@ class Engine(Protocol):
         """Return an estimate of the memory that it uses."""
         ...
 
-    def held(self) -> AbstractContextManager[None]:
+    def hold_files(self) -> AbstractContextManager[None]:
         """Return a context during which none of the engine's files change. The log still may."""
         ...
 

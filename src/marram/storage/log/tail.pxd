@@ -6,7 +6,6 @@ cdef Py_ssize_t _FRAME_SIZE
 
 
 cdef class LogScan(FrameReader):
-    cdef readonly long long offset
     cdef readonly long long sequence
     cdef readonly unsigned long long epoch
 

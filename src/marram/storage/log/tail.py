@@ -57,7 +57,7 @@ class LogOffset(NamedTuple):
 class LogScan(FrameReader):
     """Reads the frames of one log on demand, starting between any two of them.
 
-    offset: where the next frame starts; always equal to `end`. sequence, epoch, chain: the number
+    end: where the next frame starts. sequence, epoch, chain: the number
     and epoch of the last batch before it, and the history checksum after that batch.
     file: the caller may replace it by the same file, opened again.
     """
@@ -69,12 +69,11 @@ class LogScan(FrameReader):
         self.epoch: int = header.batch_epoch
         if place is not None:
             self.end, self.sequence, self.epoch, self.chain = place
-        self.offset: int = self.end
 
     @property
     def place(self) -> LogOffset:
         """Where the scan is; a new scan can start there."""
-        return LogOffset(self.offset, self.sequence, self.epoch, self.chain)
+        return LogOffset(self.end, self.sequence, self.epoch, self.chain)
 
     def next(
         self, limit: int, room: int | None = None, ahead: int = _READ_MAX, last: int = _NO_END
@@ -101,7 +100,6 @@ class LogScan(FrameReader):
             if first != self.sequence + 1:
                 raise self._damaged(f"batch {first} follows {self.sequence}")
             self._advance()
-            self.offset = self.end
             if count:
                 self.epoch = self._frame_epoch
                 self.sequence += count

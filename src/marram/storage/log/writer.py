@@ -36,7 +36,7 @@ from marram.foundation.coding.checksum import (
     number_seed,
     place_start,
 )
-from marram.foundation.env.api import Env, File, Window
+from marram.foundation.env.api import Env, File, MappedRange
 from marram.foundation.env.layout import log_path
 from marram.foundation.native.gate import Mutex
 from marram.storage.log.figures import Figures
@@ -106,7 +106,7 @@ class FrameWriter:
         self.chain: int = chain
         self.synced: int = end
         self._place = place_start(*place_of(header, kind))
-        self._window: Window | None = None
+        self._window: MappedRange | None = None
         # The window again, for compiled code, if it is real memory and not simulated. This view of
         # it prevents the mapping from being released while it is in use.
         self._memory: memoryview | None = None

@@ -111,7 +111,7 @@ class Checkpointer:
         if self.is_due():
             self.start()
         elif self._engine.compactor is not None:
-            self._engine.compactor.await_rest()
+            self._engine.compactor.poke_when_idle()
 
     def start(self) -> bool:
         """Start a checkpoint in the background; return False if one is running, or none can."""

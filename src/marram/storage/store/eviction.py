@@ -264,7 +264,7 @@ class Eviction:
         """Adapt to the time and to the number of keys. Call this now and then."""
         if self.max_bytes or self._exceeded_since_ms:
             self._missing(engine, 0)
-        keys = sum([space.about() for space in engine.spaces])
+        keys = sum([space.estimate_count() for space in engine.spaces])
         self._spare_bytes = self.max_bytes >> _SPARE_SHIFT if keys > FEW else 0
         if self.usage is not None:
             self.usage.set_time(self._now_ms())
@@ -432,11 +432,11 @@ class Eviction:
         is_sample = False
         draw = self._random.below
         for keyspace, space in enumerate(engine.spaces[:DATABASES]):
-            size = space.about()
+            size = space.estimate_count()
             if size <= 0 or (size <= FEW and pool):
                 continue
             count = FEW if size <= FEW else min(self.rules.eviction_samples << tried, FEW)
-            found = space.some(count, draw, policy.among)
+            found = space.sample(count, draw, policy.among)
             is_sample = is_sample or (size > FEW and bool(found))
             for key, deadline_ms in found:
                 if (keyspace, key) not in known and key not in own and self._may_evict(key):

@@ -154,7 +154,7 @@ class History:
         try:
             return Mark(frame.epoch, sequence, chain_within(frame, sequence, scan.chain))
         except ValueError as error:
-            raise Corruption(str(error), file.path, scan.offset) from None
+            raise Corruption(str(error), file.path, scan.end) from None
 
     def tail(self, after: int) -> LogTail:
         """Read the batches after position `after`, as they become durable.
@@ -330,7 +330,7 @@ class History:
     def _passed(self, log: KeptLog, scan: LogScan) -> None:
         """Add a scan's offset to the log's index now and then, to make later seeks short."""
         last = log.places[-1].offset if log.places else 0
-        if scan.offset - last >= _NOTED_EVERY:
+        if scan.end - last >= _NOTED_EVERY:
             place = scan.place
             with self._lock:
                 if not log.places or log.places[-1].offset < place.offset:
@@ -403,9 +403,7 @@ class History:
                 before = scan.place
                 frame = scan.next(limit)
                 if frame is None:
-                    raise Corruption(
-                        f"the log ends at batch {scan.sequence}", file.path, scan.offset
-                    )
+                    raise Corruption(f"the log ends at batch {scan.sequence}", file.path, scan.end)
                 if frame.last_sequence > sequence:
                     return LogScan(file, log.header, before), frame
                 self._passed(log, scan)
@@ -501,7 +499,7 @@ class LogTail:
             left = self._read_log(limit, left, frames, last)
             if following is None:
                 return
-            if self._scan.offset < limit:
+            if self._scan.end < limit:
                 self._close_file()  # an open file would keep its space if the log is removed
                 return
             self._next_log(following)
@@ -509,10 +507,10 @@ class LogTail:
     def _read_log(self, limit: int, left: int, frames: list[Frame], last: int) -> int:
         """Add frames of the current log, up to offset `limit`; return what remains of `left`."""
         scan = self._scan
-        if scan.offset < limit and self._file is None:
+        if scan.end < limit and self._file is None:
             self._file = scan.file = self._history._opened(self._log)
         try:
-            while scan.offset < limit:
+            while scan.end < limit:
                 frame = scan.next(limit, left if frames else None, left, last)
                 if frame is None:
                     break
@@ -531,7 +529,7 @@ class LogTail:
         try:
             return rest_of(frame, self._after)
         except ValueError as error:
-            raise Corruption(str(error), self._scan.file.path, self._scan.offset) from None
+            raise Corruption(str(error), self._scan.file.path, self._scan.end) from None
 
     def _next_log(self, following: KeptLog) -> None:
         """Move from the end of the current log to the next one. Raises Corruption, LogGone."""
@@ -540,7 +538,7 @@ class LogTail:
         if (scan.epoch, scan.sequence, scan.chain) != base:
             error = Corruption(
                 f"the log ends at batch {scan.sequence}, and the next one goes on from elsewhere",
-                scan.file.path, scan.offset,
+                scan.file.path, scan.end,
             )  # fmt: skip
             self._history._drop_damaged(self._log, error)
             raise error

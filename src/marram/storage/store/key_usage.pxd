@@ -2,7 +2,7 @@
 
 cimport cython
 
-from marram.foundation.coding.raw cimport doubled, let_go, zeros
+from marram.foundation.coding.raw cimport doubled, free_numbers, zeros
 from marram.storage.store.random_numbers cimport Random
 
 

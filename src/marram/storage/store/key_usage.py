@@ -27,7 +27,7 @@ else:
     from marram.foundation import interpreted as cython
 
 if not cython.compiled:  # compiled, they are inlined
-    from marram.foundation.coding.raw import doubled, let_go, zeros
+    from marram.foundation.coding.raw import doubled, free_numbers, zeros
 
 FREQUENCY_NEW: Final = 5
 """The counter of a new key, so that it is not evicted at once; as in Redis."""
@@ -72,7 +72,7 @@ class KeyUsage:
 
     def __dealloc__(self) -> None:
         """Free the table. Only compiled code calls a method of this name."""
-        let_go(self._slots)
+        free_numbers(self._slots)
 
     def fit(self, keys: int) -> None:
         """Grow to at least two slots for each of so many keys, keeping the scores."""

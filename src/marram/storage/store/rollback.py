@@ -107,7 +107,7 @@ def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> 
     """Step 4. Raises OSError, Corruption."""
     env, directory, engine = store.env, store.directory, store.engine
     number, store_id = store.generations.number, store.generations.store_id
-    with engine.held():
+    with engine.hold_files():
         earlier, origin = engines.load(env, directory, number, store_id, store.options)
         numbers = layout.numbered(env.list_dir(directory))["logfile"]
         headers, _ = log_headers(env, directory, [n for n in numbers if n >= number])
@@ -118,7 +118,7 @@ def _reload(store: Store, header: LogHeader, after: int, is_committed: bool) -> 
         new = continue_log(env, directory, header, state)
         store.logs.configure(new)
         with store.lock, invalidating_all(store.writer.version_writer):
-            engine.go_back(earlier)
+            engine.roll_back_to(earlier)
             store.history.cut(header)
             store.group_commit.restart(new, after, header.epoch, is_committed=is_committed)
         store.logs.earlier_bytes = state.earlier_log_bytes

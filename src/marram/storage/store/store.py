@@ -609,7 +609,7 @@ class Store:
             "engine": self.engine.name,
             "durability": self.options.durability,
             "directory": self.directory,
-            "num_keys": sum(space.about() for space in spaces[:DATABASES]),
+            "num_keys": sum(space.estimate_count() for space in spaces[:DATABASES]),
             "data_bytes": self.engine.data_bytes(),
             "position": self.position._asdict(),
             "unsettled_batches": positions.last - positions.committed,
@@ -617,12 +617,12 @@ class Store:
             "read_only": self.read_only,
             "keyspaces": {
                 str(number): {
-                    "keys": space.about(),
+                    "keys": space.estimate_count(),
                     "volatile_keys": space.volatile,
                     "data_bytes": space.data_bytes,
                 }
                 for number, space in enumerate(spaces)
-                if space.about()
+                if space.estimate_count()
             },
             "expired_keys": self.expiry.count,
             "eviction": eviction,

@@ -158,7 +158,7 @@ class View:
         if memory is None:
             return self._decoded(key, stored)
         space: Space = memory.spaces[self.keyspace]
-        return entry_of(space.thaw(key) or b"")[0]
+        return entry_of(space.get_decoded(key) or b"")[0]
 
     def entry(self, key: bytes) -> Entry | None:
         """Return the value, the deadline (ms since 1970, 0 for none) and the type; or None."""

@@ -63,7 +63,7 @@ def verify_store(store: Store, progress: Progress | None = None) -> Report:
     """Check the files of an open store."""
     pin = None
     try:
-        with store.generations.held(), store.engine.held():
+        with store.generations.held(), store.engine.hold_files():
             pin = store.snapshot()  # keeps the tables from being removed while they are read
             log = store.group_commit.log
             limits = {log.number: log.end}

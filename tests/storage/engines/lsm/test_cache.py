@@ -18,7 +18,7 @@ from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Entry
 from marram.storage.engines.lsm.cache import BlockCache, RowCache, TableCache
 from marram.storage.engines.sstable.block import DataBlock, Row, encode_rows, stored_key
-from marram.storage.engines.sstable.format import Place
+from marram.storage.engines.sstable.format import FileId
 from marram.storage.engines.sstable.reader import Table, block_id, table_of
 from tests.depth import deep
 from tests.simulated.disk import MemoryEnv
@@ -241,7 +241,7 @@ class Disk:
         self.reads = 0
         for number in numbers:
             data, _ = make_table(
-                ROWS, place=Place(number, STORE_ID), block_bytes=2000,
+                ROWS, place=FileId(number, STORE_ID), block_bytes=2000,
                 filter_bits_per_key=filter_bits_per_key,
             )  # fmt: skip
             self.memory.put_file(path_of(number), data)
@@ -249,7 +249,7 @@ class Disk:
     def open(self, path: str) -> TrackedFile:
         return TrackedFile(self, self.memory.open(path))
 
-    def apart(self, work: Callable[[], Table]) -> Table:
+    def uninterrupted(self, work: Callable[[], Table]) -> Table:
         return work()
 
 

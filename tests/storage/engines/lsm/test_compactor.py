@@ -362,7 +362,7 @@ def test_who_needs_the_files_stops_compactions_and_sets_them_going_again() -> No
     env = MemoryEnv()
     db = due(env)
 
-    with engine_of(db).held():
+    with engine_of(db).hold_files():
         env.run_background()
         assert len(listed(db)) == TRIGGER
         assert engine_of(db).editor._lock.locked()

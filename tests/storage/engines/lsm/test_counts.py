@@ -102,16 +102,16 @@ def test_what_is_not_known_is_counted_once() -> None:
         scans.append(number)
         return {2: (10, 1), 0: (7, 3)}[number]
 
-    vague, sure = memtable_with(a=b"1"), memtable_with()
-    vague.tallies[0].vague = True
+    is_unknown, sure = memtable_with(a=b"1"), memtable_with()
+    is_unknown.tallies[0].is_unknown = True
     table_counts = base_of(None)
 
-    assert counts.provisional([vague, sure], base_of((9, 9)), 0)[0] is None
-    assert counts.resolve([vague, sure], table_counts, 0, no_look_up, count_from) == (7, 3)
-    assert counts.resolve([vague, sure], table_counts, 0, no_look_up, no_scan) == (7, 3)
+    assert counts.provisional([is_unknown, sure], base_of((9, 9)), 0)[0] is None
+    assert counts.resolve([is_unknown, sure], table_counts, 0, no_look_up, count_from) == (7, 3)
+    assert counts.resolve([is_unknown, sure], table_counts, 0, no_look_up, no_scan) == (7, 3)
     assert scans == [2, 0]
     assert table_counts[0] == (10, 1)
-    assert (vague.tallies[0].keys, vague.tallies[0].volatile) == (-3, 2)
+    assert (is_unknown.tallies[0].keys, is_unknown.tallies[0].volatile) == (-3, 2)
 
 
 def test_a_count_is_settled_only_where_nothing_is_unsure() -> None:

@@ -116,7 +116,7 @@ def test_a_memtable_that_is_no_small_one_is_flushed_and_taken_down(env: MemoryEn
     assert db.stats()["checkpoint"]["count"] == 0
 
     db.put(b"large", bytes(part))
-    engine_of(db).compactor.await_rest()  # type: ignore[union-attr]
+    engine_of(db).compactor.poke_when_idle()  # type: ignore[union-attr]
     pass_time(env, PAUSE_MS)
     assert db.stats()["checkpoint"]["count"] == 0, "it was written within the pause"
     pass_time(env, PAUSE_MS)

@@ -127,7 +127,9 @@ def lsm_state(engine: Any, flushed: int, last: int) -> list[Any]:
     found: list[Any] = [[space.number for space in engine.spaces], deletions]
     for space, tally in zip(memtable.spaces, memtable.tallies, strict=True):
         space._check()
-        counts = {name: getattr(tally, name) for name in ("keys", "volatile", "cleared", "vague")}
+        counts = {
+            name: getattr(tally, name) for name in ("keys", "volatile", "cleared", "is_unknown")
+        }
         order = space.order.chunk(b"", None, 1000)
         found.append((space.map, order, space.data_bytes, counts, sorted(tally.unsure())))
     return found

@@ -34,7 +34,7 @@ from marram.storage.engines.sstable.format import (
     BLOB,
     BLOCK_OVERHEAD,
     HEADER_SIZE,
-    Place,
+    FileId,
     block_size,
     check_header,
     pack_header,
@@ -123,7 +123,7 @@ class BlobWriter:
         self._directory = directory
         self._allocate = allocate
         self._path = ""
-        self._place = Place(0, store_id)
+        self._place = FileId(0, store_id)
         self._compressor = options.compressor()
         self._wrapped = wrapped
         self._file: File | None = None
@@ -180,7 +180,7 @@ class BlobWriter:
                 self._env.remove(self._path)
 
     def _open(self) -> Output:
-        self._place = Place(self._allocate(), self._place.store_id)
+        self._place = FileId(self._allocate(), self._place.store_id)
         self._path = blob_path(self._directory, self._place.number)
         file = self._env.open(self._path, write=True, create=True, exclusive=True)
         self._is_made = True
@@ -205,7 +205,7 @@ class Blob:
         """
         self._file = file
         self._ref = ref
-        self._place = Place(ref.number, store_id)
+        self._place = FileId(ref.number, store_id)
         self.number: int = ref.number
         header = bytes(file.read(HEADER_SIZE, 0))
         try:

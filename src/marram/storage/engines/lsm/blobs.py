@@ -81,7 +81,7 @@ class OpenBlobs:
         blob = self._blobs.get(ref.number)
         if blob is None:
             # A signal handler that reads must not find the lock taken.
-            blob = self._env.apart(partial(self._opened, ref))
+            blob = self._env.uninterrupted(partial(self._opened, ref))
         return blob
 
     def _opened(self, ref: BlobRef) -> Blob:

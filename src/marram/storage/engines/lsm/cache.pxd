@@ -2,7 +2,7 @@
 
 cimport cython
 
-from marram.storage.engines.sstable.block cimport DataBlock, Kept
+from marram.storage.engines.sstable.block cimport DataBlock, CacheEntry
 from marram.storage.engines.sstable.reader cimport BlockStore, Table
 
 cdef Py_ssize_t _ENTRY_BYTES
@@ -15,14 +15,14 @@ cdef class _Clock:
     cdef object _ring
     cdef Py_ssize_t _evictions
 
-    cdef add(self, id_, Kept entry)
-    @cython.locals(entries=dict, entry=Kept, left=Py_ssize_t)
+    cdef add(self, id_, CacheEntry entry)
+    @cython.locals(entries=dict, entry=CacheEntry, left=Py_ssize_t)
     cdef evict(self)
-    @cython.locals(entries=dict, entry=Kept)
+    @cython.locals(entries=dict, entry=CacheEntry)
     cdef remove(self, ids)
     cpdef _check(self)
 
-cdef Py_ssize_t _cost(Kept entry) except -1
+cdef Py_ssize_t _cost(CacheEntry entry) except -1
 
 cdef class BlockCache(BlockStore):
     cdef readonly Py_ssize_t capacity_bytes

@@ -45,7 +45,7 @@ from typing import Any, NamedTuple
 from marram.errors import Closed, Corruption, InvalidArgument
 from marram.foundation.coding.entry import Stored
 from marram.foundation.env.api import Env
-from marram.storage.engines.sstable.block import DataBlock, Kept
+from marram.storage.engines.sstable.block import CacheEntry, DataBlock
 from marram.storage.engines.sstable.reader import BlockStore, Table, table_of
 from marram.storage.engines.sstable.reader import block_id as block_id_of
 
@@ -281,7 +281,7 @@ class TableCache:
             table.recent = True
             return table
         # Opening runs Python code, and a signal handler that reads must not find the lock taken.
-        return self._env.apart(partial(self._opened, number))
+        return self._env.uninterrupted(partial(self._opened, number))
 
     def _opened(self, number: int) -> Table:
         """get(), under the lock."""
@@ -360,12 +360,12 @@ class _Clock:
     __slots__ = ("_evictions", "_ring", "bytes", "entries")
 
     def __init__(self) -> None:
-        self.entries: dict[int, Any] = {}  # Kept
+        self.entries: dict[int, Any] = {}  # CacheEntry
         self.bytes = 0
         self._ring: deque[int] = deque()  # the ids, next to be considered first
         self._evictions = 0
 
-    def add(self, id_: int, entry: Kept) -> None:
+    def add(self, id_: int, entry: CacheEntry) -> None:
         """Add an entry that is not there."""
         self.entries[id_] = entry
         self._ring.append(id_)
@@ -377,7 +377,7 @@ class _Clock:
         left = len(ring)  # one round at most, or concurrent hits could keep this from ending
         while True:
             id_ = ring.popleft()
-            entry: Kept | None = entries.get(id_)
+            entry: CacheEntry | None = entries.get(id_)
             left -= 1
             if entry is None:  # it was removed
                 continue
@@ -393,7 +393,7 @@ class _Clock:
         """Drop these entries, if they are there."""
         entries = self.entries
         for id_ in ids:
-            entry: Kept | None = entries.pop(id_, None)
+            entry: CacheEntry | None = entries.pop(id_, None)
             if entry is not None:
                 self.bytes -= _cost(entry)
         # Their ids leave the ring when the hand reaches them, or here once there are many.
@@ -411,7 +411,7 @@ class _Clock:
         assert self.bytes == sum([_cost(entry) for entry in self.entries.values()]), "sizes"
 
 
-def _cost(entry: Kept) -> int:
+def _cost(entry: CacheEntry) -> int:
     """Return the bytes that a cached block or table takes."""
     return entry.memory_bytes + _ENTRY_BYTES
 

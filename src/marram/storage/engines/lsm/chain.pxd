@@ -4,7 +4,7 @@ cimport cython
 
 from marram.storage.engines.lsm.window cimport CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block cimport DataBlock
-from marram.storage.engines.sstable.frozen cimport Copies
+from marram.storage.engines.sstable.frozen cimport FrozenRowsBuilder
 from marram.foundation.coding.raw cimport order, view
 
 cdef Py_ssize_t _WINDOW_BYTES
@@ -29,7 +29,7 @@ cdef class SourceCursor:
     cdef bint show_rest(self, list rows, now_ms, Py_ssize_t most) except -1
     cdef bint is_plain(self) except -1
     @cython.locals(block=DataBlock, row=Py_ssize_t, start=Py_ssize_t, stop=Py_ssize_t)
-    cdef bint copy_to(self, Copies copies) except -1
+    cdef bint copy_to(self, FrozenRowsBuilder copies) except -1
     cdef tuple version(self)
     cdef tuple _version(self)
     @cython.locals(block=DataBlock, key=bytes, start=Py_ssize_t, stop=Py_ssize_t)
@@ -49,7 +49,7 @@ cdef class Chain:
     cdef SourceCursor next(self)
     @cython.locals(found=list, row=SourceCursor, following=SourceCursor, count=Py_ssize_t)
     cpdef list show(self, now_ms, Py_ssize_t most)
-    @cython.locals(row=SourceCursor, keyspace=int, copies=Copies, rows=list, version=tuple, size=Py_ssize_t)
+    @cython.locals(row=SourceCursor, keyspace=int, copies=FrozenRowsBuilder, rows=list, version=tuple, size=Py_ssize_t)
     cpdef window(self, Py_ssize_t most)
     @cython.locals(first=SourceCursor)
     cdef _pass_first(self)

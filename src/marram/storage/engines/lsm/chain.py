@@ -27,7 +27,7 @@ from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.memtable import is_visible, stored_of
 from marram.storage.engines.lsm.window import CopiedWindow, RowWindow
 from marram.storage.engines.sstable.block import DataBlock, VersionRow
-from marram.storage.engines.sstable.frozen import Copies
+from marram.storage.engines.sstable.frozen import FrozenRowsBuilder
 
 if False:  # seen by the compiler only
     import cython
@@ -170,7 +170,7 @@ class SourceCursor:
         """Whether the row is known to be a string without a deadline."""
         return self._block is not None and self._block.is_plain
 
-    def copy_to(self, copies: Copies) -> bool:
+    def copy_to(self, copies: FrozenRowsBuilder) -> bool:
         """Copy the row if it is known to be a string and there is room; return whether it was."""
         block, row = self._block, self._row
         if block is None or block.has_types:
@@ -285,7 +285,7 @@ class Chain:
         if row is None:
             return None
         keyspace = row.keyspace
-        copies = Copies()
+        copies = FrozenRowsBuilder()
         while row is not None and row.keyspace == keyspace and row.copy_to(copies):
             row = self.next()
         rows: list[VersionRow] = []

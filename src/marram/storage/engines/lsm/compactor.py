@@ -127,7 +127,7 @@ class Compactor:
                     raise
                 _logger.error("compaction could not be started: %s", error)
 
-    def await_rest(self) -> None:
+    def poke_when_idle(self) -> None:
         """poke() once the store is idle."""
         self._idle.watch()
 

@@ -43,7 +43,7 @@ def provisional(
     keys = volatile = unsure = 0
     for memtable in memtables:
         tally = memtable.tallies[keyspace]
-        if tally.vague:
+        if tally.is_unknown:
             return None, unsure
         keys += tally.keys
         volatile += tally.volatile
@@ -88,11 +88,11 @@ def resolve(
         keys, volatile = known
     for number in range(deepest, -1, -1):
         tally = memtables[number].tallies[keyspace]
-        if tally.vague:
+        if tally.is_unknown:
             found = count_from(number)
             tally.keys, tally.volatile = found[0] - keys, found[1] - volatile
             tally.make_all_sure()
-            tally.vague = False
+            tally.is_unknown = False
         else:
             for key in sorted(tally.unsure()):
                 resolve_key(memtables[number], keyspace, key, get_older(number, key))

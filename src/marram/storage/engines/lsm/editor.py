@@ -111,7 +111,8 @@ class TreeEditor:
     def install_replacement(self, number: int, new: Manifest, listing: Listing) -> Manifest | None:
         """Go on in a generation of another store's rows; return the old manifest, to be closed.
 
-        Call it within LsmEngine.held(), under the store's lock. It must not raise, because the file
+        Call it within LsmEngine.hold_files(), under the store's lock. It must not raise, because
+        the file
         `version` has been switched already.
         """
         engine = self._engine

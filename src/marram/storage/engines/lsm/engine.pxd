@@ -8,7 +8,7 @@ from marram.storage.engines.lsm.pin cimport LsmPin
 from marram.storage.engines.lsm.space cimport LsmSpace
 from marram.storage.engines.lsm.tables cimport Tables
 from marram.storage.engines.lsm.recent cimport MemtableSpace
-from marram.foundation.coding.batch cimport held_by
+from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, FramedPuts, Put, Puts, by_column
 from marram.foundation.coding.collections cimport first_due_of
 from marram.storage.engines.engine cimport EngineBase

@@ -49,7 +49,7 @@ from marram.foundation.coding.batch import (
     Puts,
     by_column,
     changes_of,
-    held_by,
+    stored_by,
 )
 from marram.foundation.coding.collections import first_due_of
 from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, entry_of, patched, stored
@@ -234,7 +234,7 @@ class LsmEngine(EngineBase):
         if type(batch) is Put:
             put: Put = batch
             space: LsmSpace = self.spaces[put.keyspace]
-            entry = held_by(put) if put.deadline_ms else put.value
+            entry = stored_by(put) if put.deadline_ms else put.value
             self._put(space.number, put.key, entry, sequence)
         elif type(batch) is Puts:
             puts: Puts = batch
@@ -444,7 +444,7 @@ class LsmEngine(EngineBase):
         spaces = tuple(space.number for space in self.spaces)
         return LsmGeneration(self, context, number, position, frozen, spaces, asked)
 
-    def go_back(self, earlier: LsmEngine) -> None:
+    def roll_back_to(self, earlier: LsmEngine) -> None:
         """Roll back: take the memtable of an engine that replayed less of the log."""
         with self.counting:
             self.table_counts[:] = earlier.table_counts
@@ -554,7 +554,7 @@ class LsmEngine(EngineBase):
         return 0.0 if self.compactor is None else self.compactor.throttle()
 
     @contextlib.contextmanager
-    def held(self) -> Iterator[None]:
+    def hold_files(self) -> Iterator[None]:
         """Keep the tables and the manifest from changing during a `with` block."""
         turn = contextlib.nullcontext() if self.compactor is None else self.compactor.stopped()
         with turn, self.editor.editing():
@@ -664,4 +664,4 @@ class LsmEngine(EngineBase):
                     tally.forget(key, before)
             start = keys[-1] + b"\0"
         # The range also hides an unknown number of older keys.
-        tally.vague = tally.vague or not tally.cleared
+        tally.is_unknown = tally.is_unknown or not tally.cleared

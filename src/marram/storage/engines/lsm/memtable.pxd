@@ -14,7 +14,7 @@ cdef class Tally:
     cdef public Py_ssize_t keys, volatile, tombstones, tombstone_bytes
     cdef dict _map
     cdef set _sure
-    cdef public bint cleared, vague
+    cdef public bint cleared, is_unknown
 
     @cython.locals(found=list, missing=Py_ssize_t)
     cpdef list unsure(self)

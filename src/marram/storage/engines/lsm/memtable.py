@@ -129,10 +129,10 @@ class Tally:
         "_map",
         "_sure",
         "cleared",
+        "is_unknown",
         "keys",
         "tombstone_bytes",
         "tombstones",
-        "vague",
         "volatile",
     )  # fmt: skip
 
@@ -143,7 +143,7 @@ class Tally:
         self.tombstones: int = 0
         self.tombstone_bytes: int = 0
         self.cleared: bool = cleared
-        self.vague: bool = False
+        self.is_unknown: bool = False
         self._map = entries
         self._sure: set[bytes] = set()  # keys of the map; empty if cleared, when all are sure
 

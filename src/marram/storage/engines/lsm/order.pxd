@@ -1,6 +1,6 @@
 cimport cython
 
-from marram.foundation.coding.raw cimport close_gap, head, insert_into, let_go, open_gap, order, resized
+from marram.foundation.coding.raw cimport close_gap, head, insert_into, free_numbers, open_gap, order, resized
 
 cdef bint _HAS_HEADS
 

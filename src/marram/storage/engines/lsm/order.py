@@ -28,9 +28,9 @@ else:
 if not cython.compiled:  # else they are inlined
     from marram.foundation.coding.raw import (
         close_gap,
+        free_numbers,
         head,
         insert_into,
-        let_go,
         open_gap,
         order,
         resized,
@@ -58,7 +58,7 @@ class KeyBlock:
 
     def __dealloc__(self) -> None:
         """Free the heads. Only compiled code calls a method of this name."""
-        let_go(self._heads)
+        free_numbers(self._heads)
 
     def find(self, key: bytes) -> int:
         """How many keys are less than `key`."""

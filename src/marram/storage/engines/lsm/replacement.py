@@ -63,7 +63,7 @@ class LsmReplacement:
     def switching(self) -> Iterator[Callable[[], None]]:
         """Write the manifest, and yield the function that replaces the Tree."""
         engine, context = self._engine, self._context
-        with engine.held():
+        with engine.hold_files():
             listing = Listing(
                 self._origin, tuple(range(KEYSPACES)), self._version, engine.editor.next_table,
                 tuple(self._loader.counts),

@@ -70,10 +70,10 @@ def weigh(engine: LsmEngine, physical: int, key: bytes) -> tuple[int, int] | Non
     return row_bytes(tree.version), deadline_of(entry)
 
 
-def some(
+def sample(
     engine: LsmEngine, physical: int, count: int, random_below: Callable[[int], int], among: int
 ) -> list[tuple[bytes, int]]:
-    """See contract.Space.some(). If few keys have a deadline, it may find none of them."""
+    """See contract.Space.sample(). If few keys have a deadline, it may find none of them."""
     tree = engine.tree
     places = _places(tree, physical)
     total = sum([size for size, _ in places])

@@ -16,7 +16,7 @@ from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.memtable import DELETED
 from marram.storage.engines.lsm.pin import count_rows, fill_from_older, newest_rows
-from marram.storage.engines.lsm.sampling import pick_key, some, weigh
+from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
 
 if TYPE_CHECKING:
     from marram.storage.engines.lsm.engine import LsmEngine
@@ -35,7 +35,7 @@ class LsmSpace:
         """Count the keys exactly, expired ones included. This may read from disk (counts.py)."""
         return self._engine.count(self.number)[0]
 
-    def about(self) -> int:
+    def estimate_count(self) -> int:
         """Estimate the number of keys, without reading from disk."""
         return self._engine.about(self.number)[0]
 
@@ -112,11 +112,11 @@ class LsmSpace:
         following = self.keys(near, None, 1, False) or self.keys(b"", None, 1, False)
         return following[0]
 
-    def some(
+    def sample(
         self, count: int, random_below: Callable[[int], int], among: int
     ) -> list[tuple[bytes, int]]:
         """See contract.Space."""
-        return some(self._engine, self.number, count, random_below, among)
+        return sample(self._engine, self.number, count, random_below, among)
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
         """See contract.Space. Returns nothing, because it would take a scan of all tables."""

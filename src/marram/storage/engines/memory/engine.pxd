@@ -3,7 +3,7 @@ from libc.stdint cimport int64_t
 
 from marram.storage.engines.memory.pins cimport Pins
 from marram.storage.engines.memory.space cimport Space
-from marram.foundation.coding.batch cimport held_by
+from marram.foundation.coding.batch cimport stored_by
 from marram.foundation.coding.batch cimport Batch, Delete, Edit, Put, Puts, FramedPuts
 from marram.storage.engines.engine cimport EngineBase
 

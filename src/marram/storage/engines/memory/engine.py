@@ -31,7 +31,7 @@ from marram.foundation.coding.batch import (
     FramedPuts,
     Put,
     Puts,
-    held_by,
+    stored_by,
 )
 from marram.foundation.coding.entry import stored
 from marram.foundation.native.packed import KEY_BYTES
@@ -93,7 +93,7 @@ class MemoryEngine(EngineBase):
         if type(batch) is Put:
             space: Space = self.spaces[batch.keyspace]
             if self.pinned >= 0:
-                space.put(batch.key, held_by(batch), sequence, self.pinned)
+                space.put(batch.key, stored_by(batch), sequence, self.pinned)
             else:  # HOT: without a snapshot there is no old value to keep, and no ghost
                 space.map.put(batch.key, batch.value, batch.deadline_ms)
         elif type(batch) is Puts:
@@ -166,7 +166,7 @@ class MemoryEngine(EngineBase):
         """Unpin a snapshot. Returns old versions of values, so the caller can free them later."""
         pins = snapshot.pins
         spaces: Collection[Space] = snapshot.spaces
-        if pins is not self._pins:  # taken before go_back()
+        if pins is not self._pins:  # taken before roll_back_to()
             return pins.remove(snapshot.position, spaces)
         if spaces != tuple(self.spaces):
             spaces = {*self.spaces, *spaces}
@@ -219,9 +219,11 @@ class MemoryEngine(EngineBase):
     ) -> MemoryReplacement:
         """Make generation `number` from the rows of another store."""
         into = MemoryEngine()
-        return MemoryReplacement(context, number, origin, into.spaces, lambda: self.go_back(into))
+        return MemoryReplacement(
+            context, number, origin, into.spaces, lambda: self.roll_back_to(into)
+        )
 
-    def go_back(self, earlier: MemoryEngine) -> None:
+    def roll_back_to(self, earlier: MemoryEngine) -> None:
         """Take over another engine's keyspaces. Existing snapshots keep the old ones."""
         self.spaces[:] = earlier.spaces
         # Their positions belong to another history, and cannot be compared with new ones.
@@ -288,7 +290,7 @@ class MemoryEngine(EngineBase):
         """Return 0.0: this engine never slows writers down."""
         return 0.0
 
-    def held(self) -> AbstractContextManager[None]:
+    def hold_files(self) -> AbstractContextManager[None]:
         """Do nothing: its files change only with a new generation."""
         return nullcontext()
 

@@ -81,7 +81,7 @@ class Space(Keyspace):
         """See contract.Space."""
         return self.map.volatile > 0 or self.hashes is not None
 
-    def about(self) -> int:
+    def estimate_count(self) -> int:
         """Return the number of keys, which is exact here."""
         return self.map.count
 
@@ -109,7 +109,7 @@ class Space(Keyspace):
         """Return a key whose rank in key order is roughly `index`, which is in [0, len)."""
         return self.map.near((index + 0.5) / max(1, self.map.count))
 
-    def some(
+    def sample(
         self, count: int, random_below: Callable[[int], int], among: int
     ) -> list[tuple[bytes, int]]:
         """See contract.Space."""
@@ -120,7 +120,7 @@ class Space(Keyspace):
         if self.map.count <= count:
             keys = self.keys(b"", None, count, False)
         else:
-            keys = [self.map.drawn(random_below) for _ in range(count)]
+            keys = [self.map.random_key(random_below) for _ in range(count)]
         return [(key, self.map.deadline(key)) for key in keys]
 
     def soonest(self, count: int) -> list[tuple[bytes, int]]:
@@ -382,7 +382,7 @@ class Space(Keyspace):
         if before_ms != after_ms:
             self._track_fields(key, after_ms)
 
-    def thaw(self, key: bytes) -> Stored | None:
+    def get_decoded(self, key: bytes) -> Stored | None:
         """Like get(), but decode a collection, and keep it decoded in the map from now on."""
         entry = self.map.get(key)
         if type(entry) is Entry and entry.type != TYPE_STRING and type(entry.value) is bytes:

@@ -11,11 +11,11 @@ cdef Py_ssize_t _END_LIMIT
 @cython.locals(ends="unsigned int[::1]", end=Py_ssize_t, at=Py_ssize_t)
 cdef bytes _packed_ends(items)
 
-cdef class Kept:
+cdef class CacheEntry:
     cdef public Py_ssize_t memory_bytes
     cdef public bint recent
 
-cdef class DataBlock(Kept):
+cdef class DataBlock(CacheEntry):
     cdef object _payload
     cdef list _key_list
     cdef readonly Py_ssize_t count

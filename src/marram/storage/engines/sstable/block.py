@@ -155,7 +155,7 @@ def _packed_ends(items: Sequence[bytes]) -> bytes:
     return made.tobytes()
 
 
-class Kept:
+class CacheEntry:
     """The base class of cached objects. memory_bytes: an estimate; recent: set by the cache."""
 
     __slots__ = ("memory_bytes", "recent")
@@ -166,7 +166,7 @@ class Kept:
 
 @cython.no_gc  # thousands are cached, and would make garbage collections more frequent and longer
 @cython.cclass
-class DataBlock(Kept):
+class DataBlock(CacheEntry):
     """The rows of one data block, decoded on demand. Raises ValueError if it is malformed.
 
     The constructor checks the columns; a row costs nothing until it is asked for. Compiled code

@@ -78,9 +78,6 @@ class FileId(NamedTuple):
         return place_seed(self.number, offset, self.store_id)
 
 
-Place = FileId  # the name that lsm/blob.py imports
-
-
 class Handle(NamedTuple):
     """Where a block is in its file: the bytes [offset, offset + size), including its seal."""
 

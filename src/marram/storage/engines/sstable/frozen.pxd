@@ -58,7 +58,7 @@ cdef class FrozenRows:
     cdef _sort(self)
 
 @cython.final
-cdef class Copies:
+cdef class FrozenRowsBuilder:
     cdef bytearray _strings
     cdef unsigned char* _room
     cdef Py_ssize_t _used

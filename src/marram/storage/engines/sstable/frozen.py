@@ -11,7 +11,7 @@ deadline. The addresses must stay valid, and there are three ways to get such ro
 
     FrozenRows(map)  a map that the caller promises not to change; FrozenRows keeps it alive
     frozen_copies()  copies of a few thousand rows of a map that still changes
-    Copies           copies of a merge's rows, which are in order, but in short-lived blocks
+    FrozenRowsBuilder  copies of a merge's rows, which are in order, but in short-lived blocks
 
 Interpreted, this module is slow, and only the tests use it.
 
@@ -51,7 +51,7 @@ if not cython.compiled:  # else they are inlined
 LARGE_BYTES = 64 * 1024
 """A value of this size or more is not plain: it is not copied into a buffer of blocks."""
 
-# The capacity of a Copies, in bytes and in rows.
+# The capacity of a FrozenRowsBuilder, in bytes and in rows.
 _COPIES_BYTES = 512 * 1024
 _COPIES = 4096
 
@@ -258,7 +258,7 @@ class FrozenRows:
             _sort(keys, places, words, other_places, other_words, starts, 0, count, 0)
 
 
-class Copies:
+class FrozenRowsBuilder:
     """Builds FrozenRows from copies of rows, which are added in key order.
 
     count: the number of rows so far.

@@ -3,7 +3,7 @@
 cimport cython
 
 from marram.foundation.coding.checksum cimport number_seed
-from marram.storage.engines.sstable.block cimport DataBlock, Index, Kept, stored_key
+from marram.storage.engines.sstable.block cimport DataBlock, Index, CacheEntry, stored_key
 from marram.storage.engines.sstable.filter cimport Filter
 from marram.storage.engines.sstable.format cimport unseal_block
 
@@ -20,7 +20,7 @@ cdef class _Source:
     @cython.locals(at=Py_ssize_t)
     cpdef read(self, Py_ssize_t offset, Py_ssize_t size)
 
-cdef class Table(Kept):
+cdef class Table(CacheEntry):
     cdef object _file, _first_id
     cdef _Source _source
     cdef unsigned int _file_seed

@@ -23,10 +23,10 @@ from marram.foundation.env.api import File
 from marram.storage.engines.sstable.block import (
     ENDS_SIZE,
     TOMBSTONE,
+    CacheEntry,
     Columns,
     DataBlock,
     Index,
-    Kept,
     Row,
     VersionRow,
     decode_index,
@@ -114,7 +114,7 @@ def table_of(block: int) -> int:
     return block >> _TABLE_SHIFT
 
 
-class Table(Kept):
+class Table(CacheEntry):
     """An open table; see open().
 
     number, size_bytes: those of the file. row_count: includes tombstones. smallest, largest: the
