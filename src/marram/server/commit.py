@@ -21,19 +21,21 @@ If replicas must have the write first, a durable group is not committed yet, and
     c  GroupCommit.set_bound()   moves `committed` up to there
     d  Committer.advance()       is called through cluster/sockets.py, and does step 4
 
-Replies are released in the order of their positions. Once the log has failed, every waiting
-reply becomes an error, as does every later one for an uncommitted position: its outcome is unknown.
+Each connection's replies are released in the order of its requests. Once the log has failed, every
+reply that waits, or would wait, for an uncommitted position becomes an "outcome unknown" error.
 
 Which thread syncs: batches that arrive while a group is being written share the next group. Syncing
 on the loop avoids two thread switches, and all requests that arrive meanwhile form one large group.
-But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway: if
-one client is alone; or if all only write, recent syncs took less than SHORT_NS, and no replica is
-behind. Otherwise the sync thread does it.
+But it blocks all clients. So the loop syncs only if all active clients wait for the sync anyway.
+That is so if only one client is active. It is also so if all clients only write, provided that
+recent syncs took less than SHORT_NS and no write waits for replicas. Otherwise the sync thread
+does it.
 
 ReadIndex: a shard's leader may have been deposed without knowing it. So a reply that reveals data
 is also held until a majority has answered a heartbeat that was sent after the read. Heartbeats are
-numbered: a read waits until `confirmed` has reached the `next_heartbeat` of its time, so all reads
-between two heartbeats share one. On any other server `next_heartbeat` is 0.
+numbered: a read notes `next_heartbeat`, and waits until `confirmed` has reached that number. So all
+reads between two heartbeats wait for the same one. `next_heartbeat` is 0 on a server that does not
+lead a shard, and on a leader that is its shard's only voter.
 
 Not here: what is in a group, and the log (storage/store/group_commit.py).
 Threading: the event loop's thread, except for _write_groups(), which is the sync thread.
@@ -92,7 +94,7 @@ class PendingReplies:
 
 
 class Audience(Protocol):
-    """Is notified of each group while `is_there`: to send it to replicas, or to ack it upstream."""
+    """Sends each written group to replicas, or acks it upstream. Called only while `is_there`."""
 
     is_there: bool
 
@@ -151,7 +153,7 @@ class Committer:
             self.is_alone = False
 
     def note_stream(self) -> None:
-        """Record that a primary's stream is being applied: a sync must not block its next part."""
+        """Record that a primary's batches are arriving, so that the sync thread does the syncs."""
         self.is_alone, self.has_answered = False, True
 
     def write(self) -> None:
@@ -166,7 +168,7 @@ class Committer:
         may_sync = self._alone_streak >= _STREAK_GROUPS or (
             self._writers_streak >= _STREAK_GROUPS
             and group_commit.figures.recent_sync_ns < SHORT_NS
-            and positions.committed == positions.durable  # else replicas may answer any time
+            and positions.committed == positions.durable  # else a sync would delay replicas' acks
         )
         # Another thread may have written it: a checkpoint waits for positions, too.
         is_written = positions.last == positions.durable or group_commit.failure is not None
@@ -182,7 +184,7 @@ class Committer:
             self._arm()
 
     def heartbeat_to_wait_for(self) -> int:
-        """Return the heartbeat that must be confirmed before reads up to now are shown; 0: none."""
+        """Return the heartbeat that the replies to all reads so far must wait for; 0 for none."""
         if (
             self.next_heartbeat <= self.confirmed
             or self.group_commit.monotonic_ns() < self.leased_until_ns

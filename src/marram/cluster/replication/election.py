@@ -26,21 +26,21 @@ Rule confirm-reads-by-heartbeat: once a majority has answered a heartbeat, no la
 when it was sent. So the reply to a read waits for a heartbeat that was sent after the read began
 (ReadIndex). Heartbeats are numbered for this, because two equal times would prove no order.
 
-Rule step-down-first: a member that adopts a higher epoch leaves its leader before it does anything
-else. It acknowledges nothing more in the old epoch once another leader may be elected.
+Rule step-down-first: a member that adopts a higher epoch stops leading or following before anything
+else. So it acknowledges nothing more in the old epoch once another leader may be elected.
 
 Rule learners-may-campaign: a learner campaigns too, after a longer timeout. Say that leader A
 appends the membership row that makes it a learner, and crashes before B gets that row. B still
 needs A's vote, but A refuses it, because A's log is newer. Only A can be elected (thesis, 4.2.2).
 
-Rule leader-lease: with a lease, a leader answers reads without a heartbeat for `lease_ns` after it
-sent one that a majority answered. So a member with a lease does not forget its leader when a
-connection breaks, and does not vote right after it started; and a leader gives up its lease before
-it transfers leadership. A lease trusts that clocks run at about the same rate. Without a lease,
-safety depends on no clock.
+Rule leader-lease: with leases, a leader answers reads without a new heartbeat until `lease_ns`
+after it sent one that a majority answered. No other leader may be elected in that time. So with
+leases a follower keeps its leader when the connection breaks, a member does not vote right after it
+started, and a leader gives up its lease before it transfers leadership. A lease assumes that clocks
+run at about the same rate. Without a lease, safety depends on no clock.
 
 Not here: the log, whose newest batch is passed in as `tip`; the set of voters (members.py); the
-links that carry batches, which the shell opens and closes.
+links that carry batches. The shell, which is the code that carries out the effects, opens those.
 Threading: one thread. Methods return effects, to be carried out in order. Times are in ns, of one
 monotonic clock.
 Source: Raft, sections 5.2 and 5.4.1; thesis, sections 3.10, 6.4 and 9.6. See docs/raft.md.
@@ -59,7 +59,7 @@ from marram.foundation.values import value
 
 NO_NODE: Final = b""
 UNKNOWN_VOTE: Final = b"?"
-"""The vote of this epoch may have been given, to an unknown candidate: none is left to give."""
+"""This member may have voted in this epoch, but not for a known candidate. It cannot vote again."""
 
 Tip = tuple[int, int]
 """(epoch, sequence) of the newest batch in the log."""
@@ -144,7 +144,7 @@ class SendMessage:
 
 @value
 class PersistVote:
-    """Make epoch and vote durable, atomically, and call persisted(). That releases `then`."""
+    """Make epoch and vote durable, atomically. Then call persisted(), which sends `then`."""
 
     epoch: int
     vote: bytes
@@ -470,7 +470,7 @@ class Election:
         return [Lead(self.epoch), *self.send_heartbeat(now_ns)]
 
     def _advance_epoch(self, epoch: int, now_ns: int) -> list[Effect]:
-        """Adopt a higher epoch, and leave the leader of the old one (rule step-down-first)."""
+        """Adopt a higher epoch, and stop leading or following (rule step-down-first)."""
         self.epoch = epoch
         self._vote = NO_NODE
         return self._become_follower(now_ns)

@@ -1,8 +1,9 @@
 """The replica's end of a link: it connects to the upstream, checks its batches, acknowledges them.
 
-A Follower connects, logs in, and prepares as Welcome says: it raises its epoch, and saves or rolls
-back batches that the upstream lacks. Then it installs a snapshot if it needs one, and appends the
-upstream's batches as they arrive. State lists the steps, _HANDLERS the messages allowed in each.
+A Follower connects and logs in. The upstream's Welcome message then says how to prepare: raise the
+epoch, and save or roll back the batches that the upstream lacks. Then the Follower installs a
+snapshot if it needs one, and appends the upstream's batches as they arrive. The enum State lists
+these steps, and _HANDLERS the messages that are allowed in each.
 
 If the link is lost or refused, the Follower reconnects: soon at first, then at growing intervals,
 and at the longest interval if only an operator can help. `trouble` says why there is no link.
@@ -109,7 +110,7 @@ _NEEDS_OPERATOR: Final = frozenset(
         Code.FAILED,
     }
 )
-"""Refusals that a quick retry would only meet again."""
+"""The refusals that a quick retry cannot cure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +157,7 @@ class State(Enum):
     GREETING = auto()  # Hello was sent
     DERIVING = auto()  # the shell computes the secret
     LOGIN = auto()  # Login was sent; marks may be compared
-    PREPARING = auto()  # the shell raises the epoch, and saves diverged batches
+    PREPARING = auto()  # the shell raises the epoch, and saves or rolls back diverged batches
     STREAMING = auto()  # batches are appended as they arrive
     EXPECTING = auto()  # ready for a full sync that has not begun
     SYNCING = auto()  # the shell installs rows
@@ -187,8 +188,8 @@ class Follower:
     ) -> None:
         self.state: State = State.WAITING
         self.is_verified: bool = False
-        """Whether the history here is known to be that of the store's epoch: it was a prefix of
-        the upstream's, and no later epoch has been adopted since. See primary.Host.
+        """Whether the log here is known to match that of the current epoch's primary: it was a
+        prefix of the upstream's, and no later epoch has been adopted since. See primary.Host.
         """
         self.trouble: str = ""
         """Why the last link ended; "" once there is one that works."""
@@ -214,7 +215,7 @@ class Follower:
         self.has_password: bool = has_password
         self._address = address
         self._is_member = is_member
-        self._tries = 0  # since the last link that streamed
+        self._tries = 0  # connection attempts since a link last made progress
         self._retry_ns = 0  # when the next try is due
         self._heartbeat_due_ns = 0
         self._own = StoreState(NO_STORE, 0, Mark(0, 0, 0), 0, 0)
@@ -230,7 +231,7 @@ class Follower:
         """The last batch that was accepted."""
         self._received = self._durable = 0
         self._synced = 0  # as the shell reported it, which may be before it calls appended()
-        self._stream = 0  # messages of the stream taken
+        self._stream = 0  # how many messages of the stream have arrived
         self._taken = self._consumed = self._acked_bytes = 0
         self._appending: deque[tuple[int, int]] = deque()  # last sequence, weight
         self._sync: SnapshotBegin | None = None
@@ -410,7 +411,7 @@ class Follower:
         return [*self._streams(), self._ack(now_ns)]
 
     def failed(self, why: str, now_ns: int, *, needs_operator: bool = False) -> list[Effect]:
-        """The shell could not finish an effect. What it did of it stays; the link starts over.
+        """The shell could not finish an effect. Its partial work stays, and the link starts over.
 
         needs_operator: retrying will not help, as with a full disk or a failed store.
         """
@@ -482,7 +483,8 @@ class Follower:
             text = "the upstream follows this server, by a circle of replicas"
             return self._refuse(Code.SELF, text, now_ns)
         diverged_after = message.diverged_after
-        # Rule keep-committed-batches. `oldest` proves no divergence: the search only ended there.
+        # Rule keep-committed-batches. A `diverged_after` of `oldest` does not prove that the
+        # histories diverge there: it may only mean that nothing older could be compared.
         is_known = message.plan is Plan.ROLL_BACK or (
             diverged_after is not None and diverged_after > own.oldest
         )
@@ -504,7 +506,7 @@ class Follower:
         self.state = State.PREPARING
         self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns
         if message.epoch > own.epoch:
-            # Until it streams, this node must not feed an older epoch's batches as the new one's.
+            # Until it streams, this node may have diverged batches, and must not feed replicas.
             self.is_verified = False
             self._todo.append(RaiseEpoch(message.epoch))
         if message.diverged_after is not None and message.diverged_after < own.newest.sequence:

@@ -1,16 +1,17 @@
 """A node as a member of its shard: the shell that carries out the election's effects.
 
 Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
-and has Replication lead, follow or step down. It also reads the membership row from the log, and
-sets what replies to reads must wait for. docs/raft.md maps all this to Raft's paper.
+and calls Replication (role.py) to lead, follow or step down. It also reads the membership row from
+the log, and sets the heartbeat that reads wait for. docs/raft.md maps all this to Raft's paper.
 
 * Effects are carried out in order, and StepDown at once: the link is closed, writes are refused and
-  `committed` stands still before a vote for another node is even persisted (rule step-down-first).
+  `committed` stops advancing before a vote for another node is persisted (rule step-down-first).
 * Some steps take time: raising the epoch, or finishing the old link's last job. When they end, only
   the election's newest Lead or Follow is carried out.
-* No heartbeat is sent before this node really leads, because members follow its sender at once.
-* A member knows to be committed only what a leader has reported since its start. What the store
-  itself calls committed may be on this disk only.
+* A node that has won sends no heartbeat until its store has raised the epoch and leads, because
+  members begin to follow the sender of a heartbeat at once.
+* A member treats as committed only what a leader has reported, or it has committed as the leader,
+  since it started. The store's own `committed` may cover batches that are on this disk only.
 
 Rule removed-node-stays-out: once a node knows that it was removed, it takes no part under that node
 id, whatever options it is started with. It serves no data, and does not vote, lead, found or join.
@@ -21,7 +22,7 @@ that it knows of, one has a newer log.
 Not here: the election's rules (replication/election.py); what leading and following do to the store
 (role.py); the connections (mesh.py); redirecting clients (routing.py); changing the members
 (reconfiguration.py).
-Threading: the thread that owns the node; votes are persisted, and epochs raised, in Works.
+Threading: the thread that owns the node. Background threads (Work) persist votes and raise epochs.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 NEW: Final = "new"
-"""In place of the address of a shard to join: found a new shard."""
+"""The value of `contact` that means: create a new shard, rather than join one."""
 _MS_NS: Final = 1_000_000
 _AWAIT_LEADER_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
 _SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
@@ -237,7 +238,7 @@ class Membership:
     def resign(self, then: Callable[[], None]) -> None:
         """Transfer leadership, if this node leads and another voter is connected; then call then().
 
-        If this node still leads by then, no other one took over in time, and commands continue.
+        If no other node takes over within _HAND_OVER_S, this one goes on leading and serving.
         """
         deadline_ns = self._now() + int(_HAND_OVER_S * 1e9)
         loop, asked = self.replication.node.loop, False
@@ -262,7 +263,7 @@ class Membership:
     def _successors(self) -> list[tuple[int, bytes]]:
         """(position on disk, node id) of the other voters that are connected.
 
-        The best comes first: those with room for writes, and among them the one with most log.
+        The best comes first: voters with room for writes precede the others, then the longest log.
         """
         voting = self.roster.members.voting - {self.node_id}
         links = [
@@ -370,7 +371,7 @@ class Membership:
             self._begin_serving()
 
     def ask(self) -> None:
-        """A read waits for confirmation: see that a heartbeat is sent after it.
+        """A read waits for confirmation: make sure that a heartbeat is sent after it.
 
         See rule confirm-reads-by-heartbeat. If one is in flight, the next is sent on its reply.
         """
@@ -448,7 +449,7 @@ class Membership:
             _logger.warning("leads no longer, in epoch %d", self.epoch)
 
     def _await_leader(self) -> None:
-        """Hold commands back until there is a leader, for a while; not if this node withdrew."""
+        """Hold commands for a leader, for _AWAIT_LEADER_NS at most; not if this node withdrew."""
         self._leaderless_since_ns = self._now()
         self.replication.node.clients.await_leader(not self._has_withdrawn)
 
@@ -555,7 +556,8 @@ class Membership:
     def introduced(self, peer: Peer, message: Introduction) -> tuple[bool, str]:
         """A node has connected; admit it if it asks to join.
 
-        Returns whether it was removed from this shard, and the leader's frame port, or "".
+        Returns whether that node was removed from this shard, and the address to ask next: the
+        leader's frame address, another member's if this node was removed, or "" if none is known.
         """
         roster = self.roster
         is_removed = message.shard_id in roster.replaced or message.node_id in roster.removed
@@ -563,7 +565,7 @@ class Membership:
             with suppress(StoreFull):  # it asks again
                 self._reconfiguration.admit(message)
         at = self.leader
-        if self.is_removed:  # new nodes may still name this one, and the others know the leader
+        if self.is_removed:  # a joining node may still contact this one: refer it to a member
             at = min(roster.members.all_nodes - {self.node_id}, default=b"")
         return is_removed, self.address_of(at).get("frame", "")
 
@@ -583,7 +585,7 @@ class Membership:
         """Record the removal durably, and stop serving (rule removed-node-stays-out)."""
         self._record(removed_by=by)
         self._stop_serving()
-        self.replication.hooks.dismiss()  # clients look for the others
+        self.replication.hooks.dismiss()  # disconnect the clients, so that they try other nodes
         self.mesh.close_all("this node was removed")
 
     def _stop_serving(self) -> None:
@@ -693,7 +695,7 @@ class Membership:
         return figures.standing(self) if self.leads else None
 
     def remove(self, node: str) -> None:
-        """Remove a member, or a whole shard. node: the start of its id. Raises CommandError."""
+        """Remove a member, or a whole shard. node: a prefix of its id. Raises CommandError."""
         self._check_leads()
         if self.shard.forget(node):
             return

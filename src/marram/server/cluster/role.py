@@ -6,19 +6,20 @@ learns of an epoch above its own has been deposed, and refuses writes.
 The role is changed by an operator (REPLICAOF), or in a cluster by the election (membership.py).
 Both use the same steps: step_down(), and then begin_following(), or prepare_to_lead() and lead().
 
-* Roles change one at a time, and a change is written to the store's directory before it shows.
+* Roles change one at a time. A new role is recorded on disk before the node acts in it.
 * A promotion raises the epoch durably before the first write is accepted, and begins with a batch
   of that epoch (Store.lead).
-* If replicas have to acknowledge writes (min_acks), nothing is shown that they might not have. A
+* If replicas have to acknowledge writes (min_acks), reads return nothing that they might lack. So a
   node that has just started, been promoted or installed a full sync answers reads only once all its
-  data is known to be committed. A replica without that option, whose upstream alone has it, shows
-  the data that it starts with; after a full sync it waits too.
+  data is known to be committed. If only its upstream has min_acks, a replica serves the data that
+  it starts with at once, but it still waits after a full sync.
 * A write is refused before it is made if too few replicas are connected for its level. If it does
   not reach its level in time, its outcome is reported as unknown.
 * Unauthenticated connections cannot lock a replica out: when there are too many, the oldest is
   closed. A replica that knows the password logs in within a round trip, before it is the oldest.
 
-Not here: the work of a link (replica_connection.py, upstream_connection.py); ack_levels.py.
+Not here: the work of a link (replica_connection.py, upstream_connection.py); waiting for
+acknowledgements (ack_levels.py).
 Threading: the thread that owns the node.
 """
 
@@ -68,7 +69,7 @@ _PUSH_PAUSE_MAX_NS: Final = 50_000_000
 UNAUTHENTICATED_MAX: Final = 128
 """The limit of links that have not logged in. Each costs a file descriptor, and little else."""
 NO_ONE: Final = "none"
-"""In place of an upstream's address: be the primary, whatever the file `role` says."""
+"""The value of `upstream` that means: be the primary, whatever the file `role` says."""
 
 _CHANGING: Final = "READONLY the role of this server is being changed"
 
@@ -110,7 +111,7 @@ class Replication:
         self._is_changing = False
         self._is_stopping = False
         self._route: tuple[bytes, ...] = ()  # to the primary, as our own replicas know it
-        self._links = 0  # made so far, for their names
+        self._links = 0  # how many were accepted so far; the number is part of a link's name
         self._known_from = store.last  # the timeline knows nothing of older positions
         self._sent_time_ms = store.now_ms()  # the store's clock, as replicas are sent it
         self._noted = store.positions.point[:2]  # (log file, offset) of the timeline's last sample
@@ -235,7 +236,7 @@ class Replication:
         return self.read_refusal or (trouble and f"this node {trouble}")
 
     def upstream_status(self) -> UpstreamStatus:
-        """This node's positions and clock, as its replicas are sent them."""
+        """This node's positions and clock, as it sends them to its replicas."""
         store = self._store
         if self.is_replica:
             bound = (
@@ -247,8 +248,8 @@ class Replication:
         else:
             rule = self.levels.rules.bound
             committed = store.committed if rule is None else min(store.committed, rule)
-        # Advance the clock only if no write is in flight: a write that removes a key's deadline
-        # must reach a replica before the clock that passes that deadline.
+        # Send a newer time only if all writes are durable, and so can be sent too. A write that
+        # removes a key's deadline must reach a replica before a time at which that key expires.
         if store.positions.durable == store.positions.last:
             self._sent_time_ms = store.now_ms()
         return UpstreamStatus(
@@ -340,7 +341,7 @@ class Replication:
     def step_down(self, then: Callable[[], None]) -> None:
         """Stop leading or following, at once; call then() when the old link's jobs are done.
 
-        When this returns, the links are closed, writes are refused, and `committed` stands still.
+        When this returns, the links are closed, writes are refused, and `committed` stops moving.
         """
         store = self._store
         upstream_connection, self.upstream_connection = self.upstream_connection, None
@@ -376,7 +377,7 @@ class Replication:
     def prepare_to_lead(
         self, epoch: int, note: Callable[[], None], then: Callable[[Any], None]
     ) -> None:
-        """On a worker, raise the epoch durably and call note(). Then then(None, or the error)."""
+        """On a worker, raise the epoch durably and call note(); then call then(None or error)."""
         store = self._store
 
         def job() -> None:
@@ -524,7 +525,7 @@ class Replication:
             self._update_refusals()
 
     def note_trouble(self, link: ReplicaConnection, error: Exception) -> None:
-        """Our own files could not be read for a replica."""
+        """Log that this node's files could not be read for a replica."""
         _logger.error("cannot feed replica %s: %s", link.peer, error)
 
     def _restart_links(self, why: str) -> None:
@@ -537,7 +538,7 @@ class Replication:
         """Commit up to the upstream's `committed`. Call it only while the histories agree."""
         upstream_connection = self.upstream_connection
         if upstream_connection is not None and upstream_connection.follower.route != self._route:
-            # Our replicas know the old route. By the new one they may be in a circle.
+            # Our replicas know only the old route. They reconnect to check the new one for a cycle.
             self._route = upstream_connection.follower.route
             self._restart_links("another way to the primary")
         if self._store.group_commit.set_bound(sequence):
@@ -567,7 +568,11 @@ class Replication:
     # -- positions ---------------------------------------------------------------------------------
 
     def advanced(self) -> None:
-        """More may be durable or committed: notify change feeds and links, but see PUSH_S."""
+        """More may be durable or committed: notify change feeds and links.
+
+        Replicas are sent the batches at once if a write or a client waits for them; otherwise at
+        most every PUSH_S.
+        """
         if self.node.feeds.is_awaited:
             self.node.feeds.advanced()
         if self.upstream_connection is not None:
@@ -611,7 +616,7 @@ class Replication:
     def _committed_moved(self) -> None:
         self.hooks.committed()
         self.node.feeds.advanced()
-        # The replicas' readers wait for it too. Usually the next batches carry it sooner.
+        # Reads on replicas wait for the new `committed` too. The next batches often carry it first.
         if self.replica_connections:
             self._push_later()
 

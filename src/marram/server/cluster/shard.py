@@ -5,12 +5,12 @@ the followers read them from the log, so all members agree. Once a second the le
 to one other shard, in turn, and merges the map in the reply (CLUSTER HEAR).
 
 * Only committed state is gossiped, because a claim with a higher version can never be taken back.
-* A slot is no longer served here from the batch that gives it away. Until the target confirms that
-  it has the slot, the keys stay here, and commands on them wait, for _HOLD_NS at most.
+* The batch that gives a slot away also ends serving it here. Until the target confirms that it has
+  the slot, the keys stay here, and commands on them wait, for _HOLD_NS at most.
 * Keys of foreign slots are here only during a migration, and only then are ranges filtered for
   them. At other times DBSIZE and SCAN cost the same as in a shard that has all slots.
-* Shards that know the same encode it as the same text. So while nothing changes, gossip costs a
-  leader one comparison of texts, however many shards there are.
+* Equal slot maps are encoded as equal texts. So while nothing changes, gossip costs a leader one
+  comparison of texts, however many shards there are.
 
 Not here: importing slots, and deleting the keys left behind (slot_migration.py).
 Threading: the thread that owns the node.
@@ -56,7 +56,7 @@ _HOLD_NS: Final = 2 * 10**9  # how long commands on a slot that was given away w
 class Shard:
     """This node's view of its shard's slots.
 
-    contact: for a new shard of an existing cluster, "host:port" of a node of that; otherwise "".
+    contact: if this is a new shard, "host:port" of a node of the cluster that it joins; else "".
     """
 
     def __init__(self, membership: Membership, contact: str) -> None:
@@ -67,7 +67,7 @@ class Shard:
         self.served: bytes | None = None
         """A byte for each slot, 1 where it is served here; None: all are."""
         self.role_changes: int = 0
-        """How often this node has begun or ceased to lead. It tells stale callbacks apart."""
+        """How often this node has begun or ceased to lead. Each change voids older callbacks."""
         self.trouble: str = ""
         self.store: Store = membership.replication.node.store
         self.now_ns: Callable[[], int] = membership.replication.node.env.monotonic_ns
@@ -133,7 +133,7 @@ class Shard:
     def write(
         self, known: SlotMap | None = None, moves: Moves | None = None, also: Sequence[Change] = ()
     ) -> None:
-        """As the leader, write a new slot map or new moves in one batch. Raises StoreFull, ..."""
+        """As the leader, write a slot map or moves in one batch. Raises as Store.write() does."""
         rows = list(also)
         rows += [] if known is None else [self._row(SLOT_MAP_KEY, known.encode())]
         if moves is not None:
@@ -145,7 +145,7 @@ class Shard:
         self.load()
 
     def write_moved(self, changes: Sequence[Change], progress: bytes | None = None) -> None:
-        """Write changes that only move keys: the change feed skips them. Raises StoreFull, ..."""
+        """Write changes that only move keys, which the change feed skips. Raises like write()."""
         moved = self.moved if progress is None else progress
         self._append([self._row(MOVED_KEY, moved), *changes])
 
@@ -155,7 +155,7 @@ class Shard:
         return self._read(MOVED_KEY) or b""
 
     def write_taken(self, known: SlotMap, moves: Moves, arrival: Arrival, position: str) -> None:
-        """Write that an import is complete, and its slots are served here. Raises StoreFull, ...
+        """Record that an import is complete, and its slots are served here. Raises like write().
 
         position: up to where the changes of the source were imported.
         """
@@ -294,8 +294,8 @@ class Shard:
             return
         theirs = slot_map.decode(text)
         known = self.slot_map.merged(theirs, self.shard_id)
-        # The target has the slots once its map has their new version. A higher version proves that
-        # too: it can pass a slot on only after it had it (rule only-owner-gives-slot).
+        # The target has the slots once its map shows their new version. A higher version proves it
+        # too, because only their owner can pass them on (rule only-owner-gives-slot).
         arrived = leaving and leaving & self.slot_map.known_to(theirs)
         if arrived:
             left = {**self.moves.leaving, shard_id: leaving - arrived}
@@ -320,10 +320,10 @@ class Shard:
             raise CommandError("TRYAGAIN not all keys of these slots are here")
 
     def give(self, slots: Slots, shard_id: bytes) -> Any:
-        """CLUSTER GIVE: give slots to a shard that has copied them, except the newest changes.
+        """CLUSTER GIVE: give slots to a shard that has copied all but their newest changes.
 
-        Returns a position after their last change, and the slot map; the reply waits until that is
-        committed. Asking again for the same slots is safe. Raises CommandError.
+        Returns a position after their last change, and the slot map. The reply waits until that
+        position is committed. Asking again for the same slots is safe. Raises CommandError.
         """
         self._check_member()
         self.check_leads()

@@ -118,7 +118,7 @@ class ConnectionRegistry:
         self.loop = loop
         self.connections: set[Connection] = set()
         self.unauthenticated: dict[Connection, None] = {}
-        """Those that were not logged in when they connected, oldest first. Some may be by now."""
+        """Connections that began without a login, oldest first. Some may have logged in since."""
         self.accepted = 0
         self.timed_out = 0
         self.cut_off = 0  # by output limits
@@ -146,7 +146,7 @@ class ConnectionRegistry:
         self._ticks += 1
         due, self._round = self._round[: self._share], self._round[self._share :]
         for connection in due:
-            connection.tick()  # a second after the last time
+            connection.tick()  # so each connection is ticked once a second
 
 
 class Connection(PendingReplies):
@@ -461,8 +461,8 @@ class Connection(PendingReplies):
     def flush(self) -> None:
         """Send _out, or hold it until its position is committed and its heartbeat confirmed.
 
-        Replies need no heartbeat if they wait for a batch that is newer than _out_since. That batch
-        can only be committed if no other server was leader when the replies were computed.
+        Replies need no heartbeat if they wait for a batch that is newer than _out_since. Committing
+        that batch needs a majority too, which proves that this node still led when they were made.
         """
         out, size, replies = self._out, self._out_bytes, self._out_replies
         position, heartbeat = self._out_position, 0
@@ -525,7 +525,8 @@ class Connection(PendingReplies):
         self._unsent_before = _RESUMED
         self._reads_past_limit = False
         todo, self._todo = self._todo, []
-        if reason == TURN and not todo and self._unread:  # a callback of its own: nothing else runs
+        # TURN ends in a loop callback of its own, so parsing here cannot nest in another command.
+        if reason == TURN and not todo and self._unread:
             piece = bytes(self._unread[:_READ_BYTES])
             del self._unread[:_READ_BYTES]
             self.handle_input(piece)
@@ -580,7 +581,8 @@ class Connection(PendingReplies):
         """While reading is paused: read on if the client seems blocked in sending to us."""
         before, self._unsent_before = self._unsent_before, self.transport.get_write_buffer_size()
         waits_for_client = self.stalled & WRITES or (
-            # The client may have to end the wait from another connection, unless the store stalls.
+            # A deferred command may wait for something that the same client will send on another
+            # connection once its send here returns. A write stall ends without the client.
             self.stalled & DEFERRED and not self._node.clients.stalled
         )
         is_stuck = waits_for_client and _RESUMED < before <= self._unsent_before

@@ -13,12 +13,12 @@ Without epoll, and under TLS, a RespConnection has one of asyncio's transports i
 turns then, and replies are sent as soon as they may be.
 
 * A client's requests run in order, and none runs after its connection was closed.
-* Replies are sent in order, at the end of the turn. More than OUT_HIGH_BYTES of them are sent at
-  once, so that a slow reader is noticed before all of its requests have run.
+* Replies are sent in order, at the end of the turn. Once they exceed OUT_HIGH_BYTES they are sent
+  earlier, so that a slow reader is noticed before all of its requests have run.
 * connection_lost() is called exactly once, and never during a turn.
-* If many clients send in quick succession, a turn that finds only a few waits briefly for more. So
-  they share the cost of a turn, both here and in a program that has many of these clients. With few
-  clients, or with pauses between them, a turn never waits.
+* If many clients send in quick succession, a turn that finds only a few of them ready waits briefly
+  for more. Larger turns cost less per request, here and in a client program that has many
+  connections. With few clients, or with pauses between their requests, a turn never waits.
 
 Not here: RESP's grammar (protocol/resp.py), commands (the node), and held replies, limits and
 timeouts (connection.py).
@@ -68,8 +68,9 @@ _READ: Final = 1  # EPOLLIN
 _WRITE: Final = 4  # EPOLLOUT
 _BROKEN: Final = 8 | 16  # EPOLLERR, EPOLLHUP
 _RECEIVE_BYTES: Final = 256 << 10  # in one system call
-# A round ends when one of its clients sends again. A turn with fewer than _FEW clients waits for
-# _GATHER_NS if the last round had at least _CROWD clients, on average less than _CLOSE_NS apart.
+# A *round* is a stretch of time in which each client is ready at most once; it ends when one is
+# ready a second time. A turn that finds fewer than _FEW ready clients waits for _GATHER_NS if the
+# last round had at least _CROWD clients, on average less than _CLOSE_NS apart.
 _FEW: Final = 8
 _CROWD: Final = 12
 _CLOSE_NS: Final = 30_000
@@ -143,7 +144,7 @@ class RespConnection(Connection):
                 reply = reply.reply
             if position > self._out_position:
                 if out and not self._out_position:
-                    self.flush()  # earlier replies need no commit, so its failure must not hit them
+                    self.flush()  # these need no commit, and must not fail if the commit does
                 self._out_position = position
             if reply is not _NO_REPLY:
                 if reply is _OK:  # HOT
@@ -278,7 +279,7 @@ class EpollTransport:
     # -- called by the connection ------------------------------------------------------------------
 
     def write_all(self, pieces: list[bytes], size: int) -> None:
-        """Write pieces that have `size` bytes in total. They are joined only if some are left."""
+        """Send pieces of `size` bytes in total. They are joined only after a partial send."""
         # HOT: every turn of a client.
         took = 0
         if self._is_lost:
@@ -542,17 +543,17 @@ class EpollListener:
         return found
 
     def _is_quick(self, now_ns: int) -> bool:
-        """Whether the clients of this round come close together, or it has just begun."""
+        """Whether this round has just begun, or its clients average less than _CLOSE_NS apart."""
         return now_ns - self._round_ns < max(self._round_clients, _CROWD) * _CLOSE_NS
 
     def watch(self, fd: int, before: int, wanted: int) -> None:
-        """Watch a socket for other events than before; 0 for none."""
+        """Change a socket's epoll events from `before` to `wanted`; 0 means not in the set."""
         if not before:
             self._epoll.register(fd, wanted)
         elif wanted:
             self._epoll.modify(fd, wanted)
         else:
-            # Also a socket that is only paused: epoll would report its hangup over and over.
+            # A paused socket is removed too: epoll would report its hangup over and over.
             self._epoll.unregister(fd)
 
     def forget(self, fd: int) -> None:

@@ -8,10 +8,11 @@ once, and then execute() for each command:
     else: send it, in order, once store.committed >= node.reply_position
 
 execute() has two paths. The full path makes the checks in Redis's order: the command exists, its
-arity is right, the session is logged in, MULTI and the ACL allow it, the store accepts writes,
-subscriber mode allows it, and its keys are valid. Then it is held back by a pause, queued by MULTI,
-or run. The fast path is for data commands such as GET and SET, and checks only the arity and the
-keys. It is closed while `needs_checks` is set on the session or on the node.
+arity is right, the session is logged in, MULTI and the ACL allow it, no script is busy, this node
+serves its slot, the store accepts writes, subscriber mode allows it, and its keys are valid. Then
+the command is held back by a pause, queued by MULTI, or run. The fast path is for data commands
+such as GET and SET, and checks only the arity and the keys. It is not taken while `needs_checks` is
+set on the session or on the node.
 
 * execute() never raises because of what a client sent; it returns an ErrorReply. A refused command
   changes nothing, and inside MULTI it makes EXEC fail.
@@ -20,9 +21,9 @@ keys. It is closed while `needs_checks` is set on the session or on the node.
 * An unexpected exception is logged with its traceback and answered with "ERR internal error".
   Nothing of that command is applied, and other clients are not affected.
 
-Pipeline is the base class of Node (node.py), which creates the parts that it calls. The compiled
-parts, scripts.py and transactions.py, call back into it with C calls. So this module must not
-import them at run time.
+Pipeline is the base class of Node (node.py), which creates the parts that Pipeline calls. Compiled,
+scripts.py and transactions.py import this module in order to call it in C. To avoid an import
+cycle, this module must not import them at run time.
 
 Not here: the handlers (commands/, server/commands/), and bytes and sockets (server/listeners/).
 Threading: the node's thread, which is the only one that writes to the store. Background work
@@ -148,7 +149,7 @@ class Pipeline:
         self._writer = store.writer
         self._monotonic_ns = env.monotonic_ns
         self._time_all = False  # time the constant-time commands too
-        self._long_us = 0  # a faster command is in neither the slow log nor the latency samples
+        self._long_us = 0  # commands faster than this skip the slow log and the latency samples
         self._served: bytes | None = None  # a flag for each slot that is served here; None: all
         self._on_clear: Callable[[Batch], Batch] | None = None  # see Node.show_slots()
 
@@ -582,9 +583,8 @@ class Pipeline:
 
     def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
         """Resolve a deferred reply. Its callbacks also find `position` in `reply_position`."""
-        before = (
-            self.reply_position
-        )  # belongs to the running command, if that is what ends the wait
+        # Keep the position of the running command, which may be the one that ends this wait.
+        before = self.reply_position
         self.reply_position = position
         deferred.resolve(reply, position)
         self.reply_position = before

@@ -6,8 +6,8 @@ A script is atomic: all its writes are one batch in the log, or a part of EXEC's
 what it wrote before an error stays. Its commands run as the caller's user and at the caller's time,
 but in a session of their own, so a change of protocol or database affects only the script.
 
-Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Of those that only EVAL sent, the newest
-500 stay. The cache does not survive a restart; clients then send their scripts again.
+Scripts from SCRIPT LOAD stay cached until SCRIPT FLUSH. Of those that only EVAL sent, the 500 that
+it sent last stay. The cache does not survive a restart; clients then send their scripts again.
 
 A script that runs longer than settings.busy_script_ms is busy. Other clients then get a BUSY error,
 and can kill it as long as it has not written.
@@ -90,7 +90,7 @@ class Shell(Protocol):
     """The server's hook that answers other clients while a script blocks the event loop."""
 
     def serve(self) -> None:
-        """Read and answer pending requests. Called every few milliseconds."""
+        """Read and answer pending requests. Called about every 10 ms (_LOOK_EVERY_NS)."""
         ...
 
     def end(self) -> None:
@@ -104,7 +104,7 @@ class Scripts(Host):
     running, caller: the script that is running and the session that called it, or None.
     began_ns: when look() was first called for it; 0 until then.
     is_busy: it has exceeded the time limit, so other clients get BUSY.
-    shell: set by the server; with None, other clients wait until the script ends.
+    shell: answers other clients meanwhile; set by the server. With None they wait for the script.
     """
 
     def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
