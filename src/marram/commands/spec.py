@@ -14,7 +14,7 @@ command may return changes too, as PFCOUNT does to cache its result; they are dr
 is not accepting writes. A handler that has to block the client raises context.MustWait.
 
 A control handler deals with sessions, configuration or administration. It gets a Context
-(context.py), which the node implements:
+(server/node/context.py), through which it reaches the node:
 
     run(context, args) -> reply
 
@@ -149,7 +149,7 @@ class Command:
 
     name: str  # in lower case; a subcommand's is "client|list"
     run: Callable[..., Reply]  # the handler
-    arity: int  # as in Redis: the number of arguments with the name, or minus their minimum
+    arity: int  # as in Redis: the number of arguments, the name included; -n means at least n
     flags: frozenset[str]  # Redis's: write, readonly, denyoom, fast, admin, noscript, ...
     group: str  # Redis's (string, hash, generic, server, ...), or marram
 
@@ -177,13 +177,13 @@ class Command:
     # delete. Commas separate the keys, and the last part holds for all further keys:
     # "OW update, RO access". A row that writes keys must state it. Default: "RO access".
     access: str = ""
-    # The same as a list of parts, where the options decide. Only the ACL check uses it.
+    # Replaces `access` where the options decide; returns its parts. Only the ACL check uses it.
     find_access: Callable[[Args], list[str]] | None = field(default=None)
 
     # Its keyspace events: one name, Events, or a function of the arguments. The default name is
     # the command's own for a collection's command, and "set" for any other.
     events: str | Events | Callable[[Args], Events] = ""
-    # Whether its missing keys cause "keymiss" events. Default: those that it only reads do.
+    # Whether a missing key causes a "keymiss" event. Default: yes for keys that it only reads.
     keymiss: bool | None = None
 
     # What COMMAND INFO reports in addition; both are words separated by spaces.
@@ -318,7 +318,7 @@ def integer(text: bytes, error: str = NOT_AN_INTEGER) -> int:
 
 
 def parse_cursor(text: bytes) -> int:
-    """Parse a scan's cursor as C's strtoul does, if it takes all the text. Raises CommandError."""
+    """Parse a scan's cursor like C's strtoul, with nothing left over. Raises CommandError."""
     if text == b"":  # Redis accepts that as 0
         return 0
     if _CURSOR.fullmatch(text) is None or abs(int(text)) >= 2**64:
@@ -380,7 +380,7 @@ def deadline(text: bytes, unit: Unit, view: View, command: str) -> int:
 
 
 def wall_deadline(text: bytes, command: str) -> int:
-    """Parse the deadline of a PUT in a batch: Unix time in ms, or 0. Raises CommandError."""
+    """Parse a deadline in COMMITIF or COMMITAT: Unix time in ms, or 0. Raises CommandError."""
     at_ms = integer(text)
     if not 0 <= at_ms <= MAX_MS:
         raise invalid_time(command)

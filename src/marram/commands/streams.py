@@ -91,7 +91,7 @@ def stream_edit(
 
 
 def wall_ms(view: View) -> int:
-    """The time by the wall clock, which ids and delivery times use, rather than the store's."""
+    """The wall clock's time. Ids and delivery times use it, and not the store's clock."""
     return view.now_ms - view.ahead_ms
 
 
@@ -401,8 +401,8 @@ def _delivery_changes(
 ) -> list[Change]:
     """The changes of a delivery to a consumer: `steps`, and the consumer's own update.
 
-    names: the group's and the consumer's. is_any: the consumer gets entries; it is then created if
-    it is new, and its seen time is updated.
+    names: the group's name and the consumer's. is_any: the consumer gets entries, or rereads its
+    pending ones; it is then created if it is new, and its seen time is updated.
     """
     changes: list[Change] = []
     if is_any:
@@ -411,7 +411,7 @@ def _delivery_changes(
             steps = [seen, *steps]
         else:
             changes.append(stream_edit(view, key, [seen]))
-    if steps:
+    if steps:  # takes_away selects Events.removed, which is empty for these commands: no event
         changes.append(stream_edit(view, key, steps, takes_away=True))
     return changes
 

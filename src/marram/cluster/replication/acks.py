@@ -1,16 +1,16 @@
 """Ack levels: when a write has reached enough replicas to be committed.
 
 AckRules records how far each replica has acknowledged the primary's log. From that it computes the
-*bound*, the highest position that the store may commit. It also keeps the waits of clients for a
-number of replicas, as by WAIT, or by a write that asks for its own ack level.
+*bound*, the highest position that the store may commit. It also tracks the clients that wait for a
+number of replicas: with WAIT, or with a write that asks for its own ack level.
 
 * The bound never passes a position that fewer than `need` replicas have acknowledged at the level.
   It never moves back: a replica that has disconnected still had the data when it acknowledged.
 * A write with its own ack level is *held*: the bound stays below it until that level is met or the
   wait times out.
 * Each connected replica counts once. Replicas of replicas don't count.
-* Each wait gets one Verdict: met, or how many replicas there were when it timed out. A level that
-  was not reached is never reported as met.
+* Each wait ends with one Verdict: whether the level was met, and how many replicas had reached it.
+  A level that was not reached is never reported as met.
 
 Rule commit-own-epoch-first: the bound stays at 0 until a batch of the leader's own epoch has
 reached the level. Batches of earlier epochs are committed only together with that one. However many
@@ -18,9 +18,9 @@ disks have them, a failover would still prefer a shorter log that ends in a late
 section 5.4.2).
 
 Rule commit-by-majority: in a shard, the bound is what a majority of the voters has on disk. The
-leader counts as having all of that, because it sends only batches that are on its own disk.
+leader counts as having every batch, because it sends only batches that are on its own disk.
 
-Acknowledgements belong to one leadership: after a promotion or an install there is a new AckRules.
+Acknowledgements belong to one leadership: a node gets a new AckRules whenever it begins to lead.
 
 Not here: durability on this node (store/group_commit.py); how acknowledgements arrive (primary.py).
 Threading: one thread.
@@ -59,12 +59,12 @@ class _Wait(NamedTuple):
 
 
 class AckRules:
-    """The positions that replicas have acknowledged to one leader, and the bound that follows.
+    """The positions that replicas have acknowledged to one leader, and the resulting bound.
 
     need: how many replicas every write must reach before it is committed (--min-acks); 0 for none.
     level: what they must have done with it.
     since: a batch of the leader's own epoch (rule commit-own-epoch-first).
-    voters: those of the shard that `me` leads, if it leads one; see quorum.reached().
+    me, voters: in a shard, the leader's node id and the sets of voters; see quorum.reached().
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class AckRules:
         self._positions.pop(replica, None)
 
     def set_voters(self, voters: tuple[Collection[bytes], ...], committed: int) -> None:
-        """Count by other voters from here on. committed: what the earlier ones had committed."""
+        """Use new voters from now on. committed: what was committed under the old ones."""
         self._reached = max(self._reached, committed)
         self._voters = voters
         self.is_bounded = self._needs_others()
@@ -198,7 +198,7 @@ class AckRules:
         return self._first(self._timed)
 
     def end(self) -> list[Verdict]:
-        """End all waits as they stand: this node no longer leads."""
+        """End all waits, met or not, because this node no longer leads."""
         return [self._end(ticket) for ticket in list(self._waits)]
 
     # -- private -----------------------------------------------------------------------------------

@@ -1,15 +1,15 @@
 """The upstream's end of a link: it authenticates a replica, and streams the log to it.
 
 A ReplicaFeed lives as long as one connection. It checks the replica's password and compares the two
-histories. If the replica's is a prefix of ours, it streams the log from there: the *tail*. If the
-replica has diverged, Welcome says which batches to save and roll back. If the log cannot bring the
-replica up to date, it first sends a snapshot: a *full sync*. A replica that feeds other replicas
-uses the same class. Phase lists the steps.
+histories. If the replica's history is a prefix of ours, the feed streams the rest of our log: the
+*tail*. If the replica has diverged, the Welcome message says which batches to save and roll back.
+If the log cannot bring the replica up to date, the feed first sends a snapshot: a *full sync*. A
+replica that feeds other replicas uses the same class. The enum Phase lists the steps.
 
 * Until the replica has proved the password, no data is sent and nothing it says is believed.
 * Batches are sent in order and without a gap, and only from the durable log.
-* The bytes in flight stay within the replica's window, and within ours. One read of the log, of
-  about a chunk, may wait in memory besides.
+* The bytes in flight stay within the replica's window, and within ours. In addition, the result of
+  one read of the log, about chunk_bytes, may wait in memory.
 * A replica that may hold a deposed primary's batches feeds no other replica: its history would
   replace writes that were acknowledged.
 * If the replica's epoch is above ours, the link ends and HigherEpoch is reported. If it is lower,
@@ -94,11 +94,11 @@ class Host:
     """The server that feeds. If any of this changes, its links must end (ReplicaFeed.stop).
 
     run_id: new with every start of the process.
-    epoch: the store's.
+    epoch: the newest one known here: the store's, or the election's if that is higher.
     is_primary: whether it accepts writes itself, so that its history is authoritative.
-    is_verified: whether its history is known to be that of its epoch. A primary's always is; a
-    replica's is once its own link has streamed. Before that, the replica may have a raised epoch,
-    and still the history of a deposed primary.
+    is_verified: whether its log is known to match that of this epoch's primary. That always holds
+    for a primary, and for a replica once its own link has streamed. Before that, a replica may have
+    raised its epoch and still hold the batches of a deposed primary.
     primary: where the primary serves clients, or "".
     route: on a replica, the run ids from its upstream to the primary.
     """
@@ -180,7 +180,7 @@ class ReplicaFeed:
         timeline: Timeline,
         now_ns: int,
     ) -> None:
-        """secret: what replicas must prove to know; None for no password. timeline: of our log."""
+        """secret: checks the replica's password; None for no password. timeline: of our log."""
         self.phase: Phase = Phase.CHALLENGED
         self.node_id: bytes = b""  # the replica's, after Admit
         self.address: str = ""
@@ -381,7 +381,7 @@ class ReplicaFeed:
         return due_ns
 
     def lag(self, now_ns: int) -> Lag:
-        """How far the replica's disk is behind ours; all of the log before its first Ack."""
+        """How far the replica's disk is behind ours. Until it acknowledges, by the whole log."""
         return self._timeline.behind(self.durable, now_ns)
 
     # -- private: the handshake --------------------------------------------------------------------
@@ -420,8 +420,9 @@ class ReplicaFeed:
         if here == theirs:
             return self._welcome(Plan.TAIL, None, now_ns)
         if theirs.sequence < oldest.sequence:
-            # Our log no longer reaches back to there. The epoch of our oldest batch had only one
-            # history, but of an earlier epoch the replica may have batches that we never had.
+            # Our log no longer reaches back to there, so the histories cannot be compared. An epoch
+            # has only one history: if the replica ends in the epoch of our oldest batch, it has not
+            # diverged. If it ends in an earlier one, it may have batches that we never had.
             is_ours = theirs.epoch == oldest.epoch
             return self._welcome(Plan.FULL, None if is_ours else login.oldest, now_ns)
         low = max(oldest.sequence, login.oldest)
@@ -446,7 +447,7 @@ class ReplicaFeed:
     def _diverged(
         self, login: Login, common: int | None, now_ns: int, *, is_compared: bool = True
     ) -> list[Effect]:
-        """The histories diverge after `common`; None: before the older of what both logs have.
+        """The histories diverge after `common`; None if no position in both logs is known to agree.
 
         is_compared: the two logs overlapped, so that marks could be compared.
         """
@@ -503,14 +504,14 @@ class ReplicaFeed:
         wanted = min(self._options.chunk_bytes, self.window.room_bytes)
         if self.phase is Phase.TAIL:
             reads = may_read and not self._is_at_end
-            # HOT: Batches carry `committed` too, so no heartbeat is sent before a read; that
-            # doubled the number of messages. If the read finds nothing, the next pump sends it.
-            # Only the first `committed` is sent ahead: a replica may refuse reads until it has one.
+            # HOT: Batches carry `committed` too, so no heartbeat is sent before a read; it would
+            # double the number of messages. If the read finds nothing, the next _pump() sends it.
+            # The first `committed` is sent at once: a replica may refuse reads until it has one.
             is_sent_soon = reads and self._sent_committed
             if not is_sent_soon and self._sent_committed < min(
                 self._status.committed, self.sent.sequence
             ):
-                # The replica's readers wait for batches that it has, and that are committed now.
+                # Batches that the replica has are committed now, and reads there wait for that.
                 effects.append(self._heartbeat(now_ns))
             if reads:
                 self._reading = True
@@ -571,7 +572,7 @@ class ReplicaFeed:
         if not self.window.consume(ack.consumed):
             return self._refuse(Code.MALFORMED, "more was consumed than sent")
         effects: list[Effect] = []
-        # The end of the snapshot is consumed when the replica has switched to it.
+        # The replica acknowledges SnapshotEnd only once it has switched to the snapshot.
         is_switched = ack.consumed == self.window.sent and not self._pending
         is_first = (
             self.phase is Phase.SWITCHING and is_switched and ack.received == self.sent.sequence

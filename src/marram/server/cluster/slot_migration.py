@@ -1,7 +1,7 @@
 """Slot migration: importing slots from another shard while both serve, and deleting what is left.
 
-The leader of the *target* shard drives it (SlotImporter). The *source* shard only answers CHANGES
-and CLUSTER GIVE (shard.py).
+The leader of the *target* shard drives it (SlotImporter). The *source* shard only answers CHANGES,
+TIME and CLUSTER GIVE (shard.py).
 
     copy      the source's change feed begins with all keys of the slots, as of one position
     follow    later changes at the source are applied here, in the same order
@@ -13,7 +13,7 @@ When gossip shows the source that the target has the slots, it deletes their key
 Why nothing is lost:
 
 * Only changes that are committed at the source arrive, because a change feed has no others.
-* The source is asked only once all that has arrived is committed here, and it keeps its keys until
+* The target asks only once all that it has imported is committed. The source keeps its keys until
   it learns that the slots were taken. So whatever fails, one of the two has all keys.
 * Each batch of imported keys also records the feed's position, and a later leader continues there.
   If it finds the first copy unfinished, it sweeps the keys away and restarts the import.
@@ -22,10 +22,10 @@ Why nothing is lost:
 * A source refuses to be copied while it is still importing those slots itself, even if they were
   given to it already: its feed would not report the keys that are still to come. If slots left the
   source and came back during the copy, its feed ends, and the import restarts.
-* An import begins only once no keys of these slots are left here from an earlier time, and the
-  shard that took them then has confirmed it. Otherwise the sweeper would delete the new keys too.
-* A cancel never drops slots that the source may have given away: no shard would serve them. After a
-  change of leader that holds for every import, because the previous leader may have asked.
+* If this shard once gave the same slots away, their import begins only after the receiver has
+  confirmed that, and their old keys are deleted. Otherwise the sweeper would delete new keys too.
+* An import cannot be cancelled once the source may have given the slots away: no shard would serve
+  them. A new leader assumes this of the running import, because its predecessor may have asked.
 
 Imported keys are invisible, and don't expire, until the slots are taken. They keep their time to
 live even if one of the two wall clocks is wrong: the changes carry the source's times, so each
@@ -68,7 +68,7 @@ class SlotImporter:
     def __init__(self, shard: Shard) -> None:
         self.rows: int = 0
         """How many changes the present import has applied, including the keys of its copy."""
-        self._failed_at = 0  # `rows` at the last failure; a restarted copy must get beyond that
+        self._failed_at = 0  # `rows` at the last failure; a copy past it clears `trouble`
         self._shard = shard
         self._arrival: Arrival | None = None  # the running import; callbacks of others are stale
         self._after = b""  # where the source's feed continues
@@ -91,7 +91,7 @@ class SlotImporter:
         if arrival is None:
             self._choose()
         elif not self._has_all(arrival):
-            self.restart()  # some of them went elsewhere before they could come here
+            self.restart()  # the source has given some of the slots to another shard
         elif arrival != self._arrival:
             number, _, position = shard.moved.partition(b" ")
             if number != b"%d" % arrival.number:
@@ -282,8 +282,8 @@ class SlotImporter:
 class OrphanSweeper:
     """On a leader, deletes the keys of slots that are not served here, a slice at a time.
 
-    A slot stops being orphaned only after a whole pass that began while it was, so none of its keys
-    is left. The change feed skips these deletions, because the keys still exist in another shard.
+    A slot stays orphaned until a whole pass over the keys has covered it, so none of its keys is
+    left. The change feed skips these deletions, because the keys still exist in another shard.
     """
 
     def __init__(self, shard: Shard) -> None:

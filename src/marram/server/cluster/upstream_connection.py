@@ -1,7 +1,8 @@
 """The connection to the upstream, at a replica: the shell that carries out a Follower's effects.
 
-One UpstreamConnection outlives many links, and `link` numbers them. The jobs of a closed link are
-skipped, or finish before the next link connects.
+A *link* is one connection to the upstream. An UpstreamConnection makes a new link whenever the last
+one breaks, and `link` numbers them. The jobs of a closed link are skipped, or finish before the
+next link connects.
 
 Batches are applied on the node's thread, so a command sees all of a batch or none of it. The
 batches that arrive during one sync share the next.
@@ -10,7 +11,7 @@ Back-pressure: while the engine or the disk cannot keep up, the socket is not re
 is bounded by the window, and what waits for the disk by UNWRITTEN_BYTES plus one message.
 
 Not here: when to connect, and what to append or refuse (replication/replica.py).
-Threading: the thread that owns the node; jobs that may block run in this connection's Work.
+Threading: the thread that owns the node; jobs that may block run in a background thread (Work).
 """
 
 from __future__ import annotations
@@ -55,10 +56,10 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("marram.server.node")
 
 UNWRITTEN_BYTES: Final = 32 << 20
-"""How much may be applied and still wait to be written. Applied batches are acknowledged, which
-lets the upstream send more, and it can read faster than a slow disk writes.
+"""How much may be applied and still wait to be written. Applied batches are acknowledged, so the
+window does not limit this: the upstream may send faster than a slow disk here writes.
 """
-_FAR_BYTES: Final = 8 << 20  # a replica that lacks more is far behind
+_FAR_BYTES: Final = 8 << 20  # with a larger lag, the checkpointer is set to `is_far_behind`
 _STALL_POLL_S: Final = 0.01
 _SHOWN: Final = 60  # so many bytes of an unexpected reply are quoted in the error
 
@@ -127,7 +128,7 @@ class UpstreamConnection:
         self._work.do(lambda: None, lambda _: then())
 
     def tick(self, now_ns: int) -> None:
-        """Tick the machine if its deadline has come."""
+        """Tick the Follower if its deadline has come."""
         if self._waiting:
             self.follower.heard_ns = now_ns  # the upstream is not silent: we are not reading
         due_ns = self.follower.deadline_ns
@@ -265,7 +266,7 @@ class UpstreamConnection:
         then: Callable[[Any], list[fx.Effect]],
         always: Callable[[Any], None] | None = None,
     ) -> None:
-        """Run a job on the worker, and pass its outcome to the machine unless the link has ended.
+        """Run a job on the worker, and pass its outcome to the Follower unless the link has ended.
 
         always: called with the result if the job ran, even if the link has ended meanwhile.
         """
@@ -288,7 +289,7 @@ class UpstreamConnection:
         self._work.do(run, on_done)
 
     def _failed(self, error: Exception) -> None:
-        """Report to the machine that an effect has failed."""
+        """Report to the Follower that an effect has failed."""
         needs_operator = isinstance(error, StoreFull | StoreFailed | OSError)
         text = str(error) or type(error).__name__
         self.do(self.follower.failed(text, self._now(), needs_operator=needs_operator))
@@ -304,7 +305,7 @@ class UpstreamConnection:
                 return
             if isinstance(outcome, Exception):
                 self._failed(outcome)
-                if self.follower.state is State.CONNECTING:  # it has no link to fail yet
+                if self.follower.state is State.CONNECTING:  # failed() does nothing in this state
                     self.do(self.follower.lost(str(outcome), self._now()))
             else:
                 self._replication.hooks.connect(self.host, self.port, self)
@@ -393,7 +394,7 @@ class UpstreamConnection:
         )
 
     def _append(self, effect: fx.Append) -> None:
-        # HOT: every replicated write. One call of the store for a message, however many batches.
+        # HOT: every replicated write. Each message is one write_frame(), however many batches.
         store, node = self._store, self._node
         try:
             for batches in effect.batches:

@@ -1,4 +1,4 @@
-"""The commands with which clients discover a cluster: CLUSTER, READONLY, ASKING and SENTINEL.
+"""The commands that discover and manage a cluster: CLUSTER, READONLY, ASKING and SENTINEL.
 
 The replies have the formats of Redis Cluster and Redis Sentinel, so that the clients of both find
 and follow the leader. A server that is not in a cluster refuses them, as a standalone Redis does.
@@ -250,7 +250,7 @@ def _share(context: Context, args: Args) -> Reply:
 
 
 def _feed(context: Context, args: Args) -> Reply:
-    """CLUSTER FEED: what a change feed over all shards must know. nil if another node is leader.
+    """CLUSTER FEED: what a change feed over all shards must know; nil unless this node leads.
 
     The reply is [ids, position, slots, origin, [shard id, position, ...], other shards]. Each of
     the other shards is [id, [host, port, node id], ...]; one that was removed has no nodes.
@@ -294,7 +294,7 @@ def _readonly(is_readonly: bool, context: Context, args: Args) -> Reply:
 
 def _asking(context: Context, args: Args) -> Reply:
     _cluster(context)
-    return OK  # no slot is ever moved in a way that needs it
+    return OK  # marram never sends an ASK redirection, so ASKING has no effect
 
 
 # -- Sentinel --------------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 """Blocking commands: BLPOP, BLMOVE, BZPOPMIN, XREAD BLOCK and the like.
 
-A command that finds nothing is queued under each of its keys. Every write is shown to note(), which
-marks the awaited keys as ready. serve() then retries the blocked commands of each ready key.
+A command that finds nothing is queued under each of its keys. Every write is passed to note(),
+which marks the awaited keys as ready. serve() then retries the blocked commands of each ready key.
 
 * Blocked clients are served right after the whole command, EXEC or script that added the elements,
   before any other command runs. Keys are served in the order in which they became ready, and the
@@ -67,7 +67,7 @@ class BlockedCommands:
         self._by_key: dict[KeyId, dict[_Waiter, None]] = {}
         self.by_key: Mapping[KeyId, Mapping[_Waiter, None]] = self._by_key
         self._by_session: dict[Session, _Waiter] = {}
-        self._fail_on_delete: dict[KeyId, int] = {}  # waiters that get an error on deletion
+        self._fail_on_delete: dict[KeyId, int] = {}  # how many waiters fail if the key is deleted
         self._node = node
         self._ready: dict[KeyId, None] = {}
         self._is_serving = False
@@ -151,7 +151,7 @@ class BlockedCommands:
     def end_moved(self, remaining: Slots) -> None:
         """Rerun the commands whose keys moved to another shard, so that they are redirected.
 
-        left: the slots that this shard still has.
+        remaining: the slots that this shard still has.
         """
         for waiter in list(self._by_session.values()):
             if not all(slot_of(key) in remaining for _, key in waiter.key_ids):

@@ -121,7 +121,7 @@ class _Choice:
 
 
 class _Translated:
-    """A choice for which Redis has other words than marram. ours: marram's word by Redis's."""
+    """A choice for which Redis has other words than marram. ours: maps Redis's to marram's."""
 
     def __init__(self, ours: dict[str, str]) -> None:
         self._ours = ours
@@ -268,7 +268,7 @@ class _Compat:
 class _Password:
     """requirepass. CONFIG GET never shows it.
 
-    If the server presents its own password to other servers, it presents the new one from then on.
+    If this server uses the same password to log in to other servers, that one changes with it.
     """
 
     def __init__(self, settings: Settings, keep: Callable[[bytes], Password]) -> None:
@@ -416,7 +416,7 @@ _REDIS_SYNTAX: Final[dict[str, _Kind]] = {
     "maxmemory-policy": _POLICY,
     "appendfsync": _Translated({"everysec": "interval", "always": "sync", "no": "none"}),
 }
-"""The parameters whose values Redis writes in a way of its own."""
+"""The parameters for whose values Redis has a special syntax."""
 
 _WHY_FIXED: Final = {
     "appendfsync": "durability is chosen when the server starts",
@@ -472,7 +472,7 @@ def _kind_of(declared: Declaration) -> _Kind:
         return _Choice(*declared.choices) if declared.choices else _TEXT
     assert isinstance(declared.default, int), "CONFIG has no syntax for this type of option"
     least, most = declared.redis_bounds or (int(declared.minimum), int(declared.maximum))
-    if not declared.changeable:  # any other number is refused as a change, not as out of bounds
+    if not declared.changeable:  # so that another number gets "immutable", not "out of bounds"
         least, most = min(least, 0), INT64_MAX
     return _Memory(least, most) if declared.unit == "bytes" else _Number(least, most)
 

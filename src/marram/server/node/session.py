@@ -1,7 +1,7 @@
 """Session: the state of one client, whichever protocol it speaks.
 
-Most fields are plain state that commands and the node's parts assign. The exceptions decide whether
-the session's commands may take the fast path, which skips the login and ACL checks:
+Most fields are plain state that commands and the node's parts assign. The following ones are not:
+they decide whether the session's commands may take the fast path, which skips login and ACL checks.
 
     field                                 changed only by
     authenticated, user                   log_in(), log_out(), set_user()
@@ -236,7 +236,7 @@ class Session:
 
     @property
     def subscriptions(self) -> int:
-        """The number of channels and patterns together."""
+        """The number of channels and patterns together; shard channels are not counted."""
         return len(self.channels) + len(self.patterns)
 
     @property
@@ -254,7 +254,7 @@ class Session:
         return bool(self.channels or self.patterns or self.shard_channels)
 
     def end(self) -> None:
-        """Drop the listener's callbacks. The listener refers to the session, which is a cycle."""
+        """Drop the listener's callbacks, which would keep it and the session in a cycle."""
         self.push = _discard
         self.close = _do_nothing
         self.buffers = Buffers
