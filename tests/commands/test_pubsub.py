@@ -130,7 +130,11 @@ def test_subscriptions_are_bounded(world: World) -> None:
     client("SUBSCRIBE", "a")
     client("PSUBSCRIBE", "p")
     assert client.error("SUBSCRIBE", "b") == "ERR a connection may have 2 subscriptions"
+    assert client.error("SSUBSCRIBE", "s") == "ERR a connection may have 2 subscriptions"
     client("SUBSCRIBE", "a")
+    assert client.session.subscriptions == 2
+    client("PUNSUBSCRIBE")
+    client("SSUBSCRIBE", "s")
     assert client.session.subscriptions == 2
 
 

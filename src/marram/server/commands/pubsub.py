@@ -62,7 +62,8 @@ def _change(
     session, is_sharded = context.session, verb.startswith((b"ss", b"sun"))
 
     def left() -> int:
-        return len(session.shard_channels) if is_sharded else session.subscriptions
+        sharded = len(session.shard_channels)
+        return sharded if is_sharded else session.subscriptions - sharded
 
     messages = []
     for name in names:

@@ -9,7 +9,7 @@ A Row wraps a Command with the attributes that dispatch tests on every call, and
 * Timing a command costs as much as running a short one. So a constant-time command is timed only
   once after each sample(), by sending that call down the slow path. Others are timed on every call.
 
-Not here: the commands themselves (commands/), and the checks before one runs (node.py).
+Not here: the commands themselves (commands/), and the checks before one runs (pipeline.py).
 Threading: the thread that owns the node.
 """
 

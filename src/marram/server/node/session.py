@@ -236,8 +236,8 @@ class Session:
 
     @property
     def subscriptions(self) -> int:
-        """The number of channels and patterns together; shard channels are not counted."""
-        return len(self.channels) + len(self.patterns)
+        """The number of channels, patterns and shard channels together."""
+        return len(self.channels) + len(self.patterns) + len(self.shard_channels)
 
     @property
     def in_subscriber_mode(self) -> bool:
