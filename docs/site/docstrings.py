@@ -1,6 +1,6 @@
 """Makes paragraphs and lists of docstrings for the site's reference; in the code they are prose.
 
-Owns how "key: what it means. other: ..." is told from other colons: the name is an argument's.
+In "key: what it means. other: ...", a colon starts an entry if the name before it is an argument's.
 
 Threading: mkdocs's own.
 """
