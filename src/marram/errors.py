@@ -10,7 +10,8 @@
     │   └── LaterFormat (ValueError)   the same, raised by a decoder
     ├── Locked                         another handle owns the directory
     ├── Closed                         the handle was closed
-    │   └── Forked                     the handle belongs to the parent process
+    │   ├── Forked                     the handle belongs to the parent process
+    │   └── Moved                      internal: another process has the store; nothing changed
     ├── Reentered                      called by a signal handler or finalizer during a change
     ├── Conflict                       an optimistic transaction lost a race; retry it
     ├── CrossSlot                      one atomic operation names keys of several shards
@@ -112,6 +113,16 @@ class Closed(Error):
 
 class Forked(Closed):
     """The handle was opened before fork() and belongs to the parent process."""
+
+
+class Moved(Closed):
+    """The store was handed over to another process, and the call has changed nothing.
+
+    This is internal: a shared handle catches it, and repeats the call at the new owner.
+    """
+
+    def __init__(self, message: str = "the store was handed over to another process") -> None:
+        super().__init__(message)
 
 
 class Reentered(Error):

@@ -96,6 +96,16 @@ class Checkpointer:
 
         After a failure that is so only when the pause is over, or the data has shrunk by half.
         """
+        try:
+            return self._is_due()
+        except Exception:
+            # Writers ask after their batch was applied, and without the lock. If the store was
+            # closed since, its directory and engine are gone, but the write must not seem to fail.
+            if self._group_commit.closed is None:
+                raise
+            return False
+
+    def _is_due(self) -> bool:
         self._logs.disk.watch(self._group_commit.log)
         log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
         if self._is_started or not self._engine.generation_due(log_bytes, self.context):
@@ -110,8 +120,8 @@ class Checkpointer:
         """Start a checkpoint if one is due; else let the engine watch for a pause in the writes."""
         if self.is_due():
             self.start()
-        elif self._engine.compactor is not None:
-            self._engine.compactor.poke_when_idle()
+        elif (compactor := self._engine.compactor) is not None:
+            compactor.poke_when_idle()
 
     def start(self) -> bool:
         """Start a checkpoint in the background; return False if one is running, or none can."""

@@ -199,6 +199,13 @@ class GroupCommit:
             return self.sync_each
         return ask(self.monotonic_ns) - self.synced_ns > self.sync_within_ns
 
+    def is_writing(self) -> bool:
+        """Whether another thread is writing or syncing a group."""
+        with self.lock:
+            if self._holder is None or self._holder.thread == get_ident():
+                return False
+            return self.positions.in_flight is not None
+
     def note_sync(self, began_ns: int) -> None:
         """Record a successful sync that began at this time."""
         self.synced_ns = max(self.synced_ns, began_ns)

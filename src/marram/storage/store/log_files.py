@@ -35,6 +35,7 @@ from marram.storage.store.history import History
 from marram.storage.store.recovery import Recovered
 
 _EPOCH_LIMIT = 2**63
+_WRITING_WAIT_S = 0.001
 # What the log keeps for deletions while a checkpoint takes the rest of the disk. They may use half.
 _DELETIONS_BYTES = 2 * LAST_RESERVE
 
@@ -246,6 +247,19 @@ class LogFiles:
         self._stop_syncer.set()
         if self._syncer is not None:
             self._syncer.join()
+
+    def is_in_place(self) -> bool:
+        """Whether the current log is still in the directory. If that is unknown, it is not."""
+        try:
+            return self._group_commit.log.file.is_in_place()
+        except OSError:
+            return False
+
+    def close(self) -> None:
+        """Close the current log, once no other thread writes or syncs it. Raises OSError."""
+        while self._group_commit.is_writing():  # only in a store that has failed meanwhile
+            self._env.wait(_WRITING_WAIT_S)
+        self.close_ended(self._group_commit.log)
 
     def finish(self) -> CloseNote:
         """Write and sync all batches for a clean close; return the end. Raises StoreFailed."""

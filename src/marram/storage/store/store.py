@@ -6,6 +6,9 @@ the embedded DB and the server's node, reads and changes data through it alone.
 After close(), every read and write raises Closed, also through a view or a snapshot. A store that
 is garbage-collected while open is closed, with a ResourceWarning.
 
+hand_over() closes a store that other threads are using, so that another process can open it. They
+get Moved, and only from calls that have changed nothing. Snapshots go on in the old state.
+
 Not here: the write path (writer.py, group_commit.py), and checkpoints (checkpointer.py).
 Threading: any thread; `lock` guards the engine and the write path. write_frame(), follow() and
 lead() are called by one thread at a time, the one that follows the primary.
@@ -23,7 +26,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
-from marram.errors import Closed, Forked, OutOfMemory, StoreFailed, StoreFull
+from marram.errors import Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
 from marram.foundation.coding.entry import NEVER_MS, entry_of, is_expired
 from marram.foundation.coding.live import is_gone
@@ -207,8 +210,13 @@ class Store:
 
     @property
     def closed(self) -> Closed | None:
-        """What every use of it raises, Closed or Forked; None while it is open."""
+        """What every use of it raises, Closed, Forked or Moved; None while it is open."""
         return self.group_commit.closed
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether hand_over() has begun."""
+        return type(self.group_commit.closed) is Moved
 
     @property
     def read_only(self) -> str:
@@ -329,8 +337,10 @@ class Store:
         if lock.is_mine():
             return
         try:
-            if lock.acquire(blocking=False):
+            if lock.acquire(blocking=False) and self.closed is None:
                 self.writer.release_dropped()
+            elif self.has_moved:  # just now, so no write will come
+                self.writer.dropped.clear()
         finally:
             if lock.is_mine():
                 lock.release()
@@ -505,15 +515,18 @@ class Store:
 
         Raises StoreFull if there is no room, and the old generation goes on; StoreFailed, Closed.
         """
-        self.checkpointer.run(progress, self.check_open)
+        with self.until_moved():
+            self.checkpointer.run(progress, self.check_open)
 
     def compact(self, where: Range | None = None, progress: Progress | None = None) -> None:
         """Flush, and drop deleted and overwritten data from the files; only in `where`, if given.
 
         Blocks the caller, not the writers. Raises StoreFull, StoreFailed, Corruption, Closed.
         """
+        engine = self.engine
         self.checkpoint()
-        self.engine.compact(where, progress)
+        with self.until_moved():
+            engine.compact(where, progress)
 
     # -- closing -----------------------------------------------------------------------------------
 
@@ -547,6 +560,66 @@ class Store:
                 self.writer.version_writer.close()
             self._directory_lock.release()
 
+    def hand_over(self) -> None:
+        """Like close(), while other threads use the store, so that another process can open it.
+
+        New reads and writes raise Moved. Writers that wait for a sync get their answer, and long
+        operations give up. The directory is unlocked in any case; if the log could not be synced,
+        `failure` says why. It does nothing if the store is closed, or another thread is closing it.
+
+        Raises Reentered; nothing has changed then.
+        """
+        self.group_commit.check_outermost()
+        self.env.uninterrupted(self._hand_over)
+
+    def _hand_over(self) -> None:
+        with self.lock:
+            if self.closed is not None:
+                return
+            engine = self.engine
+            self.writer.release_dropped()
+            self.group_commit.closed = Moved()
+            self.writer.engine = _ClosedEngine(Moved())
+            self.group_commit.wait_queue.notify_listeners()
+        try:
+            self._end_writing(engine)
+        finally:
+            try:
+                engine.close()
+                if self.writer.version_writer is not None:
+                    self.writer.version_writer.close()
+            finally:
+                self._directory_lock.release()
+
+    def _end_writing(self, engine: Engine) -> None:
+        """Stop all that writes to the directory, and leave it as a clean close does if possible."""
+        self.generations.closing.set()
+        if engine.compactor is not None:
+            engine.compactor.pause()  # now, so that it ends while the log is synced
+        if self.installation is not None:
+            self.installation.abort()
+        try:
+            if not self.options.read_only and self.logs.is_in_place():
+                self.watch_clocks()
+            note = self._close_log()
+            if note is not None:
+                self._leave_note(note)
+        except StoreFailed as error:
+            _logger.error("%s is handed over without a clean close: %s", self.directory, error)
+
+    @contextlib.contextmanager
+    def until_moved(self) -> Iterator[None]:
+        """Raise Moved for any error that ends the block after a hand-over; for long operations.
+
+        They lose the directory and the engine at some step, and each step fails in its own way.
+        """
+        try:
+            yield
+        except Exception as error:
+            if self.has_moved and not isinstance(error, Moved):
+                raise Moved from error
+            raise
+
     def _close_log(self) -> CloseNote | None:
         """End the background work and the log; return the log's end, None if it was not synced.
 
@@ -562,7 +635,7 @@ class Store:
                 return self.logs.finish()
         finally:
             with contextlib.suppress(OSError):  # the directory must be unlocked all the same
-                self.group_commit.log.close()
+                self.logs.close()
 
     def forget_note(self) -> None:
         """Remove the last clean close's note, before the log is made shorter. Raises OSError."""
@@ -601,16 +674,17 @@ class Store:
 
     def stats(self) -> dict[str, Any]:
         """Return figures about the store, as nested plain values with units in their names."""
-        positions, spaces = self.positions, self.engine.spaces
+        engine = self.engine  # once: a hand-over may replace it meanwhile
+        positions, spaces = self.positions, engine.spaces
         with self.lock:
-            eviction = self.eviction.stats(self.engine)
+            eviction = self.eviction.stats(engine)
         figures = self.group_commit.figures
         return {
-            "engine": self.engine.name,
+            "engine": engine.name,
             "durability": self.options.durability,
             "directory": self.directory,
             "num_keys": sum(space.estimate_count() for space in spaces[:DATABASES]),
-            "data_bytes": self.engine.data_bytes(),
+            "data_bytes": engine.data_bytes(),
             "position": self.position._asdict(),
             "unsettled_batches": positions.last - positions.committed,
             "durable_sequence": positions.durable,
@@ -646,7 +720,7 @@ class Store:
                 "cut_bytes": self.recovered.cut_bytes,
             },
             "failure": None if self.failure is None else str(self.failure),
-            **self.engine.stats(),
+            **engine.stats(),
         }
 
 
@@ -679,4 +753,4 @@ class _ClosedEngine(MemoryEngine):
 
     @property
     def spaces(self) -> Any:  # type: ignore[override]
-        raise self._error
+        raise type(self._error)(str(self._error))  # a new one, or its traceback would grow
