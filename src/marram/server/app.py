@@ -25,11 +25,12 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from marram.commands.spec import Command
 from marram.errors import Error, InvalidArgument
 from marram.foundation.env import Env, posix_env
 from marram.foundation.env.layout import OWNER_SOCKET, TABLES
@@ -59,6 +60,7 @@ from marram.version import __version__
 
 if TYPE_CHECKING:
     from marram.server.metrics import Metrics
+    from marram.server.node.context import Context
 
 _logger = logging.getLogger("marram.server")
 
@@ -67,6 +69,9 @@ _TICKS_A_SECOND: Final = 10
 _FRAME_FIELDS_BYTES: Final = 9  # what a frame has besides its key and value
 _GC_THRESHOLDS: Final = (10_000, 50, 20)
 _SPARE_FILES: Final = 64  # descriptors of the store, the loop and the standard streams
+
+LOCAL: Final = "local"
+"""The name of the listener on owner.sock. In LOCK it comes after the server's ports."""
 
 EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
@@ -102,6 +107,8 @@ class Server:
         env: Env | None = None,
         local: socket.socket | None = None,
         given: Mapping[str, socket.socket] | None = None,
+        *,
+        keeps_resp_port: bool = False,
     ) -> None:
         """Create a server; start() opens the store and the sockets.
 
@@ -110,6 +117,7 @@ class Server:
         on resp_port.
         given: listening sockets by the name of their listener, to use instead of binding host and
         port. The server takes them over.
+        keeps_resp_port: serve `local` in addition to resp_port.
         """
         self.env: Env = env or posix_env()
         self._password = config.password
@@ -126,6 +134,7 @@ class Server:
         self._recent: Recent
         self._busy_responder: BusyResponder
         self._local = local
+        self._keeps_resp_port = keeps_resp_port
         self._given = dict(given or {})
         self._listeners: list[Listener] = []
         self._request_listeners: list[RequestListener] = []
@@ -148,15 +157,17 @@ class Server:
             self.tls = Tls(files)
         self.store = Store.open(self.directory, self.env, config.store_options())
         sockets: dict[str, socket.socket] = {}
+        local_address = f"unix:{self.directory}/{OWNER_SOCKET}"
         if self._local is not None:
-            sockets["resp"] = self._local.dup()  # the caller may retry with the original
-            self.addresses["resp"] = f"unix:{self.directory}/{OWNER_SOCKET}"
+            sockets[LOCAL] = self._local.dup()  # the caller may retry with the original
+            if not self._keeps_resp_port:
+                self.addresses["resp"] = local_address
         try:
             if self._local is not None:
                 self.store.publish_key_versions()
             for name in ("resp", "http", "frame", "grpc"):
                 port = getattr(config, f"{name}_port")
-                if port == OFF or name in sockets:
+                if port == OFF or name in self.addresses:
                     continue
                 given = self._given.get(name)
                 try:
@@ -181,7 +192,10 @@ class Server:
                 self.node.replication.stop(lambda: None)
             self.store.close()
             raise
-        self.store.set_address(" ".join(f"{name}={at}" for name, at in self.addresses.items()))
+        served = dict(self.addresses)
+        if self._local is not None and self._keeps_resp_port:
+            served[LOCAL] = local_address  # last, because is_shared() checks how the address ends
+        self.store.set_address(" ".join(f"{name}={at}" for name, at in served.items()))
         if self.tls is None and not is_loopback(config.host):
             event(
                 _logger, logging.WARNING, "no TLS", host=config.host,
@@ -189,7 +203,7 @@ class Server:
             )  # fmt: skip
         event(
             _logger, logging.INFO, "ready", directory=self.directory, pid=self.env.pid(),
-            engine=self.store.engine.name, keys=self.store.stats()["num_keys"], **self.addresses,
+            engine=self.store.engine.name, keys=self.store.stats()["num_keys"], **served,
         )  # fmt: skip
 
     def request_stop(self) -> None:
@@ -286,9 +300,8 @@ class Server:
     async def _serve_on(self, sockets: dict[str, socket.socket]) -> None:
         config = self.config
         loop = asyncio.get_running_loop()
-        has_port = "resp" in sockets and self._local is None
-        settings = self._node_settings(sockets["resp"].getsockname()[1] if has_port else 0)
-        self.node = Node(self.store, settings, self.env, loop, TABLE.values())
+        settings = self._node_settings(sockets["resp"].getsockname()[1] if "resp" in sockets else 0)
+        self.node = Node(self.store, settings, self.env, loop, self._commands())
         self._committer = Committer(self.store, self.env, loop)
         self.clients = ConnectionRegistry(self.node, self._committer, config, loop)
         self._busy_responder = BusyResponder(self.clients)
@@ -296,9 +309,9 @@ class Server:
         self._links = EventLoopHooks(self._committer, self.clients, loop, self.tls)
         self._connect_node()
         max_frame = config.max_key_bytes + config.max_value_bytes + _FRAME_FIELDS_BYTES
-        kind = RespConnection if self._local is None else LocalConnection
         factories: dict[str, Callable[[], Any]] = {
-            "resp": lambda: kind(self.clients, _resp_limits(settings)),
+            LOCAL: lambda: LocalConnection(self.clients, _resp_limits(settings)),
+            "resp": lambda: RespConnection(self.clients, _resp_limits(settings)),
             "frame": lambda: FrameConnection(self.clients, max_frame, self.figures),
         }
         handshake: dict[str, Any] = {}
@@ -313,20 +326,52 @@ class Server:
                 continue
             sock = sockets[name]
             listener: Listener
-            if name == "resp" and self.tls is None and HAVE_EPOLL:
+            is_plain = self.tls is None or name == LOCAL
+            if name != "frame" and is_plain and HAVE_EPOLL:
                 listener = EpollListener(sock, factory, config.tcp_backlog, self._committer, loop)
             else:
                 is_local = sock.family == socket.AF_UNIX
                 create = loop.create_unix_server if is_local else loop.create_server
-                listener = await create(factory, sock=sock, backlog=config.tcp_backlog, **handshake)
+                tls = {} if is_plain else handshake
+                listener = await create(factory, sock=sock, backlog=config.tcp_backlog, **tls)
             self._listeners.append(listener)
-            if self.tls is None:
+            if is_plain:
                 self._busy_responder.add_listener(listener, factory)
         if "http" in sockets:
             await self._start_http(sockets["http"])
         if "grpc" in sockets:
             await self._start_grpc(sockets["grpc"])
         self._tick()
+
+    def _commands(self) -> list[Command]:
+        """Return the node's commands. With a local socket, BACKUP can do more for its clients."""
+        rows = list(TABLE.values())
+        if self._local is None:
+            return rows
+        return [self._for_local_clients(row) if row.name == "backup" else row for row in rows]
+
+    def _for_local_clients(self, row: Command) -> Command:
+        """Return BACKUP's row with a handler that treats clients of the local socket differently.
+
+        They run as the server's user, so they may name any absolute path. Without a backup_dir, a
+        name means a directory beside the store's, as it does for the owner of a shared directory.
+        """
+
+        def run(context: Context, args: list[bytes]) -> Any:
+            from marram.storage.tools.backup import backup
+
+            target = os.fsdecode(args[1])
+            is_local = any(
+                isinstance(each, LocalConnection) and each.session is context.session
+                for each in self.clients.connections
+            )
+            if not self.config.backup_dir and "/" not in target and target[:1] not in ("", "."):
+                target = os.path.join(os.path.dirname(self.directory), target)
+            if not is_local or not os.path.isabs(target) or "\0" in target:
+                return row.run(context, args)
+            return self.node.upkeep._run("backup", lambda: list(backup(self.store, target)))
+
+        return replace(row, run=run)
 
     def _node_settings(self, resp_port: int) -> Settings:
         """Return the node's settings, and forget the passwords that were kept for them."""
@@ -470,6 +515,11 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
 async def _main(config: ServerConfig) -> int:
     server = Server(config, given=systemd.listeners(posix_env(), os.environ))
     await server.start()
+    return await run_started(server, server.stop)
+
+
+async def run_started(server: Server, stop: Callable[[], Awaitable[None]]) -> int:
+    """Announce a started server, and call stop() when a stop is requested; return the exit code."""
     install_signals(server)
     with collector_tuned():
         print(ready_line(server), flush=True)
@@ -478,7 +528,7 @@ async def _main(config: ServerConfig) -> int:
             screen.show(server.config, server.addresses, server.directory, server.figures())
         await server.wait_stopped()
         systemd.notify(os.environ, "STOPPING=1")
-        await server.stop()
+        await stop()
     return EXIT_FAILED if server.store.failure is not None else 0
 
 
