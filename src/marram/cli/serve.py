@@ -3,7 +3,8 @@
 It uses argparse, while the other commands use click, so that serving RESP and the framed protocol
 needs no third-party package.
 
-Not here: the options themselves (server/config.py).
+Not here: the options themselves (server/config.py), and a directory that programs share
+(shared/takeover.py).
 Threading: the main thread.
 """
 
@@ -33,6 +34,9 @@ It speaks RESP (Redis's protocol), HTTP + JSON, and framed requests.
 
 Options come from, in ascending order of precedence: defaults, the file, the environment
 (MARRAM_RESP_PORT=...), flags. A port of 0 picks a free one, "off" disables the listener.
+
+If programs share the directory (shared=True), the server takes it over and serves them too. Where
+it can't serve them, as with a password, it waits until they have closed the directory.
 """
 
 _EXIT_USAGE: Final = 2
@@ -61,9 +65,11 @@ def serve(arguments: Sequence[str]) -> int:
         return _serve_local_cluster(config, config.resp_port, flags.processes, arguments)
     if not config.huge_pages:
         _refuse_huge_pages()
-    from marram.server.app import serve as run_server
+    from marram.shared.takeover import serve_directory
 
-    return run_server(config)
+    return serve_directory(
+        config, lambda defaults: load(values, os.environ, flags.config, defaults=defaults)
+    )
 
 
 def _refuse_huge_pages() -> None:

@@ -375,6 +375,7 @@ class ServerConfig:
     max_open_tables: int = _DECLARED_ELSEWHERE
     maxclients: int = _DECLARED_ELSEWHERE
     max_request_bytes: int = _DECLARED_ELSEWHERE
+    users_file: str = _DECLARED_ELSEWHERE
     backup_dir: str = _DECLARED_ELSEWHERE
     backup_every: int = _DECLARED_ELSEWHERE
     min_acks: int = _DECLARED_ELSEWHERE
@@ -496,6 +497,7 @@ def load(
     environ: Mapping[str, str],
     file: str | None = None,
     other_variables: Iterable[str] = ("MARRAM_CONFIG", *compiled.VARIABLES),
+    defaults: Mapping[str, Any] | None = None,
 ) -> ServerConfig:
     """Return the configuration from the defaults, the file, the environment and the flags.
 
@@ -503,9 +505,10 @@ def load(
     environ: the process's environment.
     file: a TOML file; None for the one in MARRAM_CONFIG, or else marram.toml if it exists.
     other_variables: the variables that begin with MARRAM_ but are not options.
+    defaults: values by option name that replace the declared defaults.
     Raises InvalidArgument for an unknown name or a bad value; the message names the source.
     """
-    values: dict[str, Any] = {}
+    values: dict[str, Any] = dict(defaults or {})
     values.update(_from_file(file or environ.get("MARRAM_CONFIG")))
     values.update(_from_environment(environ, frozenset(other_variables)))
     for name, value in flags.items():

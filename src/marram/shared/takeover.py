@@ -1,0 +1,317 @@
+"""`marram serve` on a directory that programs share: it takes the directory over, or waits for it.
+
+To take over, the server locks owner.lock, shuts the owner down, listens on owner.sock besides its
+ports, and opens the store. To the programs that is a change of owner like any other: they pause,
+and no call fails. When the server stops, they start the next owner themselves.
+
+* A store option that the operator leaves out keeps the value that the programs have set.
+* The server writes no version into owner.lock, so that a newer marram does not shut it down as an
+  outdated owner. Nor does one server take over from another.
+* Like an owner, the server stops if new programs might not find it (owner.py). Otherwise the
+  connected programs and the new ones could work on different stores.
+* A server that can't serve the programs waits until they have closed the directory (why_wait()).
+* A server that starts on a directory that is not shared does not listen on owner.sock.
+
+Not here: how programs find their owner (place.py), and the server itself (server/app.py).
+Threading: the main thread, which also runs the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+from marram.errors import ConnectionLost, Locked
+from marram.foundation.env import posix_env
+from marram.foundation.env.file import NO_FD
+from marram.foundation.env.kernel import FileWatch
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
+from marram.foundation.env.lock import DirectoryLock, is_shared
+from marram.foundation.env.processes import LockFile, listen, reach
+from marram.foundation.options import Options
+from marram.foundation.protocol.resp_client import encode_command
+from marram.server import systemd
+from marram.server.app import EXIT_FAILED, LOCAL, Server, run_started, serve
+from marram.server.config import OPTIONS, ServerConfig
+from marram.server.logs import event
+from marram.shared.place import OwnerConnector
+
+_logger = logging.getLogger("marram.server")
+
+_PAUSE_S: Final = 0.02
+_POLL_S: Final = 0.1
+_QUIET_POLLS: Final = 10  # the store is also unlocked for a moment when it changes its owner
+_CHECK_S: Final = 1.0
+_ENDING_S: Final = 60.0  # how long the owner may take to exit
+_LINGER_S: Final = 1.0
+_REPLY_MAX: Final = 4096
+
+Configure = Callable[[Mapping[str, Any]], ServerConfig]
+"""Returns the server's configuration, with these values in place of the declared defaults."""
+
+
+def serve_directory(config: ServerConfig, configure: Configure) -> int:
+    """Run a server like serve(), also if programs share its directory; return the exit code."""
+    return serve(config, lambda limited: _Start(limited, configure).run())
+
+
+def why_wait(config: ServerConfig) -> str:
+    """Return why a server with this configuration can't serve the programs; "" if it can."""
+    if config.password or config.users_file:
+        return "the server requires a login, which they don't have"
+    if config.cluster or config.replica_of not in ("", "none"):
+        return "a replica or a node of a cluster can't take their writes"
+    if config.min_acks:
+        return "their writes would fail without replicas (min_acks)"
+    with suppress(OSError):
+        if os.stat(f"{config.dir}/{OWNER_SOCKET}").st_uid != os.geteuid():
+            return "they run as another user"
+    return ""
+
+
+class _Start:
+    """Starts one server: by itself, in the owner's place, or after the programs have left."""
+
+    def __init__(self, config: ServerConfig, configure: Configure) -> None:
+        self._config = config
+        self._configure = configure
+        self._directory = os.path.abspath(config.dir)
+        self._given = systemd.listeners(posix_env(), os.environ)
+        self._refusal = ""  # set if the owner would not shut down
+        self._has_waited = False
+
+    async def run(self) -> int:
+        """Start the server, and run it until it is asked to stop; return the exit code."""
+        while True:
+            if not _is_shared_now(self._directory):
+                server = Server(self._config, given=self._given)
+                try:
+                    await server.start()
+                except Locked as error:
+                    _raise_if_server(self._directory, error)
+                    if not is_shared(error.owner_address):
+                        raise
+                    await asyncio.sleep(_PAUSE_S)  # a program has opened it just now
+                else:
+                    return await run_started(server, server.stop)
+            if reason := self._refusal or why_wait(self._config):
+                if not await self._wait_until_closed(reason):
+                    return 0
+                continue
+            lock = LockFile(f"{self._directory}/{OWNER_LOCK}")
+            try:
+                config = self._shut_owner_down(lock)
+                successor = None if config is None else _Successor(config, self._given)
+                if successor is not None:
+                    await successor.start()
+            finally:
+                lock.close()
+            if successor is not None:
+                return await successor.run()
+            await asyncio.sleep(_PAUSE_S)
+
+    async def _wait_until_closed(self, reason: str) -> bool:
+        """Wait until the directory is no longer shared. Return False if SIGTERM ends the wait."""
+        loop, terminated = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_signal_handler(signal.SIGTERM, terminated.set)
+        try:
+            if not self._has_waited:
+                text = f"waiting until the programs that share {self._directory} close it: {reason}"
+                print(f"marram: {text}", file=sys.stderr, flush=True)
+                self._has_waited = True
+            quiet = 0
+            while quiet < _QUIET_POLLS and not terminated.is_set():
+                await asyncio.sleep(_POLL_S)
+                quiet = 0 if _is_shared_now(self._directory) else quiet + 1
+        finally:
+            loop.remove_signal_handler(signal.SIGTERM)
+        return not terminated.is_set()
+
+    def _shut_owner_down(self, lock: LockFile) -> ServerConfig | None:
+        """Take the lock, and shut the owner down. Return the configuration to go on with.
+
+        Returns None if the owner has changed meanwhile, or refuses.
+        """
+        connector = OwnerConnector(self._directory, {}, _LINGER_S, 0)
+        connector.options = connector.running_options()
+        try:
+            owner = connector.connect()
+        except ConnectionLost:
+            return None
+        with owner:
+            # Wait for a reply before locking: a program that is alone may first have to start an
+            # owner, which takes the lock. The second reply shows that this owner is still there.
+            if not _ask(owner, b"PING"):
+                return None
+            lock.wait()
+            if not _ask(owner, b"PING"):
+                return None
+            _raise_if_server(self._directory, _holder(self._directory))
+            config = self._with_options_of_programs(connector.running_options())
+            if _ask(owner, b"SHUTDOWN"):
+                self._refusal = "their owner refuses SHUTDOWN"
+                return None
+        return config
+
+    def _with_options_of_programs(self, running: dict[str, Any]) -> ServerConfig:
+        """Return the configuration with the programs' options where the operator gave none."""
+        usual, names = asdict(Options()), {each.name for each in OPTIONS} - {"engine", "create"}
+        chosen = {
+            name: value for name, value in running.items() if name in names and value != usual[name]
+        }
+        wanted = self._configure(chosen)
+        # Not `wanted` itself, because serve() may have lowered limits in the configuration.
+        kept = {name: value for name, value in chosen.items() if getattr(wanted, name) == value}
+        event(_logger, logging.INFO, "taking over from the programs' owner", **kept)
+        return replace(self._config, **kept)
+
+
+class _Successor:
+    """A server in the place of a shared directory's owner."""
+
+    def __init__(self, config: ServerConfig, given: Mapping[str, socket.socket]) -> None:
+        """given: see Server()."""
+        self._config = config
+        self._given = given
+        self._directory = os.path.abspath(config.dir)
+        # Resolved now, because a symbolic link in the path may point elsewhere by the end.
+        self._socket = f"{os.path.realpath(config.dir)}/{OWNER_SOCKET}"
+        self._was_unreachable = False
+        self._server: Server
+        self._lock: LockFile
+
+    async def start(self) -> None:
+        """Listen, open the store, and write its options for the programs. Needs owner.lock."""
+        with listen(self._directory, OWNER_SOCKET) as descriptor:
+            listener = socket.fromfd(descriptor.fd, socket.AF_UNIX, socket.SOCK_STREAM)
+        with listener:  # the server has its own copy
+            await self._start(listener)
+        options = {**asdict(self._config.store_options()), "engine": self._server.store.engine.name}
+        self._lock = LockFile(f"{self._directory}/{OWNER_LOCK}")
+        self._lock.write(json.dumps(options).encode())
+
+    async def run(self) -> int:
+        """Serve until a stop is requested, then stop; return the exit code."""
+        with closing(self._lock), self._watched():
+            code = await run_started(self._server, self._stop)
+        return EXIT_FAILED if self._was_unreachable else code
+
+    async def _start(self, listener: socket.socket) -> None:
+        """Start the server as soon as the owner has closed the store."""
+        now = asyncio.get_running_loop().time
+        deadline = now() + _ENDING_S
+        while True:
+            self._server = Server(
+                self._config, local=listener, given=self._given, keeps_resp_port=True
+            )
+            try:
+                return await self._server.start()
+            except Locked:
+                if now() > deadline:
+                    raise
+            await asyncio.sleep(_PAUSE_S)
+
+    async def _stop(self) -> None:
+        """Stop while holding owner.lock, so that the programs wait before they start an owner."""
+        has_lock = self._lock.is_as_written() and self._lock.take()
+        await self._server.stop()
+        if has_lock:  # else the socket may be the next owner's already
+            with suppress(FileNotFoundError):
+                posix_env().remove(self._socket)
+
+    @contextmanager
+    def _watched(self) -> Iterator[None]:
+        """Stop the server as soon as it is unreachable. Without inotify, polling finds it later."""
+        loop = asyncio.get_running_loop()
+        watch = FileWatch(f"{self._directory}/{OWNER_LOCK}")
+
+        def on_change() -> None:
+            watch.clear()
+            self._stop_if_unreachable()
+
+        async def poll() -> None:
+            while True:
+                await asyncio.sleep(_CHECK_S)
+                self._stop_if_unreachable()
+
+        polling = loop.create_task(poll())
+        if watch.fd != NO_FD:
+            loop.add_reader(watch.fd, on_change)
+        try:
+            yield
+        finally:
+            polling.cancel()
+            if watch.fd != NO_FD:
+                loop.remove_reader(watch.fd)
+            watch.close()
+
+    def _stop_if_unreachable(self) -> None:
+        if self._server.is_stopping:
+            return
+        versions = self._server.store.writer.version_writer
+        if self._lock.is_as_written() and (versions is None or versions.is_in_place()):
+            return
+        if versions is not None:
+            versions.invalidate_all()
+        reason = "the directory was moved, or its owner.* files were removed or replaced"
+        event(_logger, logging.ERROR, "programs can't find this server", reason=reason)
+        self._was_unreachable = True
+        self._server.request_stop()
+
+
+def _ask(owner: socket.socket, command: bytes) -> bytes:
+    """Send a command that has a short reply, and return that; b"" if the owner disconnects."""
+    with suppress(ConnectionResetError, BrokenPipeError):
+        owner.sendall(encode_command([command]))
+        return owner.recv(_REPLY_MAX)
+    return b""
+
+
+def _is_shared_now(directory: str) -> bool:
+    """Whether programs share the directory. Raises Locked if another server serves them."""
+    if not any(os.path.lexists(f"{directory}/{name}") for name in (OWNER_LOCK, OWNER_SOCKET)):
+        return False
+    try:
+        lock = LockFile(f"{directory}/{OWNER_LOCK}")
+    except OSError:  # opening the store will report what is wrong
+        return False
+    with closing(lock):
+        if not lock.take():  # an owner is starting or exiting
+            return True
+        holder = _holder(directory)
+        _raise_if_server(directory, holder)
+        if holder is not None and holder.owner_address:
+            return is_shared(holder.owner_address)
+        # Last, because a connection makes a program that is alone start an owner.
+        listener = reach(directory, OWNER_SOCKET)
+        if listener is not None:
+            listener.close()
+        return listener is not None
+
+
+def _holder(directory: str) -> Locked | None:
+    """Return the error that names the process that has the store open; None if there is none."""
+    try:
+        DirectoryLock.acquire(posix_env(), directory, write=False, alone=False).release()
+    except Locked as error:
+        return error
+    return None
+
+
+def _raise_if_server(directory: str, holder: Locked | None) -> None:
+    """Raise Locked if the holder of the store is a server that has taken it over."""
+    if holder is None:
+        return
+    ports, separator, _ = (holder.owner_address or "").partition(f" {LOCAL}=unix:")
+    if separator:
+        message = f"{directory} is in use by pid {holder.owner_pid}, which serves it at {ports}"
+        raise Locked(message, holder.owner_pid, holder.owner_address) from None
