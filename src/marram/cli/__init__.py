@@ -6,6 +6,7 @@ library. Exit codes: 0 success, 1 failure, 2 bad usage, 130 interrupted.
     main.py       the entry point; names the extra to install if one is missing
     app.py        the table of commands, and errors printed as one line
     options.py    options that commands share, and opening the store that they name
+    sharing.py    reaching a directory that programs share, through its owner
     oneshot.py    get, put, delete, scan
     upkeep.py     stats, checkpoint, verify
     tables.py     compact, convert

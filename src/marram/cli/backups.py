@@ -21,6 +21,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.render import size_text
+from marram.cli.sharing import needing_the_store
 from marram.errors import InvalidArgument
 from marram.foundation.coding.position import Position
 
@@ -56,13 +57,26 @@ def backup(
     elif add:
         target, position = _add(location, os.path.abspath(target), keep_days)
     else:
-        with location.open_directory() as db, progress.show("backup") as on_progress:
-            position = db.backup(target, on_progress)
         target = os.path.abspath(target)
+        position = _copy(location, target)
     if as_json:
         print_json({"ok": True, "target": target, "position": position._asdict()})
     else:
         click.echo(f"OK ({target} holds position {position})")
+
+
+def _copy(location: Location, target: str) -> Position:
+    from marram.api.embedded.db import DB
+
+    with location.open_directory() as db:
+        if isinstance(db, DB):
+            with progress.show("backup") as on_progress:
+                return db.backup(target, on_progress)
+        from marram.api.client import calls
+
+        call = calls.backup("")
+        # An owner accepts an absolute path. Unlike a name, that need not be UTF-8.
+        return db.call(calls.Call([(b"BACKUP", os.fsencode(target))], call.read, patient=True))
 
 
 def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
@@ -73,7 +87,9 @@ def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:
 
     assert location.directory is not None
     directory = os.path.abspath(location.directory)
-    store = Store.open(directory, posix_env(), Options(create=False))
+    advice = "make a full backup without --add, or run `marram serve --backup-every` there"
+    with needing_the_store(directory, advice):
+        store = Store.open(directory, posix_env(), Options(create=False))
     try:
         made = BackupSeries(store, root, keep_days * _DAY_S).run()
     finally:

@@ -1,7 +1,7 @@
 """The command doctor: health checks of a server or a store's directory, with advice.
 
 A server's figures come from INFO (server/node/info.py). A directory is inspected without opening
-the store (storage/tools/machine.py).
+the store (storage/tools/machine.py). If programs share it, its owner is asked like a server.
 
 Each check is a function of those figures that returns a Finding or None. A check whose figures are
 missing returns None. Findings are printed worst first. One of level ADVICE, such as a setting that
@@ -16,15 +16,19 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
 from marram.cli import progress
 from marram.cli.options import Location, json_option, print_json, store_options
 from marram.cli.render import size_text
+from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
+
+if TYPE_CHECKING:
+    from marram.api.client.url import Target
 
 _GIB: Final = 1 << 30
 _SLOW_SYNC_US: Final = 20_000
@@ -417,13 +421,14 @@ def doctor(location: Location, as_json: bool) -> int:
     """Check a server or a directory, and suggest fixes.
 
     Findings are listed worst first; the exit code is 1 if one needs attention. A server (--connect)
-    gets the most checks: disk, backups, replicas, memory. In a directory that is not in use, every
-    byte is verified. Nothing is changed.
+    gets the most checks: disk, backups, replicas, memory. In a directory that is shared or not in
+    use, every byte is verified. Nothing is changed.
     """
     if location.directory is None:
-        figures = _of_server(location)
+        figures = _of_server(location.target())
     else:
-        figures = _of_directory(os.path.abspath(location.directory))
+        directory = os.path.abspath(location.directory)
+        figures = directly_or_shared(directory, lambda: _of_directory(directory), _of_owner)
     found = examine(figures)
     if as_json:
         print_json([each._asdict() | {"level": each.level.name.lower()} for each in found])
@@ -436,14 +441,23 @@ def doctor(location: Location, as_json: bool) -> int:
     return int(any(each.level > Level.ADVICE for each in found))
 
 
-def _of_server(location: Location) -> Figures:
+def _of_server(target: Target) -> Figures:
     from marram.api.client.figures import info_sections
     from marram.cli.cluster.rebalance import ask, ask_status
 
-    assert location.address is not None
-    figures = info_sections(ask(location.target(), b"INFO", b"everything"))
+    figures = info_sections(ask(target, b"INFO", b"everything"))
     if figures["cluster"]["cluster_enabled"]:
-        figures["cluster"] = ask_status(location.target())
+        figures["cluster"] = ask_status(target)
+    return figures
+
+
+def _of_owner(target: Target) -> Figures:
+    """Ask the owner of a shared directory for its figures, and have it verify every byte."""
+    with connect_to_owner(target) as owner:
+        figures = _of_server(target)
+        figures.setdefault("machine", {})["problems"] = owner.verify().problems
+    if not figures["marram"].get("backup_interval"):  # an owner can't schedule backups
+        figures["marram"].pop("backup_interval", None)
     return figures
 
 
@@ -451,6 +465,7 @@ def _of_directory(directory: str) -> Figures:
     """Inspect a directory without opening the store. If it is not locked, verify every byte."""
     from marram.errors import Locked, NotAStore
     from marram.foundation.env import posix_env
+    from marram.foundation.env.lock import DirectoryLock, is_shared
     from marram.server.cluster.record import read_ballot, why_removed
     from marram.storage.store.clock import read_ahead
     from marram.storage.store.recovery import is_store
@@ -467,10 +482,10 @@ def _of_directory(directory: str) -> Figures:
     own["data_bytes"] = os.path.getsize(layout.checkpoint_path(
         directory, layout.read_version(env, directory)))  # fmt: skip
     try:
-        from marram.foundation.env.lock import DirectoryLock
-
         lock = DirectoryLock.acquire(env, directory, write=False)
     except Locked as error:
+        if is_shared(error.owner_address):
+            raise
         click.echo(f"{error}; use --connect for more checks", err=True)
     else:
         try:

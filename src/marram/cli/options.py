@@ -1,7 +1,7 @@
 """Options that commands share: which store to use, how bytes are encoded, and JSON output.
 
 Owns the options' names and help texts, and opens the store that they name.
-Not here: what a command does with the store.
+Not here: what a command does with the store, and how a shared directory is reached (sharing.py).
 
 Threading: the main thread.
 """
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 import click
 
+from marram.cli.sharing import connect_to_owner, directly_or_shared
 from marram.errors import InvalidArgument
 from marram.foundation.options import ENGINES
 
@@ -65,12 +66,18 @@ class Location:
 
     def open_directory(
         self, *, create: bool = False, engine: str | None = None, read_only: bool = False
-    ) -> DB:
-        """Open the store in the directory."""
+    ) -> DB | RemoteDB:
+        """Open the store in the directory, or connect to its owner if programs share it."""
         from marram.api.embedded.db import open_db
 
-        assert self.directory is not None
-        return open_db(self.directory, create=create, engine=engine, read_only=read_only)
+        directory = self.directory
+        assert directory is not None
+        return directly_or_shared(
+            directory,
+            lambda: open_db(directory, create=create, engine=engine, read_only=read_only),
+            connect_to_owner,
+            engine,
+        )
 
     def connect(self) -> RemoteDB:
         """Connect to the server."""

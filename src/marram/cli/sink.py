@@ -199,6 +199,13 @@ class ServerSink:
         return [row for row, reply in zip(rows, replies, strict=True) if reply is not None]
 
 
+def sink_for(db: DB | RemoteDB) -> Sink:
+    """Return the Sink that writes through this handle."""
+    from marram.api.embedded.db import DB
+
+    return StoreSink(db) if isinstance(db, DB) else ServerSink(db)
+
+
 def _limits() -> Call[dict[bytes, int]]:
     """CONFIG GET of the size limits. A limit that the server does not report is left out."""
     from marram.api.client.calls import Call

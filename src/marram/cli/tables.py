@@ -26,6 +26,7 @@ from marram.cli.options import (
 )
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
+from marram.cli.sharing import needing_the_store
 from marram.foundation.options import ENGINES
 
 if TYPE_CHECKING:
@@ -55,21 +56,19 @@ def compact(
     All data is flushed and merged down as far as possible. The memory engine has no tables, and
     makes a checkpoint instead. With --connect the server compacts while it keeps serving.
     """
+    from marram.api.embedded.db import DB
+
     low = None if start is None else coding.read(start)
     high = None if stop is None else coding.read(stop)
     if only is not None and low is None:
         low = b""  # without any range, all keyspaces would be compacted
-    with progress.show("compact", size=True) as on_progress:
-        if location.directory is None:
-            with location.connect() as server:
-                before = server.stats()
-                _compact_there(server.keyspace(only or 0), low, high, on_progress)
-                after = server.stats()
+    with progress.show("compact", size=True) as on_progress, location.open() as db:
+        before = db.stats()
+        if isinstance(db, DB):
+            db.keyspace(only or 0).compact(low, high, on_progress)
         else:
-            with location.open_directory() as db:
-                before = db.stats()
-                db.keyspace(only or 0).compact(low, high, on_progress)
-                after = db.stats()
+            _compact_there(db.keyspace(only or 0), low, high, on_progress)
+        after = db.stats()
     if as_json:
         print_json({"ok": True, **_compacted(before, after)})
     else:
@@ -147,7 +146,8 @@ def convert(location: Location, target: str, engine: str, as_json: bool) -> None
 
     assert location.directory is not None
     path = os.path.abspath(target)
-    with progress.show("convert") as on_progress:
+    advice = "convert a copy that `marram backup` has made"
+    with needing_the_store(location.directory, advice), progress.show("convert") as on_progress:
         done = convert_store(
             posix_env(), os.path.abspath(location.directory), path, engine, on_progress
         )

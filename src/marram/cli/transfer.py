@@ -1,8 +1,8 @@
 """The commands dump and load: a store as JSON Lines, and back.
 
-A dump of a directory is a consistent snapshot. A dump of a server is consistent per keyspace, and
-in a cluster per shard. The output is named FILE.part until it is complete, so a partial dump can't
-be mistaken for a whole one.
+A dump of a directory is a consistent snapshot. A dump of a server or of a shared directory is
+consistent per keyspace, and in a cluster per shard. The output is named FILE.part until it is
+complete, so a partial dump can't be mistaken for a whole one.
 
 load writes in batches. A bad line stops it before any row of that line's batch is written. The
 error names the line, and says which lines were loaded.
@@ -32,7 +32,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.cli.sink import Batches, ServerSink, Sink, StoreSink, longest
+from marram.cli.sink import Batches, Sink, longest, sink_for
 from marram.errors import ConnectionLost, InvalidArgument
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.live import TYPE_NUMBERS
@@ -66,14 +66,16 @@ def dump(location: Location, only: int | None, file: str) -> None:
     "value_base64" where the bytes are not UTF-8. Users and functions are left out; a backup has
     them.
     """
+    from marram.api.embedded.db import DB
+
     with ExitStack() as stack:
         on_progress = stack.enter_context(progress.show("dump"))
-        if location.directory is None:
-            server = stack.enter_context(location.connect())
-            rows = stack.enter_context(closing(_server_rows(server, only, on_progress)))
-        else:
-            db = stack.enter_context(location.open_directory(read_only=True))
+        db = location.open(read_only=True)
+        stack.callback(db.close)
+        if isinstance(db, DB):
             rows = stack.enter_context(closing(_store_rows(db, only, on_progress)))
+        else:
+            rows = stack.enter_context(closing(_server_rows(db, only, on_progress)))
         if file == "-":
             _write(sys.stdout.buffer, rows)
             return
@@ -103,11 +105,9 @@ def load(location: Location, no_create: bool, engine: str | None, as_json: bool,
             source = stack.enter_context(open(file, "rb"))
             size = source.seek(0, 2)
             source.seek(0)
-        if location.directory is None:
-            sink: Sink = ServerSink(stack.enter_context(location.connect()))
-        else:
-            db = location.open_directory(create=not no_create, engine=engine)
-            sink = StoreSink(stack.enter_context(db))
+        db = location.open(create=not no_create, engine=engine)
+        stack.callback(db.close)
+        sink = sink_for(db)
         on_progress = stack.enter_context(progress.show("load", size=True))
         loaded, expired = _load(source, sink, size, on_progress)
     if as_json:

@@ -22,8 +22,10 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.render import size_text
+from marram.cli.sharing import connect_to_owner, directly_or_shared
 
 if TYPE_CHECKING:
+    from marram.api.client.url import Target
     from marram.storage.tools.verify import Report
 
 EXIT_DAMAGED = 1
@@ -51,14 +53,15 @@ def checkpoint(location: Location, as_json: bool) -> None:
 
     This starts a new generation with an empty log, so the store opens faster next time.
     """
-    if location.directory is None:
-        with location.connect() as server:
-            server.checkpoint()
-            generation = server.stats()["generation"]
-    else:
-        with location.open_directory() as db, progress.show("checkpoint") as on_progress:
-            db.checkpoint(on_progress)
-            generation = db.stats()["generation"]
+    from marram.api.embedded.db import DB
+
+    with location.open() as db:
+        if isinstance(db, DB):
+            with progress.show("checkpoint") as on_progress:
+                db.checkpoint(on_progress)
+        else:
+            db.checkpoint()
+        generation = db.stats()["generation"]
     if as_json:
         print_json({"ok": True, "generation": generation})
     else:
@@ -75,11 +78,12 @@ def verify(location: Location, as_json: bool) -> int:
     --connect: the server then checks it while it keeps serving. Given a directory of backups, it
     checks each of them.
     """
-    if location.directory is None:
+    directory = location.directory
+    if directory is None:
         with location.connect() as server:
             report = server.verify()
     else:
-        report = _verify_directory(location.directory)
+        report = directly_or_shared(directory, lambda: _verify_directory(directory), _verify_shared)
     if as_json:
         print_json(
             {
@@ -106,6 +110,11 @@ def verify(location: Location, as_json: bool) -> int:
     rows = f"{report.rows} rows in the checkpoint and the tables"
     click.echo(f"OK ({rows}, {report.batches} batches in the log)")
     return 0
+
+
+def _verify_shared(target: Target) -> Report:
+    with connect_to_owner(target) as owner:
+        return owner.verify()
 
 
 def _verify_directory(directory: str) -> Report:

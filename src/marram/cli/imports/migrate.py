@@ -35,7 +35,7 @@ from marram.cli.options import (
 )
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
-from marram.cli.sink import Batches, ServerSink, Sink, StoreSink
+from marram.cli.sink import Batches, Sink, sink_for
 from marram.errors import Error
 from marram.foundation.coding.entry import TYPE_STRING
 
@@ -110,11 +110,9 @@ def migrate(
     plan = _Plan(location.keyspace, os.fsencode(prefix), values, allow_pickle)
     tally = _Tally()
     with ExitStack() as stack:
-        if location.directory is None:
-            sink: Sink = ServerSink(stack.enter_context(location.connect()))
-        else:
-            db = location.open_directory(create=not no_create, engine=engine)
-            sink = StoreSink(stack.enter_context(db))
+        db = location.open(create=not no_create, engine=engine)
+        stack.callback(db.close)
+        sink = sink_for(db)
         on_progress = stack.enter_context(progress.show("migrate"))
         try:
             _copy(read(source, table), sink, plan, tally, on_progress)

@@ -42,7 +42,7 @@ from marram.cli.options import (
     store_options,
 )
 from marram.cli.progress import Callback
-from marram.cli.sink import ServerSink, Sink, StoreSink
+from marram.cli.sink import Sink, sink_for
 from marram.errors import Error, InvalidArgument
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.storage.interchange.dump import Row
@@ -242,9 +242,9 @@ def _keys(value: str) -> int:
 
 
 def _sink(stack: ExitStack, location: Location, *, create: bool, engine: str | None) -> Sink:
-    if location.directory is None:
-        return ServerSink(stack.enter_context(location.connect()))
-    return StoreSink(stack.enter_context(location.open_directory(create=create, engine=engine)))
+    db = location.open(create=create, engine=engine)
+    stack.callback(db.close)
+    return sink_for(db)
 
 
 # -- copying ---------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import click
@@ -25,6 +26,7 @@ from marram.cli.options import (
     location_options,
     print_json,
 )
+from marram.cli.sharing import directly_or_shared
 from marram.cli.shell.parse import BadLine, quote
 from marram.cli.shell.session import Session
 
@@ -92,13 +94,17 @@ def shell(
     """
     from marram.cli.shell.backends import Embedded, Remote
 
-    if location.directory is None:
+    directory, keyspace = location.directory, location.keyspace
+    if directory is None:
         if engine is not None:
             raise click.UsageError(ENGINE_IS_THE_SERVERS)
         backend: Embedded | Remote = Remote(location.target())
     else:
-        backend = Embedded(
-            location.directory, location.keyspace, create=not no_create, engine=engine
+        backend = directly_or_shared(
+            directory,
+            lambda: Embedded(directory, keyspace, create=not no_create, engine=engine),
+            lambda target: Remote(replace(target, keyspace=keyspace)),
+            engine,
         )
     try:
         if command is not None:

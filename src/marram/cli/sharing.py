@@ -1,0 +1,124 @@
+"""Lets a command with --dir work on a directory that programs share (shared=True).
+
+Such a command becomes a client of the directory's owner, on owner.sock. If the last program closes
+the directory just then, the connector starts an owner for the command, as it would for a program.
+A directory that is not in use is opened directly, and gets no owner.
+
+Not here: finding and starting the owner (shared/place.py), and `marram serve` on a shared directory
+(shared/takeover.py).
+Threading: the main thread.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from marram.errors import InvalidArgument, Locked
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
+
+if TYPE_CHECKING:
+    from marram.api.client.sync import RemoteDB
+    from marram.api.client.url import Target
+
+Direct = TypeVar("Direct")
+Shared = TypeVar("Shared")
+
+_LINGER_S: Final = 0.2  # an owner that was started for one command should not outlast it by much
+_PAUSE_S: Final = 0.02
+_TRIES: Final = 50
+
+
+def directly_or_shared(
+    directory: str,
+    directly: Callable[[], Direct],
+    shared: Callable[[Target], Shared],
+    engine: str | None = None,
+) -> Direct | Shared:
+    """Return directly(), or shared(the owner's address) if programs share the directory.
+
+    directly: raises Locked if the directory is in use. It may be called again after that.
+    engine: the engine that a shared store must have; None for any.
+    """
+    from marram.foundation.env import posix_env
+    from marram.foundation.env.lock import is_shared
+
+    path = os.path.abspath(directory)
+    tries = 0
+    # The socket comes first. The store is unlocked while it moves from one process to another, and
+    # a command that opened it just then would lock the programs out.
+    while not _is_listening(path):
+        try:
+            return directly()
+        except Locked as error:
+            if is_shared(error.owner_address):
+                break
+            # An owner that is starting or exiting has no address in LOCK.
+            tries += 1
+            if error.owner_address or tries == _TRIES or not os.path.exists(f"{path}/{OWNER_LOCK}"):
+                raise
+        posix_env().wait(_PAUSE_S)
+    return shared(_owner_target(path, engine))
+
+
+def connect_to_owner(target: Target) -> RemoteDB:
+    """Connect to an owner. There is no timeout, because it may still be opening a large store."""
+    from marram.api.client.sync import handle
+
+    db = handle(target, None)
+    try:
+        db.ping()
+    except BaseException:
+        db.close()
+        raise
+    return db
+
+
+@contextmanager
+def needing_the_store(directory: str, advice: str) -> Iterator[None]:
+    """For work that an owner can't do: if programs share the directory, say what to do instead."""
+    from marram.foundation.env.lock import is_shared
+
+    try:
+        yield
+    except Locked as error:
+        if not is_shared(error.owner_address):
+            raise
+        raise Locked(
+            f"programs share {directory} (its owner is pid {error.owner_pid}), and this command "
+            f"needs the store for itself: close them first, or {advice}",
+            error.owner_pid,
+        ) from None
+
+
+def _is_listening(directory: str) -> bool:
+    if not os.path.lexists(f"{directory}/{OWNER_SOCKET}"):
+        return False
+    from marram.foundation.env.processes import reach
+
+    try:
+        sock = reach(directory, OWNER_SOCKET)
+    except OSError:  # the socket may be another user's; opening the store will tell
+        return False
+    if sock is not None:
+        sock.close()
+    return sock is not None
+
+
+def _owner_target(directory: str, engine: str | None) -> Target:
+    from marram.api.client.url import Target
+    from marram.shared.place import OwnerConnector
+
+    connector = OwnerConnector(directory, {}, _LINGER_S, 0)
+    connector.options = connector.running_options()  # in case it has to start the next owner
+    target = Target(directory, connector=connector)
+    if engine is not None:
+        with connect_to_owner(target) as owner:
+            found = owner.stats()["engine"]
+        if found != engine:
+            raise InvalidArgument(
+                f"{directory} holds a store of engine {found!r}, not {engine!r}; leave out --engine"
+            )
+    return target
