@@ -45,13 +45,13 @@ def _rows() -> dict[bytes, Command]:
 class Handlers:
     """Runs calls on one keyspace of a store."""
 
-    __slots__ = ("_position", "_store", "_wait", "view")
+    __slots__ = ("_keyspace", "_position", "_store", "_wait")
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
         self._store = store
+        self._keyspace = keyspace
         self._wait = wait
         self._position = 0  # guarded by the store's lock
-        self.view: View = store.view(keyspace)  # likewise
 
     @property
     def _env(self) -> Env:
@@ -88,7 +88,7 @@ class Handlers:
             self._depend_on(self._store.write(Batch(None, changes)))
 
     def _reply(self, command: Sequence[bytes]) -> Any:
-        row, view = _rows()[command[0]], self.view
+        row, view = _rows()[command[0]], self._store.shared_view(self._keyspace)
         view.begin(self._store.now_ms())
         try:
             reply = row.run(view, list(command))
@@ -96,7 +96,7 @@ class Handlers:
             return ErrorReply(str(error))
         finally:
             self._depend_on(view.reads_at)
-            self._delete_expired()
+            self._delete_expired(view)
         if isinstance(reply, Batch):
             self.append(changes_of(reply))
             reply = reply.reply
@@ -106,18 +106,16 @@ class Handlers:
             return loose(reply)
         return None if isinstance(reply, NullArray) else reply
 
-    def _delete_expired(self) -> None:
+    def _delete_expired(self, view: View) -> None:
         """Delete the keys that a handler found expired, before its own changes are written.
 
         A key that was seen as expired must stay expired. A store that can't write at present just
         hides the key.
         """
-        found, store = dict.fromkeys(self.view.expired), self._store
+        found, store = dict.fromkeys(view.expired), self._store
         if found and not store.read_only:
             with suppress(StoreFull, StoreFailed):
-                self.append(
-                    store.expiry.expire_deletes(store.engine.spaces, found, self.view.now_ms)
-                )
+                self.append(store.expiry.expire_deletes(store.engine.spaces, found, view.now_ms))
 
     def _depend_on(self, position: int) -> None:
         self._position = max(self._position, position)

@@ -1,7 +1,8 @@
 """Snapshot: the read-only view of one position that DB.snapshot() returns.
 
 Every answer is as of one position and one time: keys expire by the clock at which the snapshot was
-taken. That position is committed before anything is returned.
+taken. That position is committed before anything is returned. A snapshot stays readable after the
+store was handed over to another process (Store.hand_over()).
 
 Not here: keeping old versions, which the engine does (Pin).
 Threading: any thread. Each slice of a scan briefly takes the store's lock.
@@ -22,7 +23,7 @@ from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded_if_plain
-from marram.storage.engines.contract import SLICE_KEYS, Pin, Rows
+from marram.storage.engines.contract import SLICE_KEYS, Absent, Pin, Rows
 from marram.storage.store.store import Store
 
 T = TypeVar("T")
@@ -34,6 +35,9 @@ _EXAMINED_MIN = 4
 
 _MISSING: Any = object()
 
+# A closed snapshot's pin. The real one would keep the map in memory after a hand-over.
+_RELEASED: Any = Absent(InvalidArgument("the snapshot is closed"))
+
 
 class Snapshot(Ordered):
     """A read-only view of the store at one point in time.
@@ -41,7 +45,7 @@ class Snapshot(Ordered):
     Close it, so that old versions can be dropped.
     """
 
-    __slots__ = ("_keyspace", "_now_ms", "_pin", "_store", "is_closed")
+    __slots__ = ("_keyspace", "_now_ms", "_pin", "_sequence", "_store", "is_closed")
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
         """Use DB.snapshot(). Returns once the snapshot's position is committed."""
@@ -50,9 +54,10 @@ class Snapshot(Ordered):
         self._keyspace = keyspace
         self._pin: Pin = store.snapshot()
         self.is_closed = False
+        self._sequence = self._pin.position
         self._now_ms = store.now_ms()
         try:
-            wait(self._pin.position)
+            wait(self._sequence)
         except BaseException:
             self.close()
             raise
@@ -69,7 +74,7 @@ class Snapshot(Ordered):
     @property
     def position(self) -> Position:
         """The position that the snapshot shows."""
-        return self._store.position_at(self._pin.position)
+        return self._store.position_at(self._sequence)
 
     @overload
     def get(self, key: bytes) -> bytes | None: ...
@@ -204,8 +209,9 @@ class Snapshot(Ordered):
         """Release the snapshot; idempotent."""
         if not self.is_closed:
             self.is_closed = True
-            if self._store.closed is None:
-                self._store.release(self._pin)
+            pin, self._pin = self._pin, _RELEASED
+            if self._store.closed is None and pin is not _RELEASED:
+                self._store.release(pin)
 
     def __enter__(self) -> Self:
         return self
@@ -218,7 +224,7 @@ class Snapshot(Ordered):
             self.close()
 
     def _check(self) -> None:
-        if self._store.closed is not None:
+        if self._store.closed is not None and not self._store.has_moved:
             self._store.check_open()
         if self.is_closed:
             raise InvalidArgument("the snapshot is closed")

@@ -8,6 +8,9 @@ A transaction is optimistic. It reads from a snapshot, and records the keys and 
 reads. It commits only if none of them was written since the snapshot, and no value that it read has
 expired. So the result is as if it had run alone at the time of its commit.
 
+After the store was handed over to another process, a transaction goes on reading its snapshot. It
+cannot see what the new owner writes, so its commit raises Conflict, unless it has no writes.
+
 Not here: the check for conflicts (Store.changed_since()).
 Threading: each object by one thread at a time.
 """
@@ -218,6 +221,8 @@ class Transaction(Writable):
                 return
             store.group_commit.check_outermost()
             with store.lock:
+                if store.has_moved:
+                    raise Conflict("the store has moved to another process; run it again")
                 store.group_commit.check_open()
                 if 0 < self._until_ms <= store.now_ms() or store.changed_since(
                     self._snapshot.pin, self._keys, self._ranges
@@ -229,7 +234,7 @@ class Transaction(Writable):
         self._wait(sequence)
 
     def _check_open(self) -> None:
-        if self._store.closed is not None:
+        if self._store.closed is not None and not self._store.has_moved:
             self._store.check_open()
         if self._snapshot.is_closed:
             raise ended("transaction")

@@ -6,6 +6,9 @@ also wakes ten times a second and deletes the keys that are due, which produces 
 
 A source that is dropped without close() unregisters its listener and releases its feed.
 
+After the store was handed over to another process, more() returns the events that it had read
+already, and then raises Moved. `position` says where to continue at the new owner.
+
 Not here: iteration (handles/watch.py), and the source for asyncio (aio_watch.py).
 Threading: more() by one thread at a time; close() from any thread.
 """
@@ -15,7 +18,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
-from marram.errors import StoreFull
+from marram.errors import Moved, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
@@ -40,12 +43,19 @@ class LocalFeed(Generic[B]):
         self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
     ) -> None:
         """copies: start with a copy of all keys if `after` is None or no longer in the log."""
+        if store.has_moved:
+            raise Moved
         self._store = store
         self._is_open = True
         self._checked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
         self._listener = listener
         store.group_commit.wait_queue.listeners[listener] = None
+
+    @property
+    def position(self) -> str:
+        """Where a watch continues after the events read so far; "" during an initial copy."""
+        return self._feed.position
 
     def close(self) -> None:
         """Stop listening, and wake the reader. The feed itself is released with this object."""
@@ -55,7 +65,10 @@ class LocalFeed(Generic[B]):
 
     @property
     def _has_deadlines(self) -> bool:
-        return any(space.may_expire for space in self._store.engine.spaces)
+        try:
+            return any(space.may_expire for space in self._store.engine.spaces)
+        except Moved:  # the feed raises it, and releases what it holds
+            return False
 
     def _is_time_to_expire(self) -> bool:
         """Return whether it is time to check for expired keys again."""

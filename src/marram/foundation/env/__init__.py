@@ -4,6 +4,7 @@
     posix.py          the implementation for Linux
     file.py           an open file of that implementation
     ticks.py          its monotonic clock
+    limits.py         how many more files the process may open
     ownership.py      which user new files belong to
     uninterrupted.py  running a call where signal handlers cannot interrupt it
     layout.py         the file names in a store's directory, and the switch between generations

@@ -13,7 +13,8 @@ and the files from which that map is loaded. Code outside engines/ relies only o
 A *generation* N is a saved state, checkpoint.N, and the logs after it. The file `version` names the
 current one. Recovery loads its checkpoint (choice.py), passes the logs to replay(), and calls
 end_replay(), resume() and open(). From then on each write is a prepare() and an apply(). Whenever
-generation_due() says so, the store calls begin_generation(). close() comes last.
+generation_due() says so, the store calls begin_generation(). Last comes close(), or
+hand_over().
 
 Every engine keeps these rules:
 
@@ -35,8 +36,9 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, NoReturn, Protocol
 
+from marram.errors import Error
 from marram.foundation.coding.batch import KEYSPACES, Batch
 from marram.foundation.coding.collections import HASH, Hash, remaining
 from marram.foundation.coding.entry import Stored, entry_of, flat
@@ -129,6 +131,18 @@ class DueFields(NamedTuple):
         if not remaining(fields, now_ms).count():
             return cls(key, [], fields.count())
         return cls(key, due, len(due))
+
+
+class Absent:
+    """Takes the place of an object that must not be used any more: each use raises an error."""
+
+    __slots__ = ("_error",)
+
+    def __init__(self, error: Error) -> None:
+        self._error = error
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise type(self._error)(str(self._error))  # a new one, or its traceback would grow
 
 
 class Space(Protocol):
@@ -360,6 +374,10 @@ class BackgroundWork(Protocol):
         """Undo pause()."""
         ...
 
+    def begin_close(self) -> None:
+        """Cancel the running work for good. The engine's close() waits until it has ended."""
+        ...
+
 
 class Engine(Protocol):
     """The map from keys to values, in all keyspaces, and the files from which it is loaded."""
@@ -529,6 +547,14 @@ class Engine(Protocol):
 
     def close(self) -> None:
         """Stop the background work and close the files; idempotent."""
+        ...
+
+    def hand_over(self) -> None:
+        """Like close(), but live pins stay readable, whatever happens to the directory afterwards.
+
+        Call it while the directory is locked. A read that overlaps it returns the right value, or
+        raises Closed. Afterwards the engine and each pin are freed with their last reference.
+        """
         ...
 
 

@@ -59,7 +59,7 @@ class Checkpointer:
         retention: Retention,
     ) -> None:
         self._env = env
-        self._engine = engine
+        self.engine = engine
         self._group_commit = group_commit
         self._generations = generations
         self._logs = logs
@@ -108,11 +108,11 @@ class Checkpointer:
     def _is_due(self) -> bool:
         self._logs.disk.watch(self._group_commit.log)
         log_bytes = self._logs.live_bytes() // (_FAR_BEHIND if self.is_far_behind else 1)
-        if self._is_started or not self._engine.generation_due(log_bytes, self.context):
+        if self._is_started or not self.engine.generation_due(log_bytes, self.context):
             return False
         return (
             not self._pause_s
-            or 2 * self._engine.generation_bytes() < self._failed_bytes
+            or 2 * self.engine.generation_bytes() < self._failed_bytes
             or self._env.monotonic_ns() >= self._retry_at_ns
         )
 
@@ -120,7 +120,7 @@ class Checkpointer:
         """Start a checkpoint if one is due; else let the engine watch for a pause in the writes."""
         if self.is_due():
             self.start()
-        elif (compactor := self._engine.compactor) is not None:
+        elif (compactor := self.engine.compactor) is not None:
             compactor.poke_when_idle()
 
     def start(self) -> bool:
@@ -212,7 +212,7 @@ class Checkpointer:
     def _note_failure(self, error: Exception) -> None:
         self._failures += 1
         self._last_error = str(error) or type(error).__name__
-        self._failed_bytes = self._engine.generation_bytes()
+        self._failed_bytes = self.engine.generation_bytes()
         self._pause_s = min(2 * self._pause_s or _FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         self._retry_at_ns = self._env.monotonic_ns() + self._pause_s * 10**9
 
@@ -229,8 +229,8 @@ class Checkpointer:
         if self._retention.remove_for_space():
             return True
         self.start_if_due()
-        if self._engine.compactor is not None:
-            self._engine.compactor.try_again()
+        if self.engine.compactor is not None:
+            self.engine.compactor.try_again()
         return False
 
     def hold_back(self, adds: bool) -> bool:
@@ -239,7 +239,7 @@ class Checkpointer:
         Returns whether the engine was behind. Raises StoreFull if the engine cannot flush and the
         write `adds` data; other writes are let through, because they make room.
         """
-        env, engine, group_commit = self._env, self._engine, self._group_commit
+        env, engine, group_commit = self._env, self.engine, self._group_commit
         throttle = engine.throttle()
         if throttle <= 0.0:
             return False

@@ -29,7 +29,7 @@ class DiskReserve:
     def __init__(self, env: Env, directory: str, engine: Engine) -> None:
         self._env = env
         self._directory = directory
-        self._engine = engine
+        self.engine = engine
         self.is_last_resort: bool = False
 
     def is_low(self) -> bool:
@@ -43,7 +43,7 @@ class DiskReserve:
         the question finds the store busy.
         """
         free_bytes = self._env.free_bytes(self._directory)
-        is_near = free_bytes < 2 * self._engine.reserve_bytes() + 2 * _LOW_BYTES
+        is_near = free_bytes < 2 * self.engine.reserve_bytes() + 2 * _LOW_BYTES
         log.check_growth = self._check_growth if is_near else None
 
     def _check_growth(self, size_bytes: int, spare: int) -> None:
@@ -51,10 +51,10 @@ class DiskReserve:
 
         spare: what the write must leave free in the log; less than RESERVE for a deletion.
         """
-        needed = self._engine.reserve_bytes()
+        needed = self.engine.reserve_bytes()
         if spare < RESERVE:
             needed //= 2  # a deletion may use half of it, for it makes the checkpoint smaller
         elif self.is_last_resort:
-            needed = max(needed, self._engine.generation_bytes() + GROW_MIN)
+            needed = max(needed, self.engine.generation_bytes() + GROW_MIN)
         if needed and self._env.free_bytes(self._directory) < size_bytes + needed:
             raise OSError(ENOSPC, "No space left on device, but for the next checkpoint")

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from typing import Final
 
-from marram.errors import Error, LogGone, StoreFailed
+from marram.errors import Error, LogGone, Moved, StoreFailed
 from marram.foundation.coding.batch import batch_end, decode
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
@@ -75,8 +75,11 @@ class Feed:
     def read(self, limit: int) -> list[Event]:
         """Return up to `limit` next events; [] if there are none yet. Waits only for the disk.
 
-        Raises LogGone; StoreFailed if no more events will come; Closed, Corruption.
+        Raises LogGone; StoreFailed if no more events will come; Closed, Corruption. After Moved,
+        `position` says where to continue at the store's new owner.
         """
+        if self._store.has_moved:
+            self.close()  # an initial copy would keep the old map in memory
         self._store.check_open()
         if self._error is not None:
             raise self._error
@@ -90,7 +93,13 @@ class Feed:
                 self._cursor.position = event.position
                 events.append(event)
                 size += len(event.value or b"")
-        except Error as error:
+        except Exception as error:
+            if self._store.has_moved:  # the log's files are out of reach, whatever the error
+                if events:
+                    return events
+                raise Moved from None
+            if not isinstance(error, Error):
+                raise
             self._error = error
             if not events:
                 raise

@@ -62,7 +62,7 @@ class Generations:
     ) -> None:
         self._env = env
         self._directory = directory
-        self._engine = recovered.engine
+        self.engine = recovered.engine
         self._group_commit = group_commit
         self._clock = clock
         self._logs = logs
@@ -113,7 +113,7 @@ class Generations:
         """Steps 2 and 3; return the last batch in the checkpoint."""
         group_commit = self._group_commit
         with group_commit.lock:
-            work = self._engine.begin_generation(context, number, group_commit.positions.last)
+            work = self.engine.begin_generation(context, number, group_commit.positions.last)
             not_durable = group_commit.positions.not_durable()
             # Read with the state, so that the clock of a reopened store is not earlier than it.
             now_ms = self._clock.now_ms()

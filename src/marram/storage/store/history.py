@@ -301,6 +301,12 @@ class History:
                 if tail._log.header.number in numbers:
                     tail._close_file()
 
+    def close_tails(self) -> None:
+        """Close the files of all readers, after a hand-over."""
+        with self._lock:
+            numbers = [tail._log.header.number for tail in self._tails]
+        self.close_removed(numbers)
+
     def untrimmed(self) -> list[tuple[int, int]]:
         """Return (number, end) of the ended logs whose files may be longer; each only once."""
         with self._lock:

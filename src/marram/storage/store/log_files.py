@@ -59,7 +59,7 @@ class LogFiles:
         self._env = env
         self._directory = directory
         self._options = options
-        self._engine = recovered.engine
+        self.engine = recovered.engine
         self._group_commit = group_commit
         self._positions = group_commit.positions
         self._clock = clock
@@ -80,7 +80,7 @@ class LogFiles:
 
     def configure(self, log: LogWriter) -> None:
         """Set how a log grows, and whether it is written through mapped memory."""
-        log.max_step = self._engine.log_step_bytes
+        log.max_step = self.engine.log_step_bytes
         self.disk.watch(log)
         # With a sync after each group, mapping gains nothing: every page would fault again.
         log.is_mapped = self._options.mapped_log and self._options.durability != "sync"

@@ -24,7 +24,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, Protocol
 
 from marram.errors import Closed, Forked, Moved, OutOfMemory, StoreFailed, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, expire_delete
@@ -37,7 +37,7 @@ from marram.foundation.env.lock import CloseNote, DirectoryLock
 from marram.foundation.env.uninterrupted import shielded_if_plain
 from marram.foundation.native.guard import Guard
 from marram.foundation.options import Options
-from marram.storage.engines.contract import Engine, Origin, Pin, Progress, Range, rows_of
+from marram.storage.engines.contract import Absent, Engine, Origin, Pin, Progress, Range, rows_of
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.sstable.block import Row
 from marram.storage.log.tail import Frame
@@ -61,6 +61,11 @@ from marram.storage.store.writer import Writer
 
 ARRIVES_KEY: Final = b"arrives"
 """The row of the store's own keyspace that says since when slots are imported: Store.serve()."""
+
+# Freeing a larger map keeps all threads waiting for milliseconds. After a hand-over it is put off
+# for a moment, so that it happens while they wait for the next owner anyway.
+_QUICKLY_FREED_BYTES: Final = 4 << 20
+_FREE_DELAY_S: Final = 0.02
 
 _logger = logging.getLogger("marram.store")
 
@@ -128,6 +133,7 @@ class Store:
         self.served: bytes | None = None
         """The slots whose keys are shown (Slots.flags); None if the store is not a shard's."""
         self._directory_lock = lock
+        self._shared_views: dict[int, View] = {}  # by keyspace; guarded by the lock
 
     def serve(self, slots: bytes | None, arrives_since_ms: int) -> None:
         """Show only the keys of these slots; None shows all.
@@ -285,6 +291,16 @@ class Store:
         """Return a view of a keyspace's newest state. Call its begin() for every command."""
         random = Random(int.from_bytes(self.env.random_bytes(8), "little"))
         return View(self.engine, self.writer, keyspace, random)
+
+    def shared_view(self, keyspace: int) -> View:
+        """Return the view() that all callers share. Use it only until the lock is released.
+
+        A view of its own would keep the map in memory for as long as a handle lives.
+        """
+        view = self._shared_views.get(keyspace)
+        if view is None:
+            view = self._shared_views[keyspace] = self.view(keyspace)
+        return view
 
     @shielded_if_plain
     def snapshot(self) -> Pin:
@@ -580,22 +596,35 @@ class Store:
             self.writer.release_dropped()
             self.group_commit.closed = Moved()
             self.writer.engine = _ClosedEngine(Moved())
+            self._shared_views.clear()
             self.group_commit.wait_queue.notify_listeners()
         try:
             self._end_writing(engine)
         finally:
             try:
-                engine.close()
+                with contextlib.suppress(OSError):  # all that it wrote is synced
+                    engine.hand_over()
                 if self.writer.version_writer is not None:
                     self.writer.version_writer.close()
             finally:
                 self._directory_lock.release()
+        self.history.close_tails()
+        self._drop_engine(engine)
+
+    def _drop_engine(self, engine: Engine) -> None:
+        """Remove all references to the engine. Snapshots keep the parts of it that they read."""
+        self.recovered.engine = self.checkpointer.engine = self.generations.engine = self.engine
+        self.logs.engine = self.logs.disk.engine = self.engine
+        self.writer.dropped.clear()
+        if engine.memory_bytes() > _QUICKLY_FREED_BYTES:
+            with contextlib.suppress(RuntimeError):  # no more threads: it is freed right here
+                self.env.later(_FREE_DELAY_S, "marram-free", [engine].clear)
 
     def _end_writing(self, engine: Engine) -> None:
         """Stop all that writes to the directory, and leave it as a clean close does if possible."""
         self.generations.closing.set()
         if engine.compactor is not None:
-            engine.compactor.pause()  # now, so that it ends while the log is synced
+            engine.compactor.begin_close()  # now, so that it ends while the log is synced
         if self.installation is not None:
             self.installation.abort()
         try:
@@ -657,7 +686,7 @@ class Store:
         self.group_commit.after_fork(error)
         self.writer.engine = _ClosedEngine(error)
         # These have locks of their own, which a thread of the parent may have held at the fork.
-        absent: Any = _Absent(error)
+        absent: Any = Absent(error)
         self.history = self.logs = self.generations = self.checkpointer = absent
 
     def __del__(self) -> None:
@@ -733,16 +762,6 @@ def _after_fork_in_child() -> None:
 
 
 os.register_at_fork(after_in_child=_after_fork_in_child)
-
-
-class _Absent:
-    """Replaces a part of the store in a forked child: each use raises before it takes a lock."""
-
-    def __init__(self, error: Forked) -> None:
-        self._error = error
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise Forked(str(self._error))
 
 
 class _ClosedEngine(MemoryEngine):

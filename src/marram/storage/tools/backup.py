@@ -70,10 +70,11 @@ def backup(
         another disk needs space only for new tables.
 
     Returns the position of the backup. Raises InvalidArgument if the target is not empty; Locked;
-    OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails.
+    OSError, also if the disk would be nearly full; StoreFull or StoreFailed if the flush fails;
+    Moved. After an error the target is as it was.
     """
     store.check_open()
-    with new_directory(store.env, target) as env:
+    with store.until_moved(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
         if store.engine.name == engines.LSM:
             return _link_tables(env, store, target, progress, previous)

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from marram.errors import Corruption, Error, UnsupportedFormat
+from marram.errors import Corruption, Error, Moved, UnsupportedFormat
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.lock import CloseNote, DirectoryLock
@@ -60,17 +60,24 @@ class Report:
 
 
 def verify_store(store: Store, progress: Progress | None = None) -> Report:
-    """Check the files of an open store."""
+    """Check the files of an open store. Raises Moved if it is handed over meanwhile."""
+
+    def check_not_moved() -> None:
+        if store.has_moved:
+            raise Moved
+
     pin = None
     try:
-        with store.generations.held(), store.engine.hold_files():
+        with store.until_moved(), store.generations.held(), store.engine.hold_files():
             pin = store.snapshot()  # keeps the tables from being removed while they are read
             log = store.group_commit.log
             limits = {log.number: log.end}
             known = store.engine.files() | store.arriving_files()
             verifier = _Verifier(store.env, store.directory, progress, limits, None, known)
+            verifier.before_read = check_not_moved
             verifier.run()
         verifier.tables()
+        check_not_moved()  # or files that are out of reach would be reported as problems
     finally:
         if pin is not None:
             store.release(pin)
@@ -96,7 +103,7 @@ def verify_locked(lock: DirectoryLock, directory: str, progress: Progress | None
 
 
 class _Verifier:
-    """One pass over a store's files."""
+    """One pass over a store's files. before_read: may raise Moved, which ends the pass."""
 
     def __init__(
         self,
@@ -114,6 +121,7 @@ class _Verifier:
         self._note = note
         self._known = known  # files in use that the manifest does not list
         self.report = Report()
+        self.before_read: Callable[[], None] = lambda: None
         self._listed: list[tuple[str, Callable[[File], None]]] = []
         self._origin: Origin | None = None  # the position that the checkpoint claims to have
         self._done = 0
@@ -183,7 +191,10 @@ class _Verifier:
         size = 0
         try:
             size = file.size()
-            check(file)
+            watched: Any = _WatchedFile(file, self.before_read)
+            check(watched)
+        except Moved:
+            raise
         except (Corruption, UnsupportedFormat) as error:
             self.report.problems.append(str(error))
         except (OSError, Error) as error:
@@ -305,6 +316,22 @@ class _Verifier:
             return layout.size_of(self._env, path)
         except OSError:
             return 0  # reported where the file is checked
+
+
+class _WatchedFile:
+    """A File that calls a function before each read."""
+
+    def __init__(self, file: File, before_read: Callable[[], None]) -> None:
+        self._file = file
+        self._before_read = before_read
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+    def read(self, size: int, offset: int) -> bytes:
+        """See File."""
+        self._before_read()
+        return self._file.read(size, offset)
 
 
 def _read_diverged(file: File) -> None:

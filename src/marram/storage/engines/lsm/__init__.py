@@ -34,6 +34,7 @@ Which tables exist
 Reading
     tables.py         lookups in a version's tables; removing obsolete files
     cache.py          the caches of blocks, rows and open tables
+    kept_files.py     keeps the files of snapshots open after a hand-over
     pin.py            snapshots and range scans
     overlay.py        the merge for a scan without range deletions
     merge.py          the merge for other scans and for compactions: which rows survive

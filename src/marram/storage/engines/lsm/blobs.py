@@ -170,6 +170,12 @@ class OpenBlobs:
             self._closed = True
             self._blobs.clear()
 
+    def reopen(self, env: Env) -> None:
+        """Drop all blobs, and open them through `env` from now on."""
+        with self._lock:
+            self._env = env
+            self._blobs.clear()
+
     def _open(self, ref: BlobRef) -> Blob:
         path = blob_path(self._directory, ref.number)
         try:

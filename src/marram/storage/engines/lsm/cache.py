@@ -317,6 +317,12 @@ class TableCache:
             self._closed = True
             self._clock.remove(set(self._tables))
 
+    def reopen(self, env: Env) -> None:
+        """Drop all tables, and open them through `env` from now on. Reads in flight can finish."""
+        with self._lock:
+            self._env = env
+            self._clock.remove(set(self._tables))
+
     def stats(self) -> CacheStats:
         """Return its statistics."""
         with self._lock:

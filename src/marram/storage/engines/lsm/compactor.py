@@ -27,19 +27,20 @@ import logging
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from weakref import ref
 
 from marram.errors import (
     Closed,
     Corruption,
     Interrupted,
+    Moved,
     StoreFailed,
     StoreFull,
     UnsupportedFormat,
 )
 from marram.foundation.env.api import Task
-from marram.storage.engines.contract import SPACE_ERRORS, EngineContext, Progress
+from marram.storage.engines.contract import SPACE_ERRORS, Absent, EngineContext, Progress
 from marram.storage.engines.lsm.compaction import Cancelled, MergeResult, MergeTask, numbers_needed
 from marram.storage.engines.lsm.flush import remove_tables, table_options
 from marram.storage.engines.lsm.idle import IdleDetector
@@ -169,6 +170,12 @@ class Compactor:
         if task is not None:
             task.join(timeout_s)
 
+    def begin_close(self) -> None:
+        """Cancel what runs, without waiting for the helper's next message; start nothing more."""
+        with self._state_lock:
+            self._closing = True
+        self._runner.close()
+
     def close(self) -> None:
         """Cancel what runs, and start nothing more; idempotent."""
         self._idle.close()
@@ -179,6 +186,12 @@ class Compactor:
             task.join()
         with self._job_lock:
             self._runner.close()
+
+    def hand_over(self) -> None:
+        """close(), and drop the reference to the engine, so that it can be freed at once."""
+        self.close()
+        absent: Any = Absent(Moved())
+        self._engine = absent
 
     def compact(self, start: bytes, stop: bytes | None, progress: Progress | None = None) -> None:
         """Compact the rows of stored keys [start, stop) as deep as they go, without garbage.
@@ -248,7 +261,10 @@ class Compactor:
         """
         if self.error or self._is_stopped():
             return 0.0
-        return self.pressure().throttle
+        try:
+            return self.pressure().throttle
+        except Moved:  # just now; the caller's batch may be applied, and must not seem to fail
+            return 0.0
 
     # -- in the background -------------------------------------------------------------------------
 

@@ -33,6 +33,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence, Set
 from typing import Any
 
+from marram.errors import Moved
 from marram.foundation.coding.batch import (
     DELETE,
     EDIT,
@@ -57,7 +58,7 @@ from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, ed
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
-from marram.storage.engines.contract import EngineContext, Origin, Progress, Range
+from marram.storage.engines.contract import Absent, EngineContext, Origin, Progress, Range
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
 from marram.storage.engines.lsm import counts, manifest
 from marram.storage.engines.lsm.budget import Budget
@@ -175,6 +176,18 @@ class LsmEngine(EngineBase):
         with self.editor.editing():
             self.editor.close()
             self.tables.close()
+
+    def hand_over(self) -> None:
+        """See contract.Engine."""
+        if self.compactor is not None:
+            self.compactor.hand_over()
+        is_pinned = bool(self.tree.active.pins) or any(pins for _, pins in self._pinned)
+        with self.editor.editing():
+            self.tables.hand_over(is_pinned)
+            self.editor.close()
+        # These refer back to the engine. The tree and the tables stay, for reads in flight.
+        absent: Any = Absent(Moved())
+        self.editor, self.spaces, self.hashes = absent, [absent] * KEYSPACES, {}
 
     # -- changing ----------------------------------------------------------------------------------
 

@@ -23,7 +23,9 @@ import threading
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, repeat
+from typing import Any
 from weakref import WeakSet
 
 from marram.errors import Corruption
@@ -37,6 +39,7 @@ from marram.storage.engines.lsm.cache import BlockCache, CacheStats, RowCache, T
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.compaction import check_table
 from marram.storage.engines.lsm.coverage import clip
+from marram.storage.engines.lsm.kept_files import KeptFiles
 from marram.storage.engines.lsm.memtable import DELETED, stored_of
 from marram.storage.engines.lsm.merge import Source
 from marram.storage.engines.lsm.version import TableMeta, Version, stop_after
@@ -84,6 +87,7 @@ class Tables:
         """max_open_tables: the most table files to keep open; as many blobs may be open too."""
         self._env = env
         self._directory = directory
+        self._metas: dict[int, TableMeta] = {}  # of all table files that exist
         row_cache_bytes = block_cache_bytes // _ROW_CACHE_SHARE
         self._blocks = BlockCache(block_cache_bytes - row_cache_bytes)
         self._row_cache = RowCache(row_cache_bytes, None)
@@ -92,14 +96,13 @@ class Tables:
             lambda number: layout.table_path(directory, number),
             store_id,
             self._blocks,
-            check=self._check,
+            check=partial(_check_opened, self._metas, directory),  # a method would be a cycle
             capacity_bytes=table_cache_bytes,
             max_tables=max_open_tables,
         )
         self._open_blobs = OpenBlobs(env, directory, store_id, max_open_tables)
         self._removing = threading.Lock()  # one collect() at a time
         self._lock = threading.Lock()
-        self._metas: dict[int, TableMeta] = {}  # of all table files that exist
         self._versions: WeakSet[Version] = WeakSet()  # guarded by _lock
         self._obsolete: set[int] = set()  # guarded by _lock
         # For each table that warm() has yet to load: the next block. Guarded by _lock.
@@ -200,6 +203,26 @@ class Tables:
         """Close all files; idempotent."""
         self._cache.close()
         self._open_blobs.close()
+
+    def hand_over(self, is_pinned: bool) -> None:
+        """Stop using the directory. is_pinned: keep the files of live versions open, for snapshots.
+
+        Obsolete files stay in the directory; the next opening removes them as orphans.
+        """
+        with self._removing, self._lock:
+            self._obsolete.clear()
+            versions = list(self._versions) if is_pinned else []
+        numbers: set[int] = set()
+        for version in versions:
+            numbers.update(version.blobs)
+            for level in version.levels:
+                numbers.update([table.number for table in level.tables])
+        self._reopen(self._env)  # first, to free their descriptors
+        self._reopen(KeptFiles(self._env, [self._path(number) for number in sorted(numbers)]))
+
+    def _reopen(self, env: Any) -> None:
+        self._cache.reopen(env)
+        self._open_blobs.reopen(env)
 
     @property
     def blob_memory_bytes(self) -> int:
@@ -495,10 +518,12 @@ class Tables:
         path_of = layout.table_path if number in self._metas else layout.blob_path
         return path_of(self._directory, number)
 
-    def _check(self, table: Table) -> None:
-        meta = self._metas.get(table.number)
-        assert meta is not None, "only tables of live versions are opened"
-        check_table(table, meta, layout.table_path(self._directory, table.number))
+
+def _check_opened(metas: dict[int, TableMeta], directory: str, table: Table) -> None:
+    """Raise Corruption unless a table that was just opened matches its description."""
+    meta = metas.get(table.number)
+    assert meta is not None, "only tables of live versions are opened"
+    check_table(table, meta, layout.table_path(directory, table.number))
 
 
 class RunRows:

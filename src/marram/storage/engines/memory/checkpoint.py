@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any
 
 from marram.compiled import state
-from marram.errors import Corruption, UnsupportedFormat
+from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
@@ -63,10 +63,12 @@ class MemoryGeneration:
         self._pin = pin
         self._release = release
         self._must_remove = False  # whether end() has to remove checkpoint.N
+        self._check: Callable[[], None] = lambda: None  # from write() on, the store's
 
     def write(self, origin: Origin, check: Callable[[], None], progress: Progress | None) -> None:
         """Stream the pinned state to checkpoint.N. Raises OSError."""
         env, directory, options, lock, *_ = self._context
+        self._check = check
         compression = options.compression
         copies = compression == "none" and state() == "compiled"
         # Include expired rows (now_ms 0): a command that began earlier may still remove a deadline.
@@ -97,10 +99,18 @@ class MemoryGeneration:
         _free(env, retired)
         for space in self._pin.spaces:
             start: bytes | None = b""
-            while start is not None:  # unhide the keys that were added meanwhile (space.py)
+            # Unhide the keys that were added meanwhile (space.py), for the next checkpoint.
+            while start is not None and not self._is_closing():
                 with lock:
                     start = space.map.show(start, 16 * SLICE_KEYS, self._pin.pins.oldest)
                 env.pause()
+
+    def _is_closing(self) -> bool:
+        try:
+            self._check()
+        except Error as error:
+            return isinstance(error, Closed)
+        return False
 
 
 class MemoryReplacement:

@@ -257,6 +257,9 @@ class MemoryEngine(EngineBase):
     def close(self) -> None:
         """Do nothing: no file is open."""
 
+    def hand_over(self) -> None:
+        """Do nothing: snapshots read no file."""
+
     # -- figures ---------------------------------------------------------------------------------
 
     def data_bytes(self) -> int:

@@ -1,0 +1,22 @@
+"""How much of its limits the process has left.
+
+Not here: raising a limit, which only a server does (server/app.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import sys
+
+
+def free_descriptors() -> int:
+    """Return how many more files the process may open; too many if /proc is not mounted."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit == resource.RLIM_INFINITY:
+        return sys.maxsize
+    try:
+        return max(0, limit - len(os.listdir("/proc/self/fd")))
+    except OSError:
+        return limit

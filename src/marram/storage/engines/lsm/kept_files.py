@@ -1,0 +1,67 @@
+"""The tables and blobs that snapshots go on reading after the store was handed over.
+
+The next owner removes files as it compacts, and knows nothing of this process's snapshots. So all
+their files are opened while the directory is still locked: a removed file stays readable through an
+open descriptor. The caches keep their bounds, and take their files from here instead of the
+directory. The descriptors are closed when the last snapshot is dropped.
+
+If that would leave the process short of descriptors, no file is kept, and reads of tables raise.
+
+Not here: which files the snapshots need (tables.py).
+Threading: any thread; nothing changes after the constructor.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Collection
+from typing import Any
+
+from marram.errors import Closed, Moved
+from marram.foundation.env.api import Env, File
+from marram.foundation.env.limits import free_descriptors
+
+_SPARE_DESCRIPTORS = 32  # left for the program, and for the connection to the next owner
+
+
+class KeptFiles:
+    """Stands in for the Env of the caches of tables and blobs."""
+
+    def __init__(self, env: Env, paths: Collection[str]) -> None:
+        """Open all the files, or none. This does not raise."""
+        self.uninterrupted = env.uninterrupted
+        self.pause = env.pause
+        self._files: dict[str, File] = {}
+        self._failure = ""
+        try:
+            if paths and len(paths) + _SPARE_DESCRIPTORS > free_descriptors():
+                raise OSError(errno.EMFILE, "too many open files; raise the limit with `ulimit -n`")
+            for path in paths:
+                self._files[path] = env.open(path)
+        except OSError as error:
+            while self._files:
+                self._files.popitem()[1].close()
+            self._failure = (
+                "the snapshot was lost when the store moved to another process, because its "
+                f"{len(paths)} files could not be kept open ({error}). Take a new snapshot"
+            )
+
+    def open(self, path: str) -> Any:
+        """Return a kept File. Raises Closed if none could be kept; Moved if no snapshot has it."""
+        file = self._files.get(path)
+        if file is None:
+            raise Closed(self._failure) if self._failure else Moved()
+        return _SharedFile(file)
+
+
+class _SharedFile:
+    """A kept file, for one of its readers. Closing it leaves it open for the others."""
+
+    def __init__(self, file: File) -> None:
+        self._file = file
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+    def close(self) -> None:
+        """Do nothing."""
