@@ -86,6 +86,7 @@ MODULES: Final = (
     "marram.server.node.scripts",
     "marram.server.node.session",
     "marram.server.node.transactions",
+    "marram.shared.key_methods",
     "marram.storage.engines.engine",
     "marram.storage.engines.lsm.blob",
     "marram.storage.engines.lsm.cache",

@@ -117,13 +117,13 @@ def test_another_users_owner_is_not_trusted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with open_shared(tmp_path):
-        monkeypatch.setattr(place, "uid_of", lambda sock: 4242)
+        monkeypatch.setattr(place, "peer_of", lambda sock: (1, 4242))
         with pytest.raises(marram.Locked, match="another user"):
             shared(tmp_path)
 
 
 def test_another_users_client_is_cut_off(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local, "uid_of", lambda sock: 4242)
+    monkeypatch.setattr(local, "peer_of", lambda sock: (1, 4242))
 
     async def ask() -> bytes:
         own = processes.listen(str(tmp_path), "s")

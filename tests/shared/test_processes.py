@@ -46,6 +46,7 @@ def owner_of(directory: Path) -> int:
 
 def kill(pid: int, number: int = signal.SIGKILL) -> None:
     """End a process and wait until it is gone."""
+    assert pid not in (0, os.getpid())
     os.kill(pid, number)
     until(lambda: not is_alive(pid))
 
@@ -98,7 +99,7 @@ def test_of_many_that_come_at_once_one_starts_an_owner(tmp_path: Path) -> None:
     found: list[int] = []
 
     def come(number: int) -> None:
-        with marram.open(tmp_path / "data", shared=True, linger_s=1) as db:
+        with open_shared(tmp_path) as db:
             db[b"%d" % number] = b""
             found.append(number)
             until(lambda: len(db) == 8)

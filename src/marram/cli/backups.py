@@ -72,11 +72,7 @@ def _copy(location: Location, target: str) -> Position:
         if isinstance(db, DB):
             with progress.show("backup") as on_progress:
                 return db.backup(target, on_progress)
-        from marram.api.client import calls
-
-        call = calls.backup("")
-        # An owner accepts an absolute path. Unlike a name, that need not be UTF-8.
-        return db.call(calls.Call([(b"BACKUP", os.fsencode(target))], call.read, patient=True))
+        return db.backup(target)  # an owner accepts an absolute path
 
 
 def _add(location: Location, root: str, keep_days: int) -> tuple[str, Position]:

@@ -358,8 +358,6 @@ class Server:
         """
 
         def run(context: Context, args: list[bytes]) -> Any:
-            from marram.storage.tools.backup import backup
-
             target = os.fsdecode(args[1])
             is_local = any(
                 isinstance(each, LocalConnection) and each.session is context.session
@@ -369,7 +367,7 @@ class Server:
                 target = os.path.join(os.path.dirname(self.directory), target)
             if not is_local or not os.path.isabs(target) or "\0" in target:
                 return row.run(context, args)
-            return self.node.upkeep._run("backup", lambda: list(backup(self.store, target)))
+            return self.node.upkeep.backup_to(target, list)
 
         return replace(row, run=run)
 

@@ -1,13 +1,20 @@
 """Many processes, one directory: marram.open("data", shared=True).
 
-A store can be open in only one process, its owner. With shared=True the owner is a background
-server that needs no administration. The first process that opens the directory starts it, all such
-processes are its clients, and it exits a few seconds after the last one has disconnected. It
-listens only on a Unix socket in the directory.
+A store can be open in only one process. A process that is alone has it itself, at embedded speed.
+When another one comes, the store moves to a background owner: a server that needs no
+administration, and listens only on a Unix socket in the directory. When one process is left, the
+store moves back to it. The handles stay the same throughout.
 
-    opening.py      marram.open() and open_async(): embedded or shared
-    place.py        the client's side: connects to the owner, and starts one if there is none
-    owner.py        the owner process: how it starts, and when it exits
+    opening.py      marram.open() and open_async(): embedded, shared, or a server
+    handle.py       SharedDB: runs each call where the store is
+    key_methods.py  its get() and put(), compiled
+    aio.py          AsyncSharedDB
+    parts.py        what batches and watches keep across a move
+    sharing.py      where the store is, and when this process opens it
+    local_owner.py  a process that has the store: how it hands it over
+    owner.py        the background owner: how it starts, and when it exits
+    place.py        connects to the owner, and starts a background one if there is none
+    takeover.py     `marram serve` on a shared directory: takes it over, or waits
 
 Threading: nothing here.
 """

@@ -1,17 +1,18 @@
-"""marram.open() and marram.open_async(): a store for this process alone, or shared with others.
+"""marram.open() and marram.open_async(): a store for this process alone, a shared one, or a server.
 
 All processes that share a directory must agree on its options. An option that a caller leaves out
-takes the running owner's value; one that is given and differs is refused. A process that later has
-to start a new owner starts it with the previous owner's options.
+takes the running store's value; one that is given and differs is refused. When the store moves, it
+keeps its options.
 
-Not here: the embedded store (embedded/db.py), and finding or starting the owner (place.py).
+Not here: the embedded store (embedded/db.py), and where a shared store is (sharing.py).
 Threading: any thread.
 """
 
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, Literal, overload
+import re
+from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from marram.api.embedded.db import DB
 from marram.api.embedded.db import open_db as open_embedded
@@ -25,11 +26,11 @@ if TYPE_CHECKING:
     from marram.api.client.sync import RemoteDB
     from marram.api.embedded.aio import AsyncDB
     from marram.api.handles.opening import Opening
-    from marram.shared.place import OwnerConnector
+    from marram.shared.sharing import Sharing
 
 LINGER_S = 5.0
 NEAR_BYTES = 64 << 20
-_CONNECTIONS = 64
+_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+://")
 
 Path = str | os.PathLike[str]
 
@@ -50,14 +51,16 @@ def open_db(
 ) -> DB | RemoteDB:
     """Open the store in `directory` and return it. A missing store is created.
 
+    directory: a path; or a URL, as for connect(), which also takes `timeout_s` and
+    `max_connections`. The other arguments then have no effect: a server has its own options.
     engine: "memory" or "lsm". A new store gets it, and an existing one must have it. With None, an
     existing store keeps its engine, and a new one gets "memory".
     durability: "sync" (the default), "interval" or "none".
     create: whether to create a missing store.
     shared: any number of this user's processes may open the store this way at the same time, and
-    may fork() afterwards. The methods are the same.
-    linger_s: with `shared`, how long the background process that owns the store keeps running after
-    the last client has disconnected.
+    may fork() afterwards. The methods are the same, and while a process is alone, so is the speed.
+    linger_s: with `shared`, how long the background process that serves several processes keeps
+    running after the last one has disconnected.
     near_bytes: with `shared`, the size of this process's client-side cache; 0 for none. An entry is
     invalidated before its key changes, so the cache never returns a stale value.
     env: a replacement for the operating system, by default the real one; not with `shared`.
@@ -66,20 +69,15 @@ def open_db(
     options: these and the other fields of marram.foundation.options.Options, by name.
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
+    if _is_url(directory):
+        from marram.api.client.sync import connect
+
+        return connect(str(directory), **_for_client(options, "timeout_s", "max_connections"))
     if not shared:
         return open_embedded(directory, durability=durability or "sync", **options)
-    from marram.api.client.sync import handle
-    from marram.api.client.url import Target
+    from marram.shared.handle import SharedDB
 
-    connector, given = _connector(directory, durability=durability, **options)
-    db = handle(Target(connector.name, connector=connector), None, _CONNECTIONS)
-    try:
-        db.ping()
-        _agree_on_options(connector, given)
-    except BaseException:
-        db.close()
-        raise
-    return db
+    return cast("RemoteDB", SharedDB(_open_shared(directory, durability=durability, **options)))
 
 
 @overload
@@ -100,39 +98,53 @@ def open_async(
 
     The arguments and errors are marram.open()'s. Recovery runs on a thread, or in another process.
     """
+    if _is_url(directory):
+        from marram.api.client.aio import connect_async
+
+        return connect_async(str(directory), **_for_client(options, "timeout_s"))
     if not shared:
         from marram.api.embedded.aio import open_async as open_embedded_async
 
         return open_embedded_async(directory, durability=durability or "sync", **options)
-    from marram.api.client.aio import async_handle
-    from marram.api.client.url import Target
+    import asyncio
+
     from marram.api.handles.opening import Opening
+    from marram.shared.aio import AsyncSharedDB
 
     async def opened() -> AsyncRemoteDB:
-        connector, given = _connector(directory, durability=durability, **options)
-        db = async_handle(Target(connector.name, connector=connector), None)
-        try:
-            await db.ping()
-            _agree_on_options(connector, given)
-        except BaseException:
-            await db.close()
-            raise
-        return db
+        # If this is cancelled, the thread's result is dropped, which closes it.
+        sharing = await asyncio.to_thread(_open_shared, directory, durability=durability, **options)
+        return cast("AsyncRemoteDB", AsyncSharedDB(sharing))
 
     return Opening(opened)
 
 
-def _connector(
+def _is_url(address: Path) -> bool:
+    return isinstance(address, str) and _URL.match(address) is not None
+
+
+def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:
+    """Return the options of these names. The others describe a store, and are only checked."""
+    of_directory = {*names, "linger_s", "near_bytes", "max_connections"}
+    given = {name: value for name, value in options.items() if value is not None}
+    if options_from({name: given[name] for name in given.keys() - of_directory}).read_only:
+        raise InvalidArgument("read_only is for directories: log in as a user who may only read")
+    return {name: options[name] for name in names if name in options}
+
+
+def _open_shared(
     directory: Path, *, linger_s: float = LINGER_S, near_bytes: int = NEAR_BYTES,
     env: Env | None = None, **options: Any,
-) -> tuple[OwnerConnector, dict[str, Any]]:  # fmt: skip
-    """Create the directory if needed; return its connector, and the options that were given."""
+) -> Sharing:  # fmt: skip
+    """Create the directory if needed, and open its store or wait for its owner."""
     from marram.foundation.env.posix import posix_env
-    from marram.shared.place import OwnerConnector
+    from marram.shared.sharing import Sharing
     from marram.storage.store.directory import prepare_directory
 
     if env is not None:
-        raise InvalidArgument("env cannot be used with shared=True: the owner is another process")
+        raise InvalidArgument(
+            "env cannot be used with shared=True: its store may move to another process"
+        )
     if isinstance(linger_s, bool) or not isinstance(linger_s, int | float) or not linger_s > 0:
         raise InvalidArgument(f"linger_s must be a positive number, not {linger_s!r}")
     if isinstance(near_bytes, bool) or not isinstance(near_bytes, int) or near_bytes < 0:
@@ -154,17 +166,10 @@ def _connector(
             "connect()"
         )
     given.pop("create", None)
-    return OwnerConnector(path, given, linger_s, near_bytes), given
-
-
-def _agree_on_options(connector: OwnerConnector, given: dict[str, Any]) -> None:
-    """Raise InvalidArgument if a given option differs from the owner's; else adopt the owner's."""
-    running = connector.running_options()
-    for name, value in given.items():
-        present = running.get(name)
-        if present is not None and present != value:
-            raise InvalidArgument(
-                f"{connector.name} is shared with {name}={present!r} now, not {value!r}: "
-                "leave it out, or open the store after all other processes have closed it"
-            )
-    connector.options = {**connector.options, **running}
+    sharing = Sharing(path, given, linger_s, near_bytes)
+    try:
+        sharing.find()
+    except BaseException:
+        sharing.close()
+        raise
+    return sharing

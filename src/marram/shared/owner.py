@@ -1,10 +1,15 @@
-"""The owner of a shared directory: a server on one Unix socket that exits when it has no clients.
+"""The background owner of a shared directory: a server on one Unix socket, which ends by itself.
 
-    starting   It opens the store, and sends "ready" or the error to the process that started it.
-    serving    It runs until it has had no client for linger_s, or for ten times as long as opening
-               took if that is longer: restarting must not cost more than staying. It also stops if
-               the store has failed, or if it has become unreachable.
-    ending     It holds owner.lock, so that a new client waits, and then starts the next owner.
+    starting   It opens the store, and sends "ready" or the error to the process that started it. If
+               that process has the store itself, it first waits for it (local_owner.py).
+    serving    It runs until it has had no client for linger_s; or until, for hand_back_s, its only
+               clients were the shared handles of one process, which then opens the store itself.
+               Each time is at least ten times as long as opening took: a restart must not cost
+               more than staying. It also stops if the store has failed, or it is unreachable.
+    ending     It holds owner.lock, so that a new client waits, and then finds no owner.
+
+Any other client, such as redis-cli or an earlier release, keeps it running. So do an open snapshot
+or transaction, and a checkpoint or backup in progress.
 
 An owner is unreachable if a new process might not find it: owner.lock or owner.touches was removed,
 moved or replaced, or a directory above them was moved. Or another owner has written to owner.lock;
@@ -29,6 +34,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
+from importlib import import_module
 from typing import Any, Final
 
 from marram.errors import Locked
@@ -37,17 +43,26 @@ from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 from marram.foundation.env.lock import is_shared
-from marram.foundation.env.processes import LockFile, bound_log
+from marram.foundation.env.processes import LockFile, bound_log, read_all
 from marram.foundation.options import Options
 from marram.server.app import EXIT_FAILED, Server, collector_tuned, install_signals, serve
 from marram.server.config import AUTO, OFF, ServerConfig
-from marram.shared.place import READY, VERSION, encode_error
-from marram.version import __version__
+from marram.server.listeners.local import LocalConnection
+from marram.shared.local_owner import needs_checkpoint
+from marram.shared.place import (
+    HAND_BACK_S,
+    LOADED,
+    READY,
+    SHARING_LIBRARY,
+    encode_error,
+    encode_info,
+)
+from marram.storage.engines.choice import LSM
 
 LOG_MAX: Final = 1 << 20
 
 _PAUSE_S: Final = 0.02
-_CHECK_S: Final = 1.0  # how often it checks whether to exit
+_CHECK_S: Final = 0.25  # how often it checks whether to exit
 _ENDING_S: Final = 60.0  # how long the previous owner may take to exit
 _NOTICE_S: Final = 1.5  # an unreachable owner has noticed that by then
 # How long to wait if LOCK names no owner: its holder may be an owner that is starting or exiting.
@@ -70,6 +85,7 @@ class Owner:
 
     listener: the descriptor of its listening socket.
     tells: the descriptor of the pipe to its starter, for "ready" or an error.
+    waits_for: that of a pipe which the starter closes once it has handed the store over.
     """
 
     def __init__(
@@ -79,13 +95,17 @@ class Owner:
         tells: int,
         linger_s: float,
         options: dict[str, Any],
+        waits_for: int = NO_FD,
+        hand_back_s: float = HAND_BACK_S,
     ) -> None:
         self._directory = directory
         # Resolved now, because a symbolic link in the path may point elsewhere by the end.
         self._socket = f"{os.path.realpath(directory)}/{OWNER_SOCKET}"
         self._listener = socket.socket(fileno=listener)
         self._status_fd = tells
+        self._waits_for = waits_for
         self._linger_s = linger_s
+        self._hand_back_s = hand_back_s
         self._options = Options(**options)
         self._lock = LockFile(f"{directory}/{OWNER_LOCK}")
 
@@ -106,6 +126,7 @@ class Owner:
 
     async def _serve(self, config: ServerConfig) -> int:
         try:
+            self._wait_for_starter()
             server = await self._start_server(config)
         except Exception as error:
             self._report(encode_error(error))
@@ -118,7 +139,19 @@ class Owner:
             if has_lock:  # else the socket may be the next owner's already
                 with suppress(FileNotFoundError):
                     posix_env().remove(self._socket)
+            self._lock.close()  # now: freeing a large store's memory delays the exit
         return EXIT_FAILED if server.store.failure is not None else 0
+
+    def _wait_for_starter(self) -> None:
+        """If the starter has the store, wait until it has handed it over, or has ended."""
+        if self._waits_for != NO_FD:
+            import_module("ctypes")  # what opening would import, while the starter's calls wait
+            if self._options.engine == LSM:
+                import_module("marram.storage.engines.lsm.engine")
+            with suppress(BrokenPipeError):
+                os.write(self._status_fd, LOADED)
+            read_all(self._waits_for)
+            os.close(self._waits_for)
 
     async def _start_server(self, config: ServerConfig) -> Server:
         """Open the store and start a server. Wait for a previous owner that is exiting."""
@@ -145,7 +178,9 @@ class Owner:
             else:
                 self._listener.close()  # the server has its own copy, and closes that when it ends
                 self._write_info(server.store.engine.name)
-                self._linger_s = max(self._linger_s, _LINGER_OPENINGS * (now() - tried))
+                least_s = _LINGER_OPENINGS * (now() - tried)
+                self._linger_s = max(self._linger_s, least_s)
+                self._hand_back_s = max(self._hand_back_s, least_s)
                 return server
 
     def _renew_lock(self) -> None:
@@ -161,6 +196,7 @@ class Owner:
         """Wait until it is time to exit; return whether this owner then holds owner.lock."""
         loop = asyncio.get_running_loop()
         quiet_since, accepted = loop.time(), 0
+        alone_since, pid_changes, is_log_short = loop.time(), 0, False
         with self._watched(server, loop):
             while True:
                 with suppress(TimeoutError):
@@ -171,11 +207,20 @@ class Owner:
                     return self._lock.is_as_written() and self._lock.take()
                 bound_log(LOG_MAX)
                 clients = server.clients
-                is_busy = clients.connections or server.store.stats()["checkpoint"]["running"]
-                if is_busy or clients.accepted != accepted:
+                is_busy = server.node.upkeep.is_working
+                if is_busy or clients.connections or clients.accepted != accepted:
                     accepted, quiet_since = clients.accepted, loop.time()
                 elif loop.time() - quiet_since >= self._linger_s and self._lock.take():
                     return True  # if the lock is taken, another process is about to connect
+                if clients.pid_changes != pid_changes or not _serves_one_process(server):
+                    alone_since, pid_changes, is_log_short = loop.time(), clients.pid_changes, False
+                elif is_busy or loop.time() - alone_since < self._hand_back_s:
+                    continue
+                elif not is_log_short and needs_checkpoint(server.store):
+                    is_log_short = server.store.start_checkpoint()
+                elif self._lock.take():
+                    server.node.snapshots.is_refusing = True
+                    return True
 
     @contextmanager
     def _watched(self, server: Server, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
@@ -206,11 +251,20 @@ class Owner:
 
     def _write_info(self, engine: str | None) -> None:
         """Write this owner's options and version into owner.lock, for place.py."""
-        info = {**asdict(self._options), "engine": engine, VERSION: __version__}
-        text = json.dumps(info).encode()
-        self._lock.write(text)
+        self._lock.write(encode_info({**asdict(self._options), "engine": engine}))
 
     def _report(self, text: bytes) -> None:
         with suppress(BrokenPipeError):  # the starter was killed
             os.write(self._status_fd, text)
         os.close(self._status_fd)
+
+
+def _serves_one_process(server: Server) -> bool:
+    """Whether all clients are one process that can take the store, and would lose nothing."""
+    pids = {
+        each.pid
+        if isinstance(each, LocalConnection) and each.session.lib_name == SHARING_LIBRARY
+        else 0
+        for each in server.clients.connections
+    }
+    return len(pids) == 1 and 0 not in pids and not server.node.snapshots.num_open()

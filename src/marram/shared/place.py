@@ -1,23 +1,26 @@
-"""Connects to the owner of a shared directory, and starts one if there is none.
+"""Connects to the owner of a shared directory, and starts a background owner if there is none.
 
-The owner has three files in the directory:
+The process that has the store has three files in the directory:
 
     owner.sock   where it listens
     owner.lock   locked while an owner starts or exits; its text has the owner's options and version
-    owner.log    its log
+    owner.log    the log of a background owner
 
 connect() first tries the socket. If no owner is there, it waits for owner.lock and tries again. If
 there is still none, it listens on a new owner.sock, starts an owner that inherits this socket, and
 waits until that one is ready. The new socket replaces a dead one that a killed owner left behind.
 
 * Only one owner starts at a time. Its starter listens before the owner runs, so other processes are
-  not refused meanwhile: they wait for the owner's greeting.
+  not refused meanwhile: they wait in the socket's queue.
 * If the owner cannot start, its starter raises the error, as marram.open() would have.
+* A connection is returned once a PING on it was answered. The listener may be a program that has
+  the store itself (local_owner.py), and must first hand it over. If that program does not, the
+  visitor logs a warning after WARN_S, and raises Locked after LIMIT_S.
 * The newest version of marram owns the directory. A process that finds an older owner shuts it down
   and starts the next one, which the other clients do not notice. So an upgrade reaches the owner
   even if some process is always connected.
 
-Not here: what the owner does (owner.py).
+Not here: what the owner does (owner.py), and opening the store in this process (sharing.py).
 Threading: any thread; `options` is replaced, never changed in place.
 """
 
@@ -25,15 +28,16 @@ from __future__ import annotations
 
 import errno
 import json
+import logging
 import os
 import re
+import select
 import socket
 from contextlib import suppress
 from dataclasses import fields
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from marram import errors
-from marram.api.client.near_cache import NearCache
 from marram.errors import ConnectionLost, Error, Locked, ReadOnly, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.key_versions import KeyVersions
@@ -46,16 +50,23 @@ from marram.foundation.env.processes import (
     LockFile,
     listen,
     owner_of,
+    peer_of,
     pipe,
     reach,
     read_all,
     start_detached,
-    uid_of,
 )
 from marram.foundation.options import Options
-from marram.foundation.protocol.resp_client import encode_command
 from marram.storage.store.eviction import POLICIES
 from marram.version import __version__
+
+if TYPE_CHECKING:
+    from marram.api.client.near_cache import NearCache
+
+_logger = logging.getLogger("marram.store")
+
+LOADED: Final = b"+"
+"""What an owner sends a process that hands the store over, once it is ready to open it."""
 
 READY: Final = b"ready"
 """What an owner sends its starter once it serves. If it can't start, it sends encode_error()."""
@@ -63,6 +74,30 @@ READY: Final = b"ready"
 VERSION: Final = "marram_version"
 """The key of the owner's version in owner.lock, beside its options."""
 
+ALONE: Final = "alone_pid"
+"""The key in owner.lock of the pid of a program that has the store itself."""
+
+CANNOT_SHARE: Final = b"CANNOTSHARE"
+"""The code of the error that such a program replies with if it cannot start an owner."""
+
+SHARING_LIBRARY: Final = b"marram(shared)"
+"""The library name of clients that can take the store back from a background owner."""
+
+HAND_BACK_S: Final = 1.0
+"""How long one process has to be the only client, at least, before it gets the store back."""
+
+OWNER_ENDED: Final = (ConnectionLost, ChildProcessError)
+"""The errors for an owner that ended while it started. It may have been killed, so try again."""
+
+START_TRIES: Final = 3
+WARN_S: Final = 5.0
+LIMIT_S: Final = 60.0
+
+_LOOK_S: Final = 0.5  # how often a visitor that waits checks why
+_TRIES: Final = 50
+_HOLDS_THE_GIL: Final = "it may be in C code that holds the GIL"
+_PING: Final = b"*1\r\n$4\r\nPING\r\n"
+_SHUTDOWN: Final = b"*1\r\n$8\r\nSHUTDOWN\r\n"
 _TEXT_MAX: Final = 1 << 16
 _NO_SOCKETS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
@@ -74,6 +109,8 @@ class OwnerConnector:
     linger_s: how long that owner keeps running without clients.
     near_bytes: the size of this process's client-side cache; 0 for none.
     """
+
+    library = b"marram"
 
     def __init__(
         self, directory: str, options: dict[str, Any], linger_s: float, near_bytes: int
@@ -87,8 +124,28 @@ class OwnerConnector:
     def connect(self) -> socket.socket:
         """Return a connection to the owner; start one if there is none.
 
-        Raises what marram.open() does, and ConnectionLost if the owner exited meanwhile.
+        Raises what marram.open() does, and ConnectionLost if one owner after another ends.
         """
+        failed_starts = 0
+        for _ in range(_TRIES):
+            try:
+                found = self._reach()
+            except OWNER_ENDED:
+                failed_starts += 1
+                if failed_starts == START_TRIES:
+                    raise
+                continue
+            try:
+                if self._is_answered(found):
+                    return found
+            except BaseException:
+                found.close()
+                raise
+            found.close()
+        raise ConnectionLost(f"the owner of {self.name} closes every connection; see {OWNER_LOG}")
+
+    def _reach(self) -> socket.socket:
+        """Return a connection to owner.sock, which may not be served yet."""
         found = self._try_connect()
         if found is not None:
             if not self._is_outdated():
@@ -111,8 +168,40 @@ class OwnerConnector:
             raise ConnectionLost(f"the owner of {self.name} ended at once; see {OWNER_LOG} there")
         return found
 
+    def _is_answered(self, sock: socket.socket) -> bool:
+        """Send a PING and wait for its reply; return False if the listener has ended instead.
+
+        Raises Locked if the process that has the store is stopped, or does not hand it over.
+        """
+        with suppress(ConnectionError):  # there may be a refusal to read all the same
+            sock.sendall(_PING)
+        poll, waited_s, pid = select.poll(), 0.0, peer_of(sock)[0]
+        poll.register(sock, select.POLLIN)
+        while not poll.poll(_LOOK_S * 1000):
+            if holder := stopped_owner(self.name):
+                raise stopped(self.name, holder)
+            if self._owner_info().get(ALONE) != pid:
+                continue  # a store is being opened, which takes as long as it takes
+            waited_s += _LOOK_S
+            why = f"{self.name} is in use by pid {pid}, which has not shared it for {waited_s:g} s"
+            if waited_s >= LIMIT_S:
+                raise Locked(f"{why}: {_HOLDS_THE_GIL}. Try again later, or end that process", pid)
+            if waited_s == WARN_S:
+                _logger.warning("%s: %s. Still waiting", why, _HOLDS_THE_GIL)
+        try:
+            reply = sock.recv(_TEXT_MAX)
+        except ConnectionError:
+            return False
+        code, _, reason = reply.strip().partition(b" ")
+        if code == b"-" + CANNOT_SHARE:
+            why = f"{self.name} is in use by pid {pid}, which cannot share it"
+            raise Locked(f"{why}: {reason.decode(errors='replace')}", pid)
+        return bool(reply)
+
     def near(self, before: NearCache | None) -> NearCache | None:
         """Return the client-side cache for a new connection: `before` if it is still valid."""
+        from marram.api.client.near_cache import NearCache  # a process that is alone needs none
+
         if not self.near_bytes:
             return None
         try:
@@ -135,8 +224,9 @@ class OwnerConnector:
         return self._owner_version() < self._version
 
     def _owner_version(self) -> list[int]:
-        """Return the owner's version as numbers. Until it has written one, assume ours."""
-        return _version_numbers(self._owner_info().get(VERSION, __version__))
+        """Return the owner's version as numbers. If it has written none, assume ours."""
+        version = self._owner_info().get(VERSION)
+        return self._version if version is None else _version_numbers(version)
 
     def _owner_info(self) -> dict[str, Any]:
         """Return the options and version in owner.lock; {} if they cannot be read."""
@@ -164,7 +254,7 @@ class OwnerConnector:
             uid = os.stat(f"{self.name}/{OWNER_SOCKET}").st_uid
             raise _owned_by_another_user(self.name, uid) from None
         if sock is not None:
-            uid = uid_of(sock)
+            _, uid = peer_of(sock)
             if uid not in (0, os.geteuid(), owner_of(self.name)):
                 sock.close()
                 raise _owned_by_another_user(self.name, uid)
@@ -193,13 +283,7 @@ class OwnerConnector:
         """Start an owner, and return when it is ready or raise its error. Needs owner.lock."""
         log = f"{self.name}/{OWNER_LOG}"
         with self._listen() as listener, pipe() as (read_end, write_end):
-            # For Owner(). The names are fixed: the owner may be of another version of marram.
-            arguments = {
-                "directory": self.name, "listener": listener.fd, "tells": write_end.fd,
-                "linger_s": self.linger_s, "options": self.options,
-            }  # fmt: skip
-            inherited = (listener.fd, write_end.fd)
-            start_detached("marram.shared.owner", json.dumps(arguments), inherited, log)
+            launch_owner(self.name, listener, write_end, self.linger_s, self.options, {})
             # Close our copies, so that the pipe and the socket are closed if the owner dies.
             write_end.close()
             listener.close()
@@ -221,10 +305,32 @@ class OwnerConnector:
             ) from error
 
 
+def launch_owner(
+    directory: str, listener: Descriptor, tells: Descriptor, linger_s: float,
+    options: dict[str, Any], more: dict[str, Any], *inherited: Descriptor,
+) -> None:  # fmt: skip
+    """Start a background owner, without waiting for it. Raises Unsupported, OSError.
+
+    The arguments are those of owner.Owner; `more` has the optional ones, and `inherited` their
+    descriptors. Their names are fixed, because the owner may be of another version of marram.
+    """
+    arguments = {
+        "directory": directory, "listener": listener.fd, "tells": tells.fd, "linger_s": linger_s,
+        "options": options, **more,
+    }  # fmt: skip
+    fds = [each.fd for each in (listener, tells, *inherited)]
+    start_detached("marram.shared.owner", json.dumps(arguments), fds, f"{directory}/{OWNER_LOG}")
+
+
+def encode_info(info: dict[str, Any]) -> bytes:
+    """Return the text of owner.lock: an owner's options, and this version."""
+    return json.dumps({**info, VERSION: __version__}).encode()
+
+
 def _shut_down(owner: socket.socket) -> bool:
     """Send SHUTDOWN, and wait until the owner disconnects. Return False if it refuses."""
     with suppress(ConnectionResetError, BrokenPipeError):
-        owner.sendall(encode_command([b"SHUTDOWN"]))
+        owner.sendall(_SHUTDOWN)
         if owner.recv(_TEXT_MAX):
             return False
     owner.close()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import socket
 import threading
 import time
 from collections.abc import Awaitable, Coroutine, Iterator
@@ -18,9 +19,15 @@ from typing import Any
 import marram
 from marram.api.client.foreign.aio import AsyncForeignDB
 from marram.api.client.foreign.url import ForeignTarget
-from marram.api.client.sync import RemoteDB
+from marram.api.client.sync import RemoteDB, handle
+from marram.api.client.url import Target
 from marram.api.handles.element_methods import Keyed
 from marram.api.handles.opening import Keys, Rows
+from marram.foundation.env import posix_env
+from marram.foundation.options import options_from
+from marram.shared.opening import NEAR_BYTES
+from marram.shared.place import OwnerConnector
+from marram.storage.store.directory import prepare_directory
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import shared_url
 from tests.api.client.spread import two_groups
@@ -36,8 +43,8 @@ FACES = ("DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB")
 # that one of the two is enough for these.
 FOREIGN = ("EtcdDB", "DictDB")
 """The same API over etcd, and over the smallest engine that there can be."""
-SHARED = "SharedDB"
-"""marram's own, in a directory that many processes have open."""
+SHARED = ("SharedDB", "VisitedSharedDB", "AsyncSharedDB", "AsyncVisitedSharedDB")
+"""marram's own in a shared directory: alone, and with a visitor who keeps a background owner."""
 APART = "GroupsDB"
 """marram's own over two groups that share the keys."""
 
@@ -181,13 +188,24 @@ def url_of(running: Running, keyspace: int = 0) -> str:
 
 
 @contextlib.contextmanager
-def open_shared(directory: Path, **options: Any) -> Iterator[marram.RemoteDB]:
-    """A store below `directory` that can be shared; its owner has ended at the end."""
+def open_shared(
+    directory: Path, near_bytes: int = NEAR_BYTES, **options: Any
+) -> Iterator[marram.RemoteDB]:
+    """A client that keeps a background owner below `directory`, which has ended at the end."""
+    path = str(directory / "data")
+    prepare_directory(posix_env(), path, options_from(options))
+    connector = OwnerConnector(path, options, LINGER_S, near_bytes)
     try:
-        with marram.open(directory / "data", shared=True, linger_s=LINGER_S, **options) as db:
+        with handle(Target(path, connector=connector), None) as db:
+            db.ping()
             yield db
     finally:
         wait_ended(directory / "data")
+
+
+def visit(directory: Path) -> socket.socket:
+    """A connection like redis-cli's; the store is at a background owner while it is open."""
+    return OwnerConnector(str(directory), {}, LINGER_S, 0).connect()
 
 
 def wait_ended(directory: Path) -> None:
@@ -202,11 +220,14 @@ def wait_ended(directory: Path) -> None:
 def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
     """A store in `directory` behind one of the faces; options: of the store."""
     with contextlib.ExitStack() as stack:
-        if face == "DB":
-            yield Face(stack.enter_context(marram.open(directory / "data", **options)))
-            return
-        if face == "SharedDB":
-            yield Face(stack.enter_context(open_shared(directory, **options)))
+        if face in SHARED:
+            stack.callback(wait_ended, directory / "data")
+            options = {**options, "shared": True, "linger_s": LINGER_S}
+        if face in ("DB", "SharedDB", "VisitedSharedDB"):
+            db = stack.enter_context(marram.open(directory / "data", **options))
+            if "Visited" in face:
+                stack.enter_context(visit(directory / "data"))
+            yield Face(db)
             return
         if face.startswith("Async"):
             loop = LoopThread()
@@ -225,15 +246,12 @@ def opened(face: str, directory: Path, **options: Any) -> Iterator[Any]:
         if face in ("RemoteDB", "GroupsDB"):
             yield Face(stack.enter_context(marram.connect(url_of(running), timeout_s=DEADLINE_S)))
             return
-        if face == "AsyncDB":
+        if face == "AsyncDB" or face in SHARED:
             opening: Any = marram.open_async(directory / "data", **options)
-        elif face == "AsyncSharedDB":
-            stack.callback(wait_ended, directory / "data")
-            opening = marram.open_async(
-                directory / "data", shared=True, linger_s=LINGER_S, **options
-            )
         else:
             opening = marram.connect_async(url_of(running), timeout_s=DEADLINE_S)
         db = loop.run(awaited(opening))
         stack.callback(lambda: loop.run(db.close()))
+        if "Visited" in face:
+            stack.enter_context(visit(directory / "data"))
         yield Blocking(loop, db)

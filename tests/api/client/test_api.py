@@ -59,9 +59,9 @@ APART_REFUSE = {
 
 @pytest.fixture(
     scope="module",
-    params=[(face, {}) for face in (*FACES, SHARED, *FOREIGN, APART)]
+    params=[(face, {}) for face in (*FACES, *SHARED, *FOREIGN, APART)]
     + [("DB", {"engine": "lsm", "memtable_bytes": 10_000})],
-    ids=[*FACES, SHARED, *FOREIGN, APART, "DB-lsm"],
+    ids=[*FACES, *SHARED, *FOREIGN, APART, "DB-lsm"],
 )
 def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
     face, options = request.param
@@ -669,7 +669,7 @@ def test_a_checkpoint_starts_a_generation(db):
     assert db.count() == 7
 
 
-@pytest.mark.parametrize("face", [*FACES, SHARED, *FOREIGN])
+@pytest.mark.parametrize("face", [*FACES, *SHARED, *FOREIGN])
 def test_a_closed_handle_refuses_everything_and_closes_again(face, tmp_path):
     with opened(face, tmp_path) as db:
         db.put(b"k", b"v")
@@ -687,7 +687,7 @@ def test_a_closed_handle_refuses_everything_and_closes_again(face, tmp_path):
                 call()
 
 
-@pytest.mark.parametrize("face", ["DB", "RemoteDB", "SharedDB", "EtcdDB"])
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", *SHARED[:2], "EtcdDB"])
 def test_threads_share_a_handle(face, tmp_path):
     workers, times = 6, 5 if face == "EtcdDB" else 25
     with opened(face, tmp_path) as db:
@@ -709,7 +709,7 @@ def test_threads_share_a_handle(face, tmp_path):
 
 
 def test_what_was_written_is_there_after_reopening(tmp_path):
-    faces = (*FACES, SHARED, "AsyncSharedDB")
+    faces = (*FACES, *SHARED)
     for face in faces:
         with opened(face, tmp_path) as db:
             db.put(face.encode(), b"v")
@@ -717,7 +717,7 @@ def test_what_was_written_is_there_after_reopening(tmp_path):
         assert db.keys() == sorted(face.encode() for face in faces)
 
 
-@pytest.mark.parametrize("face", ["DB", "RemoteDB", "SharedDB", "EtcdDB"])
+@pytest.mark.parametrize("face", ["DB", "RemoteDB", *SHARED[:2], "EtcdDB"])
 def test_the_blocking_faces_are_mappings(face, tmp_path):
     with opened(face, tmp_path) as found:
         check_mapping(found._db)

@@ -339,6 +339,12 @@ class AsyncRemoteDB(
         """Close the connections; idempotent."""
         await self._router.close()
 
+    @classmethod
+    def __subclasshook__(cls, other: type) -> Any:
+        """A handle on a shared directory has all these methods, so it counts as one of these."""
+        is_shared = cls is AsyncRemoteDB and getattr(other, "_is_remote_too", False)
+        return True if is_shared and hasattr(other, "__aiter__") else NotImplemented
+
     async def __aenter__(self) -> Self:
         self._home.check()
         return self

@@ -14,6 +14,7 @@ Threading: pure functions over immutable values.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -212,7 +213,7 @@ def backup(name: str) -> Call[Position]:
     def read(replies: list[Reply]) -> Position:
         return _position(replies[0])
 
-    return Call([(b"BACKUP", name.encode())], read, patient=True)
+    return Call([(b"BACKUP", os.fsencode(name))], read, patient=True)
 
 
 def verify() -> Call[Report]:

@@ -49,9 +49,10 @@ def handshake(target: Target) -> tuple[bytes, int]:
     hello = [b"HELLO", b"3"]
     if target.password:
         hello += [b"AUTH", (target.user or "default").encode(), target.password.encode()]
+    library = b"marram" if target.connector is None else target.connector.library
     commands = [
         hello,
-        [b"CLIENT", b"SETINFO", b"LIB-NAME", b"marram"],
+        [b"CLIENT", b"SETINFO", b"LIB-NAME", library],
         [b"CLIENT", b"SETINFO", b"LIB-VER", __version__.encode()],
         [b"CLUSTER", b"MYID"],
         [b"CLUSTER", b"SLOTS"],

@@ -159,6 +159,12 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
 
     # -- a handle ----------------------------------------------------------------------------------
 
+    @classmethod
+    def __subclasshook__(cls, other: type) -> Any:
+        """A handle on a shared directory has all these methods, so it counts as one of these."""
+        is_shared = cls is RemoteDB and getattr(other, "_is_remote_too", False)
+        return True if is_shared and not hasattr(other, "__aiter__") else NotImplemented
+
     def __enter__(self) -> Self:
         return self
 

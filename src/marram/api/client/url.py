@@ -52,6 +52,11 @@ class Connector(Protocol):
         """The server's name in messages."""
         ...
 
+    @property
+    def library(self) -> bytes:
+        """What the client calls itself in the handshake (CLIENT SETINFO LIB-NAME)."""
+        ...
+
     def connect(self) -> socket.socket:
         """Open a blocking connection.
 

@@ -130,6 +130,11 @@ class AsyncRemoteSource:
 class StartableSource(AsyncSource, Protocol):
     """A source whose starting position can be fixed before the first read."""
 
+    @property
+    def position(self) -> str:
+        """The position after the events that were delivered."""
+        ...
+
     async def begin(self) -> None:
         """Start at the current position, unless `after` or an initial copy was requested."""
         ...
@@ -141,6 +146,11 @@ class BlockingSource:
     def __init__(self, source: StartableSource) -> None:
         self._source = source
         block_on(source.begin())
+
+    @property
+    def position(self) -> str:
+        """The position after the events that were delivered."""
+        return self._source.position
 
     def more(self, wait_s: float | None) -> list[Event]:
         """See Source."""

@@ -91,11 +91,16 @@ def open_async(
             worker.submit(lambda: made[0].close() if made else None)
             worker.stop()
             raise
-        store = made[0].store
-        store.writer.may_block = False  # _AsyncWrapper._wait_for_engine() stalls writers instead
-        return AsyncDB(made[0], worker, store, LoopCommitter(store, worker))
+        return on_loop(made[0].store, worker)
 
     return Opening(opened)
+
+
+def on_loop(store: Store, worker: Worker | None = None) -> AsyncDB:
+    """Return a handle on an open store for the running loop. worker: syncs the log for it."""
+    worker = worker or Worker(store.env, "marram-commit")
+    store.writer.may_block = False  # _AsyncWrapper._wait_for_engine() stalls writers instead
+    return AsyncDB(DB(store), worker, store, LoopCommitter(store, worker))
 
 
 class _AsyncWrapper:

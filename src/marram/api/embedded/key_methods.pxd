@@ -18,6 +18,12 @@ cdef class KeyMethods:
     cdef readonly Py_ssize_t _max_key
     cdef readonly Py_ssize_t _max_value
 
+    @cython.locals(writer=Writer, committed=int64_t)
+    cdef _get(self, key, default)
+
+    @cython.locals(sequence=int64_t)
+    cdef _put(self, key, value, ttl)
+
 
 @cython.locals(memory=MemoryEngine, space=Space)
 cpdef newest_entry(Writer writer, Py_ssize_t keyspace, bytes key)

@@ -18,7 +18,7 @@ from contextlib import suppress
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
-from marram.errors import Behind, InvalidArgument, Reentered, StoreFailed, StoreFull
+from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
 from marram.foundation.arguments import check_key, check_seconds, check_value, to_bytes
 from marram.foundation.coding.batch import delete_of, put_of
 from marram.foundation.coding.entry import Stored, string_of
@@ -92,6 +92,9 @@ class KeyMethods:
         """
         if at_least is not None:
             self._check_reached(at_least)
+        return self._get(key, default)
+
+    def _get(self, key: bytes, default: Any) -> Any:
         if type(key) is not bytes:
             key = to_bytes(key, "key")
         writer = self._writer
@@ -116,6 +119,9 @@ class KeyMethods:
         """
         if acks:
             raise no_replicas_error()
+        self._put(key, value, ttl)
+
+    def _put(self, key: bytes, value: bytes, ttl: float | None) -> None:
         key = check_key(key, self._max_key)
         value = check_value(value, self._max_value)
         self._writer.group_commit.check_outermost()
@@ -154,7 +160,7 @@ class KeyMethods:
             return string_of(entry)
         # A key that was seen as expired must stay expired, so its deletion is logged. A store that
         # can't write at present just hides the key.
-        with suppress(StoreFull, StoreFailed, Reentered):
+        with suppress(StoreFull, StoreFailed, Reentered, Moved):
             self._wait(self._store.expire_key(self._keyspace, key))
         return default
 
@@ -204,7 +210,7 @@ def newest_entry(writer: Writer, keyspace: int, key: bytes) -> Stored | None:
     if type(engine) is MemoryEngine:
         memory: MemoryEngine = engine
         space: Space = memory.spaces[keyspace]
-        return space.get(key)
+        return space.map.get(key)  # type: ignore[no-any-return]  # HOT: get(), without a call
     return engine.spaces[keyspace].get(key)
 
 

@@ -49,6 +49,11 @@ class BufferedWatch(Generic[S]):
         self._events: deque[Event] = deque()
         self._is_open = True
 
+    @property
+    def source(self) -> S:
+        """Where the events come from."""
+        return self._source
+
     def close(self) -> None:
         """End the iteration, also for a reader that waits for the next event; idempotent."""
         self._is_open = False

@@ -192,10 +192,11 @@ def reach(directory: str, name: str) -> socket.socket | None:
     return sock
 
 
-def uid_of(sock: socket.socket) -> int:
-    """The user whose process is at the other end of a Unix socket."""
+def peer_of(sock: socket.socket) -> tuple[int, int]:
+    """(pid, uid) of the process that made the other end of a Unix socket, or its listener."""
     found = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    return int(_UCRED.unpack(found)[1])
+    pid, uid, _ = _UCRED.unpack(found)
+    return pid, uid
 
 
 def owner_of(directory: str) -> int:
@@ -248,14 +249,16 @@ def start_detached(module: str, argument: str, inherited: Sequence[int], log: st
     flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
     log_fd = open_file(log, flags)
     try:
-        done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, stdout=log_fd, stderr=log_fd, cwd="/",
-            pass_fds=inherited, process_group=0, check=False,
-        )  # fmt: skip
+        # A child that another thread forked now would inherit a pipe, for whose end Popen waits.
+        with _guard:
+            process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log_fd, stderr=log_fd, cwd="/",
+                pass_fds=inherited, process_group=0,
+            )  # fmt: skip
     finally:
         os.close(log_fd)
-    if done.returncode:
-        raise OSError(f"{command[0]} ended with code {done.returncode}; see {log}")
+    if code := process.wait():
+        raise ChildProcessError(f"{command[0]} ended with code {code}; see {log}")
 
 
 def bound_log(size_max: int, fd: int = 2) -> None:

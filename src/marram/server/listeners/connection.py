@@ -120,6 +120,8 @@ class ConnectionRegistry:
         self.unauthenticated: dict[Connection, None] = {}
         """Connections that began without a login, oldest first. Some may have logged in since."""
         self.accepted = 0
+        self.last_pid = 0  # of the last client on a Unix socket
+        self.pid_changes = 0  # how often that was another process than before
         self.timed_out = 0
         self.cut_off = 0  # by output limits
         self.protocol_errors = 0

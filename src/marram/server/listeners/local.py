@@ -18,26 +18,30 @@ import socket
 from contextlib import suppress
 from typing import Any
 
-from marram.foundation.env.processes import owner_of, uid_of
+from marram.foundation.env.processes import owner_of, peer_of
 from marram.foundation.protocol.resp import RespLimits
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.resp import RespConnection
 
 
 class LocalConnection(RespConnection):
-    """One client on this machine."""
+    """One client on this machine. pid: its process; 0 if that is in another PID namespace."""
 
-    __slots__ = ("_socket", "_store_node")
+    __slots__ = ("_pids", "_socket", "_store_node", "pid")
 
     def __init__(self, registry: ConnectionRegistry, limits: RespLimits) -> None:
         super().__init__(registry, limits)
         self._store_node = registry.node
+        self.pid = 0
+        self._pids = registry
 
     def connection_made(self, transport: Any) -> None:
         """Accept a client, unless it runs as another user."""
         super().connection_made(transport)
         self._socket = transport.get_extra_info("socket")
-        uid = uid_of(self._socket)
+        self.pid, uid = peer_of(self._socket)
+        self._pids.pid_changes += self.pid != self._pids.last_pid
+        self._pids.last_pid = self.pid
         if uid not in (0, os.geteuid()):
             node = self._store_node
             if not os.geteuid() and node.on_shutdown and uid == owner_of(node.store.directory):

@@ -38,9 +38,12 @@ class Snapshots:
         self._store = store
         self._settings = settings
         self._holders: dict[Session, None] = {}  # sessions that have any
+        self.is_refusing = False  # the server is about to stop, and a snapshot would be lost
 
     def open(self, session: Session, now_ms: int) -> int:
         """Take a snapshot of the session's keyspace; return its id. Raises CommandError."""
+        if self.is_refusing:
+            raise CommandError("TRYAGAIN the server is stopping")
         limit = self._settings.max_snapshots
         if len(session.snapshots) >= limit:
             raise CommandError(f"ERR a connection may have {limit} snapshots")

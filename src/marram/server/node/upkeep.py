@@ -242,12 +242,16 @@ class Upkeep:
         name: of that directory, inside --backup-dir.
         Raises CommandError: backups are off, or one is running.
         """
-        from marram.storage.tools.backup import backup
-
         root = self._settings.backup_dir
         if not root:
             raise CommandError("ERR backups are off: start the server with --backup-dir")
-        return self._run("backup", lambda: answer(backup(self._store, f"{root}/{name}")))
+        return self.backup_to(f"{root}/{name}", answer)
+
+    def backup_to(self, path: str, answer: Callable[[Any], Any]) -> Deferred:
+        """Like backup(), to any path. The caller must have checked that the client may name it."""
+        from marram.storage.tools.backup import backup
+
+        return self._run("backup", lambda: answer(backup(self._store, path)))
 
     def verify(self, answer: Callable[[Any], Any]) -> Deferred:
         """Check every byte of the store's files; the reply is answer(the report)."""
@@ -263,6 +267,11 @@ class Upkeep:
         """
         self.compaction.check()
         return self._run("compact", lambda: answer(self.compaction.run(where)))
+
+    @property
+    def is_working(self) -> bool:
+        """Whether a checkpoint, a backup, a verification or a requested compaction is running."""
+        return bool(self._running) or self._store.generations.is_held()
 
     def _run(self, name: str, work: Callable[[], Any]) -> Deferred:
         """Run `work` in a thread, and reply with its result. One of each name runs at a time."""

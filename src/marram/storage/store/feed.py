@@ -17,9 +17,10 @@ Threading: a feed belongs to one reader.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from typing import Final
 
-from marram.errors import Error, LogGone, Moved, StoreFailed
+from marram.errors import Error, Forked, LogGone, Moved, StoreFailed
 from marram.foundation.coding.batch import batch_end, decode
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import entry_of, flat
@@ -154,9 +155,10 @@ class _Cursor:
                         raise LogGone(f"{error}: {where}") from error
                     after = None
         finally:
-            if pin is not None:
-                self._store.release(pin)
-            self._store.history.unhold(self._name)
+            with suppress(Forked):  # the parent holds them
+                if pin is not None:
+                    self._store.release(pin)
+                self._store.history.unhold(self._name)
 
     def _changes(self, after: FeedPosition) -> Events:
         """Generate the events in the log after a position. Only LogGone ends this."""

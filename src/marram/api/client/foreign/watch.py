@@ -49,6 +49,11 @@ class AsyncForeignSource:
         self._copy: _Copy | None = None
         self._equal_at = 0  # the range is known to be unchanged from `after` up to this sequence
 
+    @property
+    def position(self) -> str:
+        """The position after the events that were delivered; "" if there is none yet."""
+        return "" if self._after is None else str(self._after)
+
     async def begin(self) -> None:
         """Start at the current position, unless `after` or an initial copy was requested."""
         if self._after is None and not self._copies:

@@ -1,0 +1,226 @@
+"""Where a shared directory's store is, seen from one process: here, or at a background owner.
+
+Whichever process has the store listens on owner.sock. So a process that finds no listener is alone,
+and opens the store itself (local_owner.py); all others are clients. The same rule brings the store
+back: a background owner exits when one process is left, and that process's next call finds no
+listener.
+
+Rule moved-changes-nothing: a call that finds the store on the other side raises Moved before it has
+changed anything. So its handle can repeat it there, even if it is an increment.
+
+A move pauses the calls, and a job that visits every minute should not cause two of them each time.
+So each hand-over asks the owner to stay for twice the time since the previous one.
+
+All handles of a process on one directory share one store. It is closed with the last of them.
+
+Not here: the methods of the handles (handle.py, aio.py).
+Threading: any thread. After fork() the child is a visitor like any other process.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import socket
+import threading
+from contextlib import suppress
+from typing import Any, Final, Protocol
+from weakref import WeakSet, WeakValueDictionary
+
+from marram.api.embedded.db import open_db
+from marram.errors import Closed, InvalidArgument, Locked, Moved, Unsupported
+from marram.foundation.env import posix_env
+from marram.foundation.env.layout import OWNER_SOCKET
+from marram.foundation.options import Options, options_from
+from marram.shared.local_owner import LocalOwner
+from marram.shared.place import HAND_BACK_S, SHARING_LIBRARY, OwnerConnector
+from marram.storage.store.store import Store
+from marram.version import __version__
+
+_RARE_S: Final = 600.0  # visits that are further apart than this are worth their two pauses
+
+
+class _Directory:
+    """What the handles of this process on one directory have in common."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()  # held while the store is looked for, opened or closed
+        self.owner: LocalOwner | None = None  # the last one that this process was
+        self.sharings: WeakSet[Sharing] = WeakSet()  # the open ones
+        self.opened_ns = 0  # when it became that
+        self._handed_over_ns: int | None = None
+
+    def hand_back_s(self) -> float:
+        """Record a hand-over; return how long its owner is to wait before it hands back."""
+        last_ns, self._handed_over_ns = self._handed_over_ns, posix_env().monotonic_ns()
+        since_s = _RARE_S if last_ns is None else (self._handed_over_ns - last_ns) / 1e9
+        return HAND_BACK_S if since_s >= _RARE_S else max(HAND_BACK_S, 2 * since_s)
+
+    def is_used(self) -> bool:
+        """Whether a handle is left that was neither closed nor garbage collected."""
+        return bool(self.sharings)
+
+
+_directories: WeakValueDictionary[str, _Directory] = WeakValueDictionary()  # by real path
+
+
+class Handle(Protocol):
+    """A handle on one keyspace, which keeps the store that it last used."""
+
+    def _forget_store(self) -> None: ...
+
+
+class Sharing(OwnerConnector):
+    """One open() of a shared directory: its handles, one for each keyspace, find the store here.
+
+    It is also their client's connector, which raises Moved if the store is in this process.
+    """
+
+    library = SHARING_LIBRARY
+
+    def __init__(
+        self, directory: str, options: dict[str, Any], linger_s: float, near_bytes: int
+    ) -> None:
+        """Nothing is opened before find()."""
+        super().__init__(directory, options, linger_s, near_bytes)
+        self.handles: WeakSet[Handle] = WeakSet()
+        self.limits: Options = options_from(options)
+        self.is_closed = False
+        self._was_client = False
+        self._directory = _directories.setdefault(os.path.realpath(directory), _Directory())
+        with self._directory.lock:
+            self._directory.sharings.add(self)
+
+    def find(self) -> None:
+        """Open the store, or wait until its owner answers. Raises what marram.open() does.
+
+        Raises InvalidArgument if an option that was given differs from the store's.
+        """
+        given = self.options
+        with suppress(Moved):
+            self.connect().close()
+        running = self.running_options()
+        for name, value in given.items():
+            present = running.get(name)
+            if present is not None and present != value:
+                raise InvalidArgument(
+                    f"{self.name} is shared with {name}={present!r} now, not {value!r}: "
+                    "leave it out, or open the store after all other processes have closed it"
+                )
+        self.options = {**given, **running}
+        self.limits = options_from(self.options)
+
+    def store(self) -> Store | None:
+        """Return the store if this process has it. Raises Closed."""
+        if self.is_closed:
+            raise Closed("the store is closed")
+        owner = self._directory.owner
+        return None if owner is None else owner.store
+
+    def check_moved(self, error: Closed, used: Store | None) -> None:
+        """Return if a call that raised `error` can be repeated on the other side; else raise.
+
+        used: the store that the call ran on; None for a background owner's.
+        """
+        present = self.store()
+        if not isinstance(error, Moved) and (used is None or used is present):
+            raise error
+
+    def call_owner(self) -> None:
+        """Return once a background owner has the store, for what only a server can do."""
+        OwnerConnector(self.name, self.options, self.linger_s, 0).connect().close()
+
+    def close(self) -> None:
+        """Make all handles raise Closed; close the store if no other open() uses it. Idempotent."""
+        directory = self._directory
+        with directory.lock:
+            if not self.is_closed:
+                self.is_closed = True
+                for handle in list(self.handles):
+                    handle._forget_store()
+                directory.sharings.discard(self)
+                if directory.owner is not None and not directory.is_used():
+                    directory.owner.close()
+
+    def local_stats(self, store: Store) -> dict[str, Any]:
+        """Return the statistics of this process's store, with the sections that an owner's have."""
+        return {
+            **store.stats(),
+            "server": {
+                "marram_version": __version__,
+                "uptime_s": (posix_env().monotonic_ns() - self._directory.opened_ns) // 10**9,
+                "clients": len(self._directory.sharings),
+            },
+            "replication": {
+                "role": "master", "connected_slaves": 0, "epoch": store.epoch,
+                "history_mark": "{}-{}-{:08x}".format(*store.history.newest()),
+                "deposed_by_epoch": 0, "min_acks": 0, "min_acks_good_replicas": 0,
+                "full_syncs_given": 0, "writes_refused": "", "reads_refused": "",
+            },
+        }  # fmt: skip
+
+    def __reduce__(self) -> Any:
+        return Sharing, (self.name, self.options, self.linger_s, self.near_bytes)
+
+    # -- as a connector --------------------------------------------------------------------------
+
+    def _reach(self) -> socket.socket:
+        directory = self._directory
+        with directory.lock:
+            if directory.owner is not None:
+                directory.owner.check()
+            if self.store() is not None:
+                raise Moved("the store is in this process")
+            found = super()._reach()
+            self._was_client = True
+            return found
+
+    def _start(self) -> None:
+        """Open the store here and raise Moved; or start a background owner, if that is better."""
+        if self._was_client and os.path.exists(f"{self.name}/{OWNER_SOCKET}"):
+            # The owner was killed. Its other clients are about to come, and opening the store here
+            # would only make them wait for two recoveries.
+            with suppress(Unsupported):
+                return super()._start()
+        try:
+            self._open_here()
+        except Locked:
+            # A holder that cannot be reached, or one that does not share. An owner waits for the
+            # first kind to end, and reports the second.
+            return super()._start()
+        raise Moved("the store is in this process")
+
+    def _open_here(self) -> None:
+        listener = self._listen()  # first: other processes wait in its queue during the recovery
+        try:
+            db = open_db(self.name, **self.options)
+            try:
+                directory = self._directory
+                directory.opened_ns = posix_env().monotonic_ns()
+                directory.owner = LocalOwner(db.store, listener, self.linger_s, directory)
+            except BaseException:
+                db.close()
+                raise
+        except BaseException:
+            with suppress(OSError):
+                posix_env().remove(f"{self.name}/{OWNER_SOCKET}")
+            listener.close()
+            raise
+
+
+def _forget_in_child() -> None:
+    """The parent has the store, and its threads, which may have held a lock, are gone."""
+    for directory in list(_directories.values()):
+        directory.lock, directory.owner = threading.RLock(), None
+        for sharing in directory.sharings:
+            sharing._was_client = False
+
+
+def _at_exit() -> None:
+    for directory in list(_directories.values()):
+        if directory.owner is not None:
+            directory.owner.at_exit()
+
+
+os.register_at_fork(after_in_child=_forget_in_child)
+atexit.register(_at_exit)
