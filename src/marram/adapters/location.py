@@ -45,7 +45,7 @@ class Location:
 
     @property
     def db(self) -> Handle:
-        """The handle. Raises what marram.open() and marram.connect() do."""
+        """The handle. Raises what marram.open() does."""
         db = self._opened.get(self._place)
         if db is None:
             made = self._open()
@@ -78,8 +78,6 @@ class Location:
             self._opened.popitem()[1].close()
 
     def _open(self) -> Handle:
-        if _is_url(self._place):
-            return marram.connect(self._place, **self._options)
         return marram.open(self._place, **{"shared": True, **self._options})
 
 
@@ -97,7 +95,7 @@ class AsyncLocation:
         return self._made[0]
 
     async def db(self) -> AsyncHandle:
-        """The running loop's handle. Raises what marram.open() and marram.connect() do."""
+        """The running loop's handle. Raises what marram.open() does."""
         loop = get_running_loop()
         db = self._opened.get(loop)
         if db is None:
@@ -152,8 +150,6 @@ class AsyncLocation:
 
     async def _open(self) -> AsyncHandle:
         place, _, options = self._made
-        if _is_url(place):
-            return await marram.connect_async(place, **options)
         return await marram.open_async(place, **{"shared": True, **options})
 
     def __eq__(self, other: object) -> bool:
@@ -176,7 +172,3 @@ _AFTER_SLASH = chr(ord("/") + 1)
 def _range(folder: str) -> tuple[bytes, bytes]:
     """Return the range [start, stop) of the keys that begin with `folder`."""
     return folder.encode(), (folder[:-1] + _AFTER_SLASH).encode()
-
-
-def _is_url(place: str) -> bool:
-    return "://" in place
