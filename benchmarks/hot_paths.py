@@ -37,16 +37,18 @@ def put(db):
 def get(db):
     for key in keys:
         db.get(key)
-with marram.open(sys.argv[1], durability="none") as db:
+with marram.open(sys.argv[1], durability="none", shared=sys.argv[2] == "True") as db:
     for line in sys.stdin:
         globals()[line.strip()](db)
         print(flush=True)
 """
 
 
-def embedded(counter: Counter, python: str, directory: str) -> Iterator[tuple[str, float]]:
+def embedded(
+    counter: Counter, python: str, directory: str, *, shared: bool = False
+) -> Iterator[tuple[str, float]]:
     """Yield the instructions of each call, with its share of the loop around it."""
-    command = [python, "-c", _PROGRAM, f"{directory}/embedded"]
+    command = [python, "-c", _PROGRAM, f"{directory}/embedded-{shared}", str(shared)]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as program:
@@ -84,16 +86,28 @@ def count_all(source: Path) -> dict[str, float]:
         return dict([*embedded(counter, python, directory), *served(counter, python, directory)])
 
 
+def count_shared(source: Path) -> list[dict[str, float]]:
+    """Return the instructions of put() and get() with shared=True, and without."""
+    with tempfile.TemporaryDirectory() as directory:
+        counter = Counter(tempfile.mkdtemp(dir=directory))
+        python = counter.within(sys.executable, PYTHONPATH=str(source), PYTHONHASHSEED="0")
+        return [dict(embedded(counter, python, directory, shared=each)) for each in (True, False)]
+
+
 @click.command()
+@click.option("--shared", is_flag=True, help="Compare shared=True, alone, with an exclusive store.")
 @click.option(
     "--against",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
     help="The src folder of another checkout, built.",
 )
-def main(against: Path | None) -> None:
+def main(against: Path | None, *, shared: bool) -> None:
     """Count the instructions of the hottest operations."""
-    own = count_all(Path(marram.__file__).parents[1])
-    other = {} if against is None else count_all(against)
+    source = Path(marram.__file__).parents[1]
+    if shared:
+        own, other = count_shared(source)
+    else:
+        own, other = count_all(source), {} if against is None else count_all(against)
     click.echo("instructions      this" + ("     other   ratio" if other else ""))
     for name, count in own.items():
         beside = f" {other[name]:9.0f} {count / other[name]:7.3f}" if other else ""
