@@ -139,6 +139,8 @@ def test_it_closes_cleanly_and_without_a_warning(path: pathlib.Path, engine: str
     assert b"closed" in (path / "LOCK").read_bytes()
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
+        gc.collect()  # what earlier tests have left
+        caught.clear()
         del db
         gc.collect()
     assert not caught
