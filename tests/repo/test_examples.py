@@ -125,7 +125,7 @@ def test_what_the_page_about_processes_shows_runs(tmp_path: pathlib.Path) -> Non
         )
         assert out.returncode == 0, out.stderr
         printed.append(out.stdout)
-    assert printed == ["b'hello'\n", "b'2'\n", "b'hello'\n"]
+    assert printed == ["b'hello'\n", "b'2'\n", "", "b'hello'\n"]
     wait_ended(tmp_path / "data")
 
 
