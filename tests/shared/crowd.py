@@ -34,7 +34,9 @@ def work(directory, options, notes, number, rng):
     try:
         db = marram.open(directory, shared=True, linger_s=SHORT_S, **options)
         state = repr(db)
-        ends = time.monotonic() + rng.choice([0] * 20 + [0.05] * 3 + [1.5])
+        # One that has the store often stays until it has handed it over.
+        stays_s = [0, 1.5] if state.endswith("alone>") else [0] * 20 + [0.05] * 3 + [1.5]
+        ends = time.monotonic() + rng.choice(stays_s)
         for step in range(1 << 30):
             key = b"%d-%d" % (number, step)
             try:

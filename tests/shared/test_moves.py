@@ -421,7 +421,9 @@ WAYS = list(itertools.product(ENGINES, ("sync", "interval", "none")))
 
 
 @pytest.mark.parametrize(("engine", "durability"), drawn(WAYS, "crowd"))
-def test_nothing_is_lost_or_refused_whoever_comes_goes_or_is_killed(tmp_path, engine, durability):
+def test_nothing_is_lost_or_refused_as_processes_come_go_and_are_killed(
+    tmp_path, engine, durability
+):
     """TEST_DEPTH=14 takes 10,000 processes in all; -s shows the counts."""
     processes = max(48, round(120 * DEPTH))
     arguments = [tmp_path / "data", engine, durability, processes, SEED]
