@@ -1,6 +1,6 @@
 """python -m benchmarks.moves: what shared=True costs at opening, and when the store moves.
 
-Prints the figures of docs/processes.md. Opening: a new process imports marram and opens an existing
+Prints the figures of docs/processes.md. Opening: a new process, after its imports, opens a small
 store, with and without `shared` in turns. Moves: four threads write with durability "sync" while a
 visitor comes and goes; the figure is their longest call in each direction. Medians of the rounds.
 
@@ -31,8 +31,8 @@ _SETTLE_S: Final = 0.3
 
 _OPENS: Final = """
 import sys, time
+import marram.shared.opening  # and with it the embedded store, which both kinds need
 began = time.perf_counter()
-import marram
 db = marram.open(sys.argv[1], shared=sys.argv[2] == "True")
 db.get(b"k")
 print(time.perf_counter() - began)
