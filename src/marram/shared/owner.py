@@ -31,8 +31,8 @@ import asyncio
 import json
 import os
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict
 from importlib import import_module
 from typing import Any, Final
@@ -196,14 +196,19 @@ class Owner:
         """Wait until it is time to exit; return whether this owner then holds owner.lock."""
         loop = asyncio.get_running_loop()
         quiet_since, accepted = loop.time(), 0
-        alone_since, pid_changes, is_log_short = loop.time(), 0, False
-        with self._watched(server, loop):
+        alone_since, pid_changes, has_checkpointed = loop.time(), 0, False
+
+        def stop_if_unreachable() -> None:
+            if is_unreachable(server, self._lock):
+                server.request_stop()
+
+        with watching_lock(self._directory, stop_if_unreachable):
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(min(_CHECK_S, self._linger_s / 4)):
                         await server.wait_stopped()
                 has_failed = server.store.failure is not None  # only reopening heals that
-                if self._is_unreachable(server) or server.is_stopping or has_failed:
+                if is_unreachable(server, self._lock) or server.is_stopping or has_failed:
                     return self._lock.is_as_written() and self._lock.take()
                 bound_log(LOG_MAX)
                 clients = server.clients
@@ -213,41 +218,18 @@ class Owner:
                 elif loop.time() - quiet_since >= self._linger_s and self._lock.take():
                     return True  # if the lock is taken, another process is about to connect
                 if clients.pid_changes != pid_changes or not _serves_one_process(server):
-                    alone_since, pid_changes, is_log_short = loop.time(), clients.pid_changes, False
+                    alone_since, pid_changes, has_checkpointed = (
+                        loop.time(),
+                        clients.pid_changes,
+                        False,
+                    )
                 elif is_busy or loop.time() - alone_since < self._hand_back_s:
                     continue
-                elif not is_log_short and needs_checkpoint(server.store):
-                    is_log_short = server.store.start_checkpoint()
+                elif not has_checkpointed and needs_checkpoint(server.store):
+                    has_checkpointed = server.store.start_checkpoint()
                 elif self._lock.take():
                     server.node.snapshots.is_refusing = True
                     return True
-
-    @contextmanager
-    def _watched(self, server: Server, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-        """Stop the server as soon as it is unreachable. Without inotify, polling finds it later."""
-        watch = FileWatch(f"{self._directory}/{OWNER_LOCK}")
-
-        def check() -> None:
-            watch.clear()
-            if self._is_unreachable(server):
-                server.request_stop()
-
-        if watch.fd != NO_FD:
-            loop.add_reader(watch.fd, check)
-        try:
-            yield
-        finally:
-            loop.remove_reader(watch.fd)
-            watch.close()
-
-    def _is_unreachable(self, server: Server) -> bool:
-        """Whether new processes might not find this owner. If so, invalidate clients' caches."""
-        version_writer = server.store.writer.version_writer
-        if self._lock.is_as_written() and (version_writer is None or version_writer.is_in_place()):
-            return False
-        if version_writer is not None:
-            version_writer.invalidate_all()
-        return True
 
     def _write_info(self, engine: str | None) -> None:
         """Write this owner's options and version into owner.lock, for place.py."""
@@ -257,6 +239,35 @@ class Owner:
         with suppress(BrokenPipeError):  # the starter was killed
             os.write(self._status_fd, text)
         os.close(self._status_fd)
+
+
+def is_unreachable(server: Server, lock: LockFile) -> bool:
+    """Whether new processes might not find this server. If so, invalidate clients' caches."""
+    version_writer = server.store.writer.version_writer
+    if lock.is_as_written() and (version_writer is None or version_writer.is_in_place()):
+        return False
+    if version_writer is not None:
+        version_writer.invalidate_all()
+    return True
+
+
+@contextmanager
+def watching_lock(directory: str, on_change: Callable[[], None]) -> Iterator[None]:
+    """Call on_change() when owner.lock changes. That needs inotify, so the caller must poll too."""
+    loop = asyncio.get_running_loop()
+    with closing(FileWatch(f"{directory}/{OWNER_LOCK}")) as watch:
+
+        def changed() -> None:
+            watch.clear()
+            on_change()
+
+        if watch.fd != NO_FD:
+            loop.add_reader(watch.fd, changed)
+        try:
+            yield
+        finally:
+            if watch.fd != NO_FD:
+                loop.remove_reader(watch.fd)
 
 
 def _serves_one_process(server: Server) -> bool:

@@ -32,8 +32,6 @@ from typing import Any, Final
 
 from marram.errors import ConnectionLost, Locked
 from marram.foundation.env import posix_env
-from marram.foundation.env.file import NO_FD
-from marram.foundation.env.kernel import FileWatch
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_SOCKET
 from marram.foundation.env.lock import DirectoryLock, is_shared
 from marram.foundation.env.processes import LockFile, listen, reach
@@ -43,6 +41,7 @@ from marram.server import systemd
 from marram.server.app import EXIT_FAILED, LOCAL, Server, run_started, serve
 from marram.server.config import OPTIONS, ServerConfig
 from marram.server.logs import event
+from marram.shared.owner import is_unreachable, watching_lock
 from marram.shared.place import OwnerConnector
 
 _logger = logging.getLogger("marram.server")
@@ -231,37 +230,22 @@ class _Successor:
     @contextmanager
     def _watched(self) -> Iterator[None]:
         """Stop the server as soon as it is unreachable. Without inotify, polling finds it later."""
-        loop = asyncio.get_running_loop()
-        watch = FileWatch(f"{self._directory}/{OWNER_LOCK}")
-
-        def on_change() -> None:
-            watch.clear()
-            self._stop_if_unreachable()
 
         async def poll() -> None:
             while True:
                 await asyncio.sleep(_CHECK_S)
                 self._stop_if_unreachable()
 
-        polling = loop.create_task(poll())
-        if watch.fd != NO_FD:
-            loop.add_reader(watch.fd, on_change)
+        polling = asyncio.create_task(poll())
         try:
-            yield
+            with watching_lock(self._directory, self._stop_if_unreachable):
+                yield
         finally:
             polling.cancel()
-            if watch.fd != NO_FD:
-                loop.remove_reader(watch.fd)
-            watch.close()
 
     def _stop_if_unreachable(self) -> None:
-        if self._server.is_stopping:
+        if self._server.is_stopping or not is_unreachable(self._server, self._lock):
             return
-        versions = self._server.store.writer.version_writer
-        if self._lock.is_as_written() and (versions is None or versions.is_in_place()):
-            return
-        if versions is not None:
-            versions.invalidate_all()
         reason = "the directory was moved, or its owner.* files were removed or replaced"
         event(_logger, logging.ERROR, "programs can't find this server", reason=reason)
         self._was_unreachable = True
