@@ -224,6 +224,14 @@ def test_every_member_of_either_kind_of_handle_is_there(data):
             assert dict(backup.items()) == {b"k": b"v"}
 
 
+def test_a_scan_refuses_bad_arguments_at_the_call_on_either_side(data):
+    with shared(data) as db:
+        with pytest.raises(marram.InvalidType):
+            db.scan("text")
+        with visit(data), pytest.raises(marram.InvalidType):
+            db.scan("text")
+
+
 def test_coroutines_go_on_while_the_store_moves(data):
     async def main():
         async with (

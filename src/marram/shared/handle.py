@@ -41,7 +41,7 @@ from marram.errors import (
     ServerError,
     Unsupported,
 )
-from marram.foundation.arguments import check_key, check_keyspace
+from marram.foundation.arguments import check_key, check_keyspace, checked_count, scan_bounds
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
@@ -136,10 +136,15 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
             chunks = db.scan_chunks(prefix, start, stop, reverse, limit, chunk, at_least=at_least)
             return next(chunks, []), chunks  # the first chunk takes the snapshot
 
-        first, rest = self._on_either(begin)
-        if first:
-            yield first
-            yield from rest
+        def generate() -> Iterator[list[Pair]]:
+            first, rest = self._on_either(begin)
+            if first:
+                yield first
+                yield from rest
+
+        scan_bounds(prefix, start, stop)  # bad arguments raise now, and not at the first row
+        checked_count(limit, "limit")
+        return generate()
 
     def watch(
         self, prefix: bytes = b"", after: After = None, *, snapshot: bool = False,
