@@ -122,6 +122,7 @@ def test_a_starter_that_is_killed_meanwhile_blocks_no_other_process(tmp_path: Pa
     starter.wait()
     with open_shared(tmp_path) as db:
         db[b"k"] = b"v"
+        assert db[b"k"] == b"v"
 
 
 def test_a_process_without_standard_streams_starts_an_owner(tmp_path: Path) -> None:

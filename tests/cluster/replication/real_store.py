@@ -43,7 +43,7 @@ class RealStore:
     def __init__(self, env: MemoryEnv, options: Options) -> None:
         self.env = env
         self.store = Store.open(DIRECTORY, env, options)
-        self.store.writer.may_block = False  # there is nobody who could wait
+        self.store.writer.may_block = False  # the simulation has no thread that could wait
         self.store.writer.expiry.is_active = False  # the shell knows of every batch
         self.history = self.store.history
 

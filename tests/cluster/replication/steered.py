@@ -117,7 +117,7 @@ class SteeredWorld(ShortWorld):
     def __init__(self, seed: int = 1, names: tuple[str, ...] = ("a", "b", "c")) -> None:
         self.said: dict[
             str, list[tuple[bytes, ElectionMessage]]
-        ] = {}  # and not heard yet, by who is to
+        ] = {}  # not delivered yet, by recipient
         super().__init__(seed, names)
         self.network.cut = set(permutations(names, 2))
 

@@ -442,7 +442,7 @@ class World:
     # -- the end -----------------------------------------------------------------------------------
 
     def calm(self) -> None:
-        """All is well again; whoever is the primary, all come to agree."""
+        """End all faults; the nodes must then converge, whichever is the primary."""
         self.network.cut.clear()
         self.network.weather = Weather(2)
         for node in self.nodes.values():

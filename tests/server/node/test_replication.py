@@ -475,7 +475,7 @@ def test_a_write_with_min_acks_is_committed_once_the_replicas_disk_has_it(net: N
     assert primary.store.positions.durable == 1
     assert primary.store.committed == 0
     reader("GET", "k")
-    assert reader.reply_position == 1, "nobody reads what is not committed"
+    assert reader.reply_position == 1, "a read waits for the commit"
     net.heal()
     primary.node.replication.tick()
     net.advance(3000)

@@ -414,7 +414,7 @@ HITCHES: dict[str, Callable[[Net], Any]] = {
     "the giver dies": lambda net: net.crash("a", 0.5, 1),
     "the taker dies": lambda net: net.crash("b", 0.5, 1),
     "it is cancelled": lambda net: net.worlds["b"].client()("CLUSTER", "TAKE", "NOTHING"),
-    "the copy begins anew": lambda net: restart(shard(net, "b")),
+    "the copy restarts": lambda net: restart(shard(net, "b")),
 }
 
 

@@ -30,7 +30,7 @@ from tests.storage.store.parts import HEADER, PATH, make_writer
 
 
 class HeldSync:
-    """Holds every sync of an environment: `entered` when one is under way, until `release`."""
+    """Blocks every sync of an environment until `release` is set; a sync sets `entered`."""
 
     def __init__(self, env: MemoryEnv) -> None:
         self.entered, self.release = threading.Event(), threading.Event()
@@ -306,7 +306,7 @@ def test_what_is_not_synced_was_written_within_the_limit() -> None:
     assert not at_once(writer, b"c")
     writer.group_commit.wait(writer.positions.last)
     assert writer.group_commit.log.synced == writer.group_commit.log.end
-    assert at_once(writer, b"d"), "and it counts anew from that sync"
+    assert at_once(writer, b"d"), "the count restarts at that sync"
     env.advance(101)
     writer.group_commit.note_sync(
         env.monotonic_ns() - 50
@@ -337,7 +337,7 @@ def test_a_unit_is_applied_as_it_is_written_and_logged_as_one_batch() -> None:
     assert write(writer, b"a") == 2
     assert writer.engine.spaces[0].get(b"a") == b"v"
     assert writer.write(Batch(None, [put(0, b"b", b"2"), put(0, b"a", b"3")])) == 2
-    assert writer.positions.stepwise == 2, "who reads without the lock reads again"
+    assert writer.positions.stepwise == 2, "a lock-free reader retries"
     assert writer.positions.committed_at(b"b") == 2
     assert writer.end_unit() == 2
     assert write(writer, b"after") == 3
@@ -678,7 +678,7 @@ def test_who_could_write_a_group_waits_for_those_who_shared_the_last() -> None:
         made.thread = thread
         return made
 
-    assert not wait_queue.expects_more(False, clock), "a lone one waits for nobody"
+    assert not wait_queue.expects_more(False, clock), "a single writer does not wait"
     wait_queue.add(turn(1))
     wait_queue.add(turn(2))
     wait_queue.note_served(clock)
@@ -737,7 +737,7 @@ def test_threads_that_write_again_and_again_share_each_group() -> None:
     assert writer.positions.group_count < 60, "two by turns would be 80"
 
 
-# -- who waits -------------------------------------------------------------------------------------
+# -- wait queue ------------------------------------------------------------------------------------
 
 
 @pytest.fixture

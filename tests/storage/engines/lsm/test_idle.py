@@ -1,4 +1,4 @@
-"""engines/lsm/idle.py: what is done while nobody writes, and how it ends."""
+"""engines/lsm/idle.py: the compactions of an idle store, and how they end."""
 
 from __future__ import annotations
 
