@@ -640,6 +640,7 @@ def test_a_transaction_sets_deadlines(db):
 
 
 def test_positions_grow_with_every_write(db):
+    db.put(b"k", b"")  # a store that was never written is still at epoch 0
     first = db.position()
     db.put(b"k", b"v")
     second = db.position()
