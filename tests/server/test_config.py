@@ -10,6 +10,7 @@ import pytest
 
 from marram.errors import InvalidArgument
 from marram.foundation.options import Options
+from marram.server.app import serve
 from marram.server.config import OFF, OPTIONS, ServerConfig, is_loopback, load, values_of
 from tests.depth import SEED, deep
 
@@ -147,6 +148,30 @@ def test_a_password_shows_in_no_message_and_no_repr(tmp_path: Path) -> None:
     file.write_text("\n")
     assert "empty line" in refusal({"password_file": str(file)}, {})
     assert "No such file" in refusal({"password_file": str(tmp_path / "none")}, {})
+    file.write_text("x" * (2 << 20))
+    assert "a line longer than" in refusal({"password_file": str(file)}, {})
+
+
+def test_white_space_stays_in_a_password_and_is_warned_of(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def live(config: ServerConfig) -> int:
+        return 0
+
+    file = tmp_path / "secret"
+    for text, warnings in (("canary ", 1), ("\tcanary", 1), ("\ufeffcanary", 1), ("can ary", 0)):
+        file.write_text(f"{text}\r\n", encoding="utf-8")
+        config = load({"password_file": str(file)}, {})
+        assert config.password == text
+        serve(config, live)
+        log = capsys.readouterr().err
+        assert (log.count("ends with white space"), "ary" in log) == (warnings, False)
+    assert ServerConfig(primary_password="x\n").padded_passwords() == ["primary_password"]
+
+
+def test_white_space_around_an_address_is_dropped() -> None:
+    config = load({}, {"MARRAM_HOST": "127.0.0.1 ", "MARRAM_CLUSTER": "new\r"})
+    assert (config.host, config.cluster) == ("127.0.0.1", "new")
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.168.1.5", "example.org"])

@@ -40,6 +40,17 @@ def test_json_is_one_ascii_object_a_record() -> None:
     assert all(line.isascii() and "\x1b" not in line for line in lines("json"))
 
 
+def test_json_has_nothing_that_a_strict_reader_refuses() -> None:
+    stream, name = io.StringIO(), b"caf\xe9".decode(errors="surrogateescape")
+    with installed("json", "info", stream):
+        fields = {"files": [{name: name}], "lag": float("inf"), "fine": ["\U0001f33e", 1.5, None]}
+        event(logging.getLogger("marram.test"), logging.INFO, name, **fields)
+    record = json.loads(stream.getvalue())
+    assert record["event"] == r"caf\udce9"
+    assert record["files"] == [{r"caf\udce9": r"caf\udce9"}]
+    assert (record["lag"], record["fine"]) == ("inf", fields["fine"])
+
+
 def test_lines_for_people_escape_what_clients_sent() -> None:
     shown_lines = lines("human")
     assert shown_lines[0].endswith(r"test: client came  client=a\r\nb\x1b[31m\u202ered  count=3")

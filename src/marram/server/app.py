@@ -499,6 +499,11 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
     with logs.installed(config.log_format, config.log_level):
         try:
             config.check_exposure()
+            for name in config.padded_passwords():
+                event(
+                    _logger, logging.WARNING, "a password begins or ends with white space",
+                    option=name, reason="it is part of the password, so logins must have it too",
+                )  # fmt: skip
             config = _raise_file_limit(config)
             with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
                 return runner.run((live or _main)(config))

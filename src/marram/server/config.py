@@ -37,6 +37,7 @@ DEFAULT_FILE: Final = "marram.toml"
 
 _FILE_MAX = 1 * MIB
 _SHOWN_MAX = 80  # characters of a wrong name in a message
+_PADDED = re.compile(r"\A[\s\ufeff]|\s\Z")
 
 OFF: Final = "off"
 """The value of a port whose listener is disabled."""
@@ -386,6 +387,8 @@ class ServerConfig:
     def __post_init__(self) -> None:
         for each in OPTIONS:
             object.__setattr__(self, each.name, each.convert(getattr(self, each.name), each.name))
+        for name in ("host", "announce", "cluster", "replica_of"):  # an address has no blanks
+            object.__setattr__(self, name, getattr(self, name).strip())
         if not self.dir:
             raise InvalidArgument("dir is empty")
         if not self.host:
@@ -465,6 +468,14 @@ class ServerConfig:
                 is_auto = declared.default is None and value == AUTO
                 values[name] = None if is_auto else declared.to_field(value)
         return values
+
+    def padded_passwords(self) -> list[str]:
+        """Return the options whose password begins or ends with a character that is not visible.
+
+        That is usually an accident: a blank, a line end, or a file's byte order mark.
+        """
+        passwords = {"password": self.password, "primary_password": self.primary_password}
+        return [name for name, text in passwords.items() if _PADDED.search(text)]
 
     def check_exposure(self) -> None:
         """Raise InvalidArgument if the server would listen beyond loopback without a password.
@@ -618,12 +629,14 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
 def _read_password(path: str, name: str = "password_file") -> str:
     try:
         with open(path, encoding="utf-8") as file:
-            password = file.readline().rstrip("\r\n")
+            password = file.readline(_FILE_MAX + 1).rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
         raise InvalidArgument(f"cannot read {name} {path}: {reason}") from None
     if not password:
         raise InvalidArgument(f"{name} {path} begins with an empty line")
+    if len(password) > _FILE_MAX:
+        raise InvalidArgument(f"{name} {path} begins with a line longer than {_FILE_MAX} bytes")
     return password
 
 

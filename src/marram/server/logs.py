@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -79,7 +80,7 @@ class JsonFormatter(logging.Formatter):
         if trace:
             line["traceback"] = trace
         # With ensure_ascii, json escapes every character that a terminal might act on.
-        return json.dumps(line, ensure_ascii=True, default=str)
+        return json.dumps(_as_strict_json(line), ensure_ascii=True)
 
 
 class RepeatFilter(logging.Filter):
@@ -154,6 +155,23 @@ def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> str:
         return ""
     lines = formatter.formatException(record.exc_info).split("\n")
     return "\n".join(_escape(line) for line in lines)
+
+
+def _as_strict_json(value: Any) -> Any:
+    """Return a value that every JSON reader accepts. What is not plain JSON becomes text.
+
+    json.dumps() alone would write NaN, and the lone surrogates that stand for bytes that are not
+    UTF-8 in a file name or a client's text.
+    """
+    if isinstance(value, dict):
+        return {_as_strict_json(str(name)): _as_strict_json(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_as_strict_json(each) for each in value]
+    if value is None or isinstance(value, int):
+        return value
+    if isinstance(value, float) and math.isfinite(value):
+        return value
+    return str(value).encode("utf-8", "backslashreplace").decode()
 
 
 def _escape(text: str) -> str:
