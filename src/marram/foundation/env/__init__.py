@@ -14,6 +14,8 @@
     kernel.py         two Linux services for shared directories: robust futexes and inotify
 
 check_system() refuses the systems on which no store can be opened yet. A port begins there.
+A store on another Env needs none of this: marram.testing runs on Windows, too. So posix.py is
+loaded on first use, and what a store or a node imports asks nothing of the system at import time.
 
 The tests have two more implementations: tests/simulated/disk.py, a disk that can lose power, and
 tests/simulated/faulty.py, which injects errors.
@@ -22,18 +24,16 @@ tests/simulated/faulty.py, which injects errors.
 from __future__ import annotations
 
 import os
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from marram.errors import UnsupportedSystem
 from marram.foundation.env.api import Env, File, LockedDirectory, Task
 
-_SYSTEMS: Final = "marram needs Linux; on Windows use WSL 2, on macOS a Linux container"
-_CALLS: Final = ("fdatasync", "posix_fallocate")  # of os; macOS lacks both
-
-try:
+if TYPE_CHECKING:
     from marram.foundation.env.posix import PosixEnv, posix_env
-except ModuleNotFoundError as error:  # Windows has no fcntl
-    raise UnsupportedSystem(f"{_SYSTEMS} ({error})") from None
+
+SYSTEMS: Final = "marram needs Linux; on Windows use WSL 2, on macOS a Linux container"
+_CALLS: Final = ("fdatasync", "posix_fallocate")  # of os; macOS lacks both
 
 __all__ = ["Env", "File", "LockedDirectory", "PosixEnv", "Task", "check_system", "posix_env"]
 
@@ -42,4 +42,14 @@ def check_system() -> None:
     """Raise UnsupportedSystem if no store can be opened on this system. connect() still works."""
     missing = [name for name in _CALLS if not hasattr(os, name)]
     if missing:
-        raise UnsupportedSystem(f"{_SYSTEMS} (this system has no {missing[0]})")
+        raise UnsupportedSystem(f"{SYSTEMS} (this system has no {missing[0]})")
+
+
+if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any name
+
+    def __getattr__(name: str) -> Any:
+        if name not in ("PosixEnv", "posix_env"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from marram.foundation.env import posix
+
+        return getattr(posix, name)

@@ -32,7 +32,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import functools
 import mmap
 import os
@@ -45,6 +44,8 @@ from collections.abc import Callable, Sequence
 from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
+from marram.errors import UnsupportedSystem
+from marram.foundation.env import SYSTEMS
 from marram.foundation.env.api import (
     Child,
     DirectoryBusy,
@@ -59,6 +60,11 @@ from marram.foundation.env.file import NO_FD, PosixFile
 from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
 from marram.foundation.env.uninterrupted import run as run_uninterrupted
+
+try:
+    import fcntl
+except ModuleNotFoundError as error:  # Windows
+    raise UnsupportedSystem(f"{SYSTEMS} ({error})") from None
 
 if TYPE_CHECKING:
     import subprocess

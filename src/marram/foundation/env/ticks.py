@@ -9,6 +9,7 @@ Threading: any thread.
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import Final
 
 if False:  # seen by the compiler only
@@ -17,9 +18,10 @@ else:
     from marram.foundation import interpreted as cython
 
 if not cython.compiled:  # compiled, ticks.pxd defines it
-    from time import clock_gettime_ns
+    with suppress(ImportError):  # Windows has none, and no PosixEnv that would call it
+        from time import clock_gettime_ns
 
-BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", 0))
 """The clock that includes time spent suspended."""
 
 _BOOT_CLOCK = BOOT_CLOCK  # a copy that compiled code reads without a lookup by name

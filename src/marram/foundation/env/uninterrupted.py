@@ -118,7 +118,8 @@ def run(work: Callable[[], T]) -> T:
     return value
 
 
-os.register_at_fork(after_in_child=_workers.clear)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_workers.clear)
 
 
 class _HasEnv(Protocol):

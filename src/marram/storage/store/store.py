@@ -761,7 +761,8 @@ def _after_fork_in_child() -> None:
         store.after_fork()
 
 
-os.register_at_fork(after_in_child=_after_fork_in_child)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
 class _ClosedEngine(MemoryEngine):
