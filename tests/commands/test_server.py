@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from marram.foundation.protocol.replies import NO_REPLY, OK, ErrorReply, Push, Simple, Verbatim
+from marram.server.config import ServerConfig
 from marram.server.node.settings import OutputLimit, Settings
 from tests.server.node.harness import PENDING, Client, World
 
@@ -148,6 +149,14 @@ FAILED = "ERR CONFIG SET failed (possibly related to argument '{}') - {}"
         ),
         ("notify-keyspace-events", "?", "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
         ("databases", "32", "can't set immutable config"),
+        ("dbfilename", "dump.rdb", "can't set protected config"),
+        ("slave-read-only", "no", "a replica never accepts writes"),
+        ("maxmemory-clients", "101%", "percentage argument must be less or equal to 100"),
+        (
+            "maxmemory-clients",
+            "5%",
+            "set client-output-buffer-limit and client-query-buffer-limit instead",
+        ),
         ("save", "900", "Invalid save parameters"),
         ("save", "a b", "Invalid save parameters"),
         (
@@ -194,11 +203,28 @@ def test_config_set_refuses_unknown_names_and_odd_counts(client: Client) -> None
     assert isinstance(client("CONFIG", "REWRITE"), ErrorReply)
 
 
-def test_compat_parameters_are_kept_and_given_back(client: Client) -> None:
-    assert client("CONFIG", "SET", "hash-max-listpack-entries", "64", "save", "900 1 60  2") is OK
-    assert client("CONFIG", "GET", "hash-max-listpack-entries") == {
-        b"hash-max-listpack-entries": b"64"
+def test_config_get_tells_how_the_server_was_started() -> None:
+    config = ServerConfig(log_level="warning", tcp_backlog=7, password="sesame")
+    world = World(settings=config.node_settings(None, "sesame"))
+    found = world.client()("CONFIG", "GET", "*")
+    assert [found[name] for name in (b"loglevel", b"tcp-backlog", b"protected-mode")] == [
+        b"warning", b"7", b"yes",
+    ]  # fmt: skip
+    assert found[b"masterauth"] == b"(hidden)"
+    assert "sesame" not in repr(world.settings.started_with)
+
+
+def test_an_old_name_is_the_same_parameter(client: Client) -> None:
+    client("CONFIG", "SET", "slave-priority", "7", "hash-max-ziplist-value", "1kb")
+    assert client("CONFIG", "GET", "replica-priority", "hash-max-listpack-value") == {
+        b"replica-priority": b"7",
+        b"hash-max-listpack-value": b"1024",
     }
+
+
+def test_compat_parameters_are_kept_and_given_back(client: Client) -> None:
+    assert client("CONFIG", "SET", "hz", "64", "save", "900 1 60  2") is OK
+    assert client("CONFIG", "GET", "hz") == {b"hz": b"64"}
     assert client("CONFIG", "GET", "save") == {b"save": b"900 1 60 2"}
     assert client("CONFIG", "SET", "save", "") is OK
 
@@ -206,9 +232,10 @@ def test_compat_parameters_are_kept_and_given_back(client: Client) -> None:
 def test_p2_no_parameter_that_can_be_set_names_a_file(client: Client) -> None:
     assert client("CONFIG", "GET", "dir") == {b"dir": b"/data"}
     assert client.error("CONFIG", "SET", "dir", "/tmp").endswith("can't set protected config")
-    names = b" ".join(name for name in client("CONFIG", "GET", "*") if name != b"dir")
-    for word in (b"dir", b"file", b"path", b"socket", b"dbfilename", b"module-load"):
-        assert word not in names.replace(b"directly", b"")
+    names = client("CONFIG", "GET", "*dir*", "*file*", "*path*", "*socket*", "*module*")
+    assert {b"dbfilename", b"logfile", b"aclfile"} <= set(names)
+    for name in names:
+        assert isinstance(client("CONFIG", "SET", name, "/tmp/x"), ErrorReply)
 
 
 @pytest.mark.parametrize(("durability", "text"), [("sync", b"always"), ("none", b"no")])

@@ -450,6 +450,7 @@ class ServerConfig:
         )
         return Settings(
             **self._values_for(Settings),
+            started_with={o.name: getattr(self, o.name) for o in OPTIONS if not o.secret},
             max_bulk_bytes=max(self.max_value_bytes, self.max_key_bytes),
             password=password,
             normal_output=OutputLimit(self.output_limit_bytes),

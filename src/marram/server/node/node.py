@@ -118,7 +118,7 @@ class Node(Pipeline):
         self.tracking = Tracking(self, on_change)
         self.copies: Copies = Copies(self)
         self.parameters: Parameters = Parameters(
-            settings, store, self._make_password, self._upstream
+            settings, store, self._make_password, self._upstream, lambda: self.is_member
         )
         self.parameters.on_change = self._settings_changed
         self.slowlog = SlowLog(settings.slowlog_entries)

@@ -5,9 +5,9 @@ There are three kinds of parameter:
     changeable  setting it takes effect at once
     fixed       a fact about this server. Setting it to its current value succeeds; any other
                 value is refused, with the reason
-    compat      tunes something in Redis that marram does not have. The value is validated, kept
-                and returned, but has no effect. Test suites and frameworks set these, and give up
-                if they can't
+    compat      tunes a part of Redis that marram does not have. The value is validated, kept and
+                returned, but has no effect. Test suites and frameworks set these, and give up if
+                they can't
 
 An option is a parameter if its declaration has a Redis name (foundation/options.py), so a new
 option needs no code here.
@@ -30,6 +30,7 @@ from typing import Any, Final, Protocol
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
 from marram.foundation.options import INT32_MAX, INT64_MAX, Declaration, Options, declarations
+from marram.foundation.thresholds import Thresholds
 from marram.server.node.notifications import LETTERS, normal_form
 from marram.server.node.passwords import Password
 from marram.server.node.settings import OutputLimit, ReplicationSettings, Settings
@@ -93,6 +94,17 @@ _UNITS: Final = {
     b"g": 10**9,
     b"gb": 1 << 30,
 }
+
+
+class _MemoryOrPercent(_Memory):
+    """A size in bytes, or a share of maxmemory such as 10%, which is kept as a negative number."""
+
+    def parse(self, text: bytes) -> int:
+        if re.fullmatch(rb"[0-9]{1,18}%", text) is None:
+            return super().parse(text)
+        if int(text[:-1]) > 100:
+            raise _Refused("percentage argument must be less or equal to 100")
+        return -int(text[:-1])
 
 
 class _Switch:
@@ -345,11 +357,13 @@ class Parameters:
         store: Store,
         keep: Callable[[bytes], Password],
         upstream: Callable[[], str],
+        is_member: Callable[[], bool],
     ) -> None:
         """Build the table.
 
         keep: turns a password into the digests that are kept of it.
         upstream: returns the server that the node follows, in the form that `replicaof` has.
+        is_member: returns whether the node belongs to a cluster.
         """
         self.on_change = None
         self._table: dict[bytes, _Parameter] = {
@@ -357,11 +371,13 @@ class Parameters:
             b"requirepass": _Password(settings, keep),
             b"client-output-buffer-limit": _OutputLimits(settings),
             **_fixed(settings),
+            **_from_start(settings),
             **_compat(),
+            b"cluster-enabled": _FixedLookup(is_member, _SWITCH),
             b"dir": _FixedLookup(lambda: store.directory, _TEXT, "can't set protected config"),
             b"replicaof": _FixedLookup(upstream, _TEXT),
-            b"slaveof": _FixedLookup(upstream, _TEXT),
         }
+        self._table |= {old.encode(): self._table[new.encode()] for old, new in _OLD_NAMES.items()}
 
     def get(self, patterns: Sequence[bytes]) -> dict[bytes, bytes]:
         """Return the names and values of the parameters that match any of the glob patterns.
@@ -421,6 +437,7 @@ _REDIS_SYNTAX: Final[dict[str, _Kind]] = {
 _WHY_FIXED: Final = {
     "appendfsync": "durability is chosen when the server starts",
     "min-replicas-to-write": "set --min-acks at the start",
+    "min-slaves-to-write": "set --min-acks at the start",
 }
 """The parameters that Redis can change and marram can't, with the reason that a client gets."""
 
@@ -433,11 +450,11 @@ def policy_name(eviction: str) -> str:
 def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
     """Return a parameter for each Redis name in the declaration of an option."""
 
-    def read_replication(field: str) -> Any:
-        return getattr(settings.replication, field)
+    def read_part(part: str, field: str) -> Any:
+        return getattr(getattr(settings, part), field)
 
-    def write_replication(field: str, value: Any) -> None:
-        settings.replication = replace(settings.replication, **{field: value})
+    def write_part(part: str, field: str, value: Any) -> None:
+        setattr(settings, part, replace(getattr(settings, part), **{field: value}))
 
     def read_store(field: str) -> Any:
         return getattr(store.eviction.rules if field in Rules._fields else store.options, field)
@@ -451,7 +468,12 @@ def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
     table: dict[bytes, _Parameter] = {}
     for cls, read, write in (
         (Settings, partial(getattr, settings), partial(setattr, settings)),
-        (ReplicationSettings, read_replication, write_replication),
+        (
+            ReplicationSettings,
+            partial(read_part, "replication"),
+            partial(write_part, "replication"),
+        ),
+        (Thresholds, partial(read_part, "thresholds"), partial(write_part, "thresholds")),
         (Options, read_store, write_store),
     ):
         for field, declared in declarations(cls).items():
@@ -481,40 +503,97 @@ def _kind_of(declared: Declaration) -> _Kind:
 
 
 def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
+    """Return the facts about every marram server, and those that the node's settings have."""
+
+    def masterauth() -> str:
+        return "(hidden)" if settings.replication.password else ""
+
+    no_file = _Fixed("", _TEXT, "can't set protected config")
+    limits = "set client-output-buffer-limit and client-query-buffer-limit instead"
     return {
         b"appendonly": _Fixed(True, _SWITCH, "marram's log cannot be turned off"),
         b"databases": _Fixed(16, _NUMBER),
         b"port": _FixedLookup(lambda: settings.port, _NUMBER),
-        b"tls-port": _Fixed(0, _NUMBER),
+        b"tls-port": _FixedLookup(lambda: settings.port if settings.tls_cert else 0, _NUMBER),
+        b"tls-replication": _Fixed(bool(settings.tls_cert), _SWITCH),
+        b"tls-cluster": _Fixed(bool(settings.tls_cert), _SWITCH),
         b"bind": _FixedLookup(lambda: settings.host, _TEXT),
-        b"cluster-enabled": _Fixed(False, _SWITCH),
+        b"aclfile": _Fixed(settings.users_file, _TEXT),
+        b"acl-pubsub-default": _Fixed("resetchannels", _Choice("allchannels", "resetchannels")),
+        b"masterauth": _FixedLookup(masterauth, _TEXT, "set --primary-password at the start"),
+        b"masteruser": _Fixed("", _TEXT, "a replica logs in as the user 'default'"),
+        b"replica-read-only": _Fixed(True, _SWITCH, "a replica never accepts writes"),
+        b"replica-serve-stale-data": _Fixed(True, _SWITCH, "use WAITPOS to read fresh data"),
+        b"replica-ignore-maxmemory": _Fixed(True, _SWITCH, "a replica evicts nothing by itself"),
+        b"cluster-node-timeout": _Fixed(settings.replication.election_timeout_ms, _NUMBER),
+        b"cluster-require-full-coverage": _Fixed(False, _SWITCH),
+        b"maxmemory-clients": _Fixed(0, _MemoryOrPercent(), limits),
         b"io-threads": _Fixed(1, _NUMBER),
+        b"io-threads-do-reads": _Fixed(False, _SWITCH),
         b"daemonize": _Fixed(False, _SWITCH),
         b"supervised": _Fixed("no", _Choice("no", "upstart", "systemd", "auto")),
+        b"syslog-enabled": _Fixed(False, _SWITCH),
         b"enable-module-command": _Fixed(False, _SWITCH),
         b"enable-protected-configs": _Fixed(False, _SWITCH),
+        # marram has none of these files, and logs to standard error.
+        **dict.fromkeys((b"dbfilename", b"appendfilename", b"appenddirname"), no_file),
+        **dict.fromkeys((b"logfile", b"pidfile", b"unixsocket"), _Fixed("", _TEXT)),
     }
 
 
+_LOG_LEVEL: Final = _Translated(
+    {
+        "debug": "debug",
+        "verbose": "info",
+        "notice": "info",
+        "warning": "warning",
+        "nothing": "error",
+    }
+)
+
+
+def _from_start(settings: Settings) -> dict[bytes, _Parameter]:
+    """Return Redis's names for the options of the listeners. A node without a server has none."""
+    given = settings.started_with
+    if not given:
+        return {}
+    return {
+        b"loglevel": _Fixed(given["log_level"], _LOG_LEVEL, "set --log-level at the start"),
+        b"protected-mode": _Fixed(not given["allow_network_without_password"], _SWITCH),
+        b"tcp-backlog": _Fixed(given["tcp_backlog"], _NUMBER),
+        b"shutdown-timeout": _Fixed(round(given["shutdown_timeout_s"]), _NUMBER),
+        b"replica-announce-ip": _Fixed(given["announce"], _TEXT),
+        b"slave-announce-ip": _Fixed(given["announce"], _TEXT),
+        b"cluster-announce-ip": _Fixed(given["announce"], _TEXT),
+        b"tls-cert-file": _Fixed(given["tls_cert"], _TEXT),
+        b"tls-key-file": _Fixed(given["tls_key"], _TEXT),
+        b"tls-ca-cert-file": _Fixed(given["tls_client_ca"] or given["tls_ca"], _TEXT),
+        b"tls-auth-clients": _Fixed(bool(given["tls_client_ca"]), _SWITCH),
+    }
+
+
+_OLD_NAMES: Final = {
+    "slaveof": "replicaof", "slave-read-only": "replica-read-only",
+    "slave-ignore-maxmemory": "replica-ignore-maxmemory", "slave-lazy-flush": "replica-lazy-flush",
+    "slave-priority": "replica-priority", "slave-serve-stale-data": "replica-serve-stale-data",
+    "min-slaves-max-lag": "min-replicas-max-lag",
+    "repl-ping-slave-period": "repl-ping-replica-period",
+    "list-max-ziplist-size": "list-max-listpack-size",
+}  # fmt: skip
+"""The names of older versions of Redis, which it still accepts, with the current ones."""
+
 _COMPAT_NUMBERS: Final = {
-    "acllog-max-len": 128, "active-defrag-cycle-max": 25, "active-defrag-cycle-min": 1,
+    "active-defrag-cycle-max": 25, "active-defrag-cycle-min": 1,
     "active-defrag-max-scan-fields": 1000, "active-defrag-threshold-lower": 10,
     "active-defrag-threshold-upper": 100, "active-expire-effort": 1,
-    "auto-aof-rewrite-percentage": 100,
-    "hash-max-listpack-entries": 512, "hash-max-ziplist-entries": 512, "hz": 10,
-    "list-compress-depth": 0,
+    "auto-aof-rewrite-percentage": 100, "hz": 10, "list-compress-depth": 0,
     "maxmemory-eviction-tenacity": 10, "min-replicas-max-lag": 10,
     "repl-backlog-ttl": 3600, "repl-diskless-sync-delay": 5, "repl-ping-replica-period": 10,
-    "repl-timeout": 60, "replica-priority": 100, "set-max-intset-entries": 512,
-    "set-max-listpack-entries": 128, "shutdown-timeout": 10, "stream-node-max-entries": 100,
-    "tcp-backlog": 511, "tracking-table-max-keys": 1_000_000,
-    "zset-max-listpack-entries": 128, "zset-max-ziplist-entries": 128,
+    "repl-timeout": 60, "replica-priority": 100, "set-max-listpack-entries": 128,
 }  # fmt: skip
 _COMPAT_SIZES: Final = {
     "active-defrag-ignore-bytes": 100 << 20, "auto-aof-rewrite-min-size": 64 << 20,
-    "hash-max-listpack-value": 64, "hash-max-ziplist-value": 64, "hll-sparse-max-bytes": 3000,
-    "maxmemory-clients": 0, "repl-backlog-size": 1 << 20, "set-max-listpack-value": 64,
-    "stream-node-max-bytes": 4096, "zset-max-listpack-value": 64, "zset-max-ziplist-value": 64,
+    "repl-backlog-size": 1 << 20, "set-max-listpack-value": 64,
 }  # fmt: skip
 _COMPAT_SWITCHES: Final = {
     "activedefrag": False, "activerehashing": True, "aof-load-truncated": True,
@@ -524,18 +603,17 @@ _COMPAT_SWITCHES: Final = {
     "lazyfree-lazy-user-del": False, "lazyfree-lazy-user-flush": False,
     "no-appendfsync-on-rewrite": False, "rdb-save-incremental-fsync": True, "rdbchecksum": True,
     "rdbcompression": True, "repl-diskless-sync": True, "replica-lazy-flush": False,
-    "replica-read-only": True, "replica-serve-stale-data": True,
     "stop-writes-on-bgsave-error": True,
 }  # fmt: skip
 
 
 def _compat() -> dict[bytes, _Parameter]:
-    signed = _Number(-(1 << 31), INT32_MAX)
     table: dict[bytes, _Parameter] = {
         # No effect: checkpoints are triggered by the size of the log.
         b"save": _Compat(b"", _Words(rb"[0-9]{1,10}", "Invalid save parameters", step=2)),
-        b"list-max-listpack-size": _Compat(-2, signed),
-        b"list-max-ziplist-size": _Compat(-2, signed),
+        b"list-max-listpack-size": _Compat(-2, _Number(-(1 << 31), INT32_MAX)),
+        # No effect: RESTORE always checks all of a payload.
+        b"sanitize-dump-payload": _Compat("yes", _Choice("no", "yes", "clients")),
         b"latency-tracking-info-percentiles": _Compat(
             b"50 99 99.9",
             _Words(rb"[0-9]{1,3}(\.[0-9]{1,9})?", "Invalid latency percentiles"),

@@ -13,10 +13,12 @@ Threading: read and written on the thread that owns the node.
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from marram.foundation.options import INT32_MAX, INT64_MAX, MIB, option
+from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
 
 if TYPE_CHECKING:
     from marram.server.node.passwords import Password
@@ -53,7 +55,7 @@ class ReplicationSettings:
     # fmt: off
     min_acks: int = option(
         0, "how many replicas must have a write before it is acknowledged or can be read",
-        maximum=1000, redis="min-replicas-to-write",
+        maximum=1000, redis="min-replicas-to-write min-slaves-to-write",
     )
     ack_on_disk: bool = option(
         "disk", "when a replica counts for `min_acks`: once it has applied the write (received), "
@@ -137,6 +139,15 @@ class Settings:
         unit="ms", maximum=INT32_MAX, has_flag=False,
         redis="busy-reply-threshold lua-time-limit", changeable=True,
     )
+    acl_log_entries: int = option(
+        128, "how many refusals ACL LOG keeps",
+        maximum=INT64_MAX, has_flag=False, redis="acllog-max-len", changeable=True,
+    )
+    max_tracked_keys: int = option(
+        1_000_000, "how many keys CLIENT TRACKING remembers before it invalidates the oldest; 0 "
+        "for no limit",
+        maximum=INT64_MAX, has_flag=False, redis="tracking-table-max-keys", changeable=True,
+    )
     debug_commands: bool = option(False, "allow the DEBUG command", redis="enable-debug-command")
     users_file: str = option(
         "", "keep users in this file, in the format of Redis's aclfile. By default they are kept "
@@ -156,8 +167,11 @@ class Settings:
         to_field=lambda days: days * 24 * 3600,
     )
     # fmt: on
+    thresholds: Thresholds = DEFAULT_THRESHOLDS
 
     # Computed by the server.
+    # The values of all options of `marram serve` but the passwords, as they were at the start.
+    started_with: Mapping[str, Any] = field(default_factory=dict, compare=False)
     password: Password | None = None  # of the user "default"
     normal_output: OutputLimit = NO_LIMIT
     pubsub_output: OutputLimit = PUBSUB_LIMIT
@@ -172,5 +186,3 @@ class Settings:
     max_snapshots: int = 16
     snapshot_age_s: int = 3600  # how long it may keep a snapshot
     max_queue_bytes: int = 256 * MIB  # of the commands between MULTI and EXEC
-
-    acl_log_entries: int = 128  # how many refusals ACL LOG keeps
