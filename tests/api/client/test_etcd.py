@@ -6,7 +6,10 @@ import asyncio
 import pickle
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from typing import Any
 
 import grpc
@@ -26,6 +29,7 @@ from marram.foundation.env.posix import PosixEnv
 from marram.grpc import etcd_pb2 as messages
 from tests.api.client.dict_engine import DictEngine
 from tests.api.client.etcd_server import Etcd, etcd, shared, shared_url
+from tests.depth import DEPTH
 from tests.e2e.relay import Relay
 from tests.server.serving import DEADLINE_S
 
@@ -297,6 +301,94 @@ def test_a_write_is_refused_if_etcd_says_so_and_else_in_doubt():
             assert type(refusal(Broken(code, text), writes=writes)) is expected, (code, text)
 
 
+@contextmanager
+def refusing(*answers: tuple[grpc.StatusCode, str]) -> Iterator[tuple[str, list[Any]]]:
+    """A member that refuses writes with these answers, and then takes them; and what is left."""
+    left = list(answers)
+
+    def commit(request: bytes, context: Any) -> bytes:
+        if left:
+            context.abort(*left.pop(0))
+        return messages.TxnResponse(succeeded=True).SerializeToString()
+
+    methods = {
+        "Txn": grpc.unary_unary_rpc_method_handler(commit),
+        "Range": grpc.unary_unary_rpc_method_handler(lambda *_: b""),
+    }
+    with ThreadPoolExecutor(1) as pool:
+        server = grpc.server(
+            pool, [grpc.method_handlers_generic_handler("etcdserverpb.KV", methods)]
+        )
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        try:
+            yield f"127.0.0.1:{port}", left
+        finally:
+            server.stop(None).wait(DEADLINE_S)
+
+
+def test_a_write_that_overload_refused_is_repeated_until_the_timeout():
+    overload = grpc.StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
+    with refusing(*[overload] * 3) as (address, left), marram.connect(f"etcd://{address}") as db:
+        db.put(b"k", b"v")
+        assert not left
+        left.extend([overload] * 100)
+        db._db._keys.engine._channels._timeout_s = 1
+        with pytest.raises(marram.ServerError, match="too many requests"):
+            db.put(b"k", b"v")
+
+
+@pytest.mark.parametrize("code", ["UNAVAILABLE", "FAILED_PRECONDITION"])  # etcd 3.4, and later
+def test_a_write_passes_over_a_learner(code):
+    answer = grpc.StatusCode[code], "etcdserver: rpc not supported for learner"
+    with (
+        refusing(answer) as (learner, left),
+        marram.connect(shared_url().replace("etcd://", f"etcd://{learner},")) as db,
+    ):
+        db.put(b"k", b"v")
+        assert (left, db.get(b"k")) == ([], b"v")
+
+
+@pytest.mark.skipif(DEPTH < 1, reason="waits for 40 s; runs from TEST_DEPTH=1 on")
+def test_a_quiet_watch_leaves_a_member_that_has_vanished():
+    url = shared_url()
+    with (
+        Relay(int(shared().address.rpartition(":")[2])) as relay,
+        marram.connect(url.replace("etcd://", f"etcd://127.0.0.1:{relay.port},")) as through,
+        marram.connect(url) as db,
+        through.watch() as changes,
+    ):
+        db.put(b"first", b"")
+        assert next(changes).key == b"first"
+        assert not list(db.watch(timeout_s=25))  # by default gRPC stops its pings before that
+        relay.hold()
+        db.put(b"k", b"v")
+        began_s = time.monotonic()
+        assert next(changes).key == b"k"
+        assert time.monotonic() - began_s < 15 + DEADLINE_S
+        relay.heal()
+
+
+def test_a_long_reverse_scan_asks_for_the_whole_range_only_a_few_times(monkeypatch):
+    monkeypatch.setattr("marram.api.client.foreign.keys.CHUNK_ROWS", 7)
+    engine, keys, sorted_keys = DictEngine(), [b"%03d" % number for number in range(300)], []
+    scan = engine.scan
+
+    async def counted(within, limit, *, reverse=False, at=0):
+        if reverse:
+            sorted_keys.extend((await scan(within, len(keys), at=at)).rows)
+        return await scan(within, limit, reverse=reverse, at=at)
+
+    monkeypatch.setattr(engine, "scan", counted)
+    db = RemoteDB(AsyncForeignDB(parse_foreign_url("etcd://127.0.0.1/app"), engine, None), 1)
+    db.put_many(dict.fromkeys(keys, b""))
+    for chunk, start, limit in ((5, 0, None), (7, 20, None), (9, 3, 200), (70, 0, None)):
+        sorted_keys.clear()
+        chunks = db.scan_chunks(start=keys[start], reverse=True, limit=limit, chunk=chunk)
+        assert [key for rows in chunks for key, _ in rows] == keys[start:][::-1][:limit]
+        assert len(sorted_keys) < 6 * len(keys)
+
+
 def test_a_call_without_an_answer_ends_in_time():
     host, _, port = shared().address.rpartition(":")
     with (
@@ -342,7 +434,10 @@ def test_a_user_logs_in_again_when_etcd_has_forgotten_the_token(tmp_path):
         server.ask(f"{auth}/UserAdd", login(name="root", password="s3cret"))
         server.ask(f"{auth}/RoleAdd", login(name="root"))
         server.ask(f"{auth}/UserGrantRole", login(name="root", password="root"))
-        server.ask(f"{auth}/AuthEnable", login())
+        with marram.connect(f"etcd://root:s3cret@{server.address}") as early:
+            early.put(b"k", b"while authentication is off")
+            server.ask(f"{auth}/AuthEnable", login())
+            early.put(b"k", b"and after it was turned on")
         with pytest.raises(marram.ServerError, match="user name is empty"):
             marram.connect(f"etcd://{server.address}")
         with pytest.raises(marram.ServerError, match="authentication failed"):

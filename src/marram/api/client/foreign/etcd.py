@@ -32,7 +32,7 @@ from marram.api.client.foreign.engine import (
     Range,
     Row,
 )
-from marram.api.client.foreign.etcd_channels import EtcdChannels, refusal
+from marram.api.client.foreign.etcd_channels import EtcdChannels, Failure
 from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.waiting import until
 from marram.errors import Conflict, Error, LogGone, ServerError
@@ -101,8 +101,12 @@ class EtcdEngine(Engine):
         return Count(_position(answer), answer.count)
 
     async def unchanged(self, within: Range, since: int) -> Position | None:
+        # One key first, because etcd reads the whole range to answer the request below.
+        position = (await self.read([_bounds(within)[0]])).at
+        if position.sequence == since:
+            return position
         # If no key is newer than `since`, only deletions are possible, and they change the count.
-        newer = _range_request(within, min_mod_revision=since + 1, keys_only=True)
+        newer = _range_request(within, min_mod_revision=since + 1, keys_only=True, limit=1)
         answer = await self._ask_range(newer)
         if answer.kvs:
             return None
@@ -172,7 +176,8 @@ class EtcdEngine(Engine):
             over.wait()  # the watch lasts as long as the request stream is open
 
         path = "/etcdserverpb.Watch/Watch"
-        return EtcdFeed(await self._channels.stream(path, asking(), messages.WatchResponse), over)
+        answers, failure = await self._channels.stream(path, asking(), messages.WatchResponse)
+        return EtcdFeed(answers, failure, over)
 
     async def stats(self) -> dict[str, Any]:
         path = "/etcdserverpb.Maintenance/Status"
@@ -204,9 +209,10 @@ class EtcdEngine(Engine):
 class EtcdFeed(Feed):
     """The changes from an etcd watch, which a thread of its own reads."""
 
-    def __init__(self, answers: Any, over: Event) -> None:
+    def __init__(self, answers: Any, failure: Failure, over: Event) -> None:
         """answers: the gRPC stream. over: set when the watch ends, which ends the request side."""
         self._answers = answers
+        self._failure = failure
         self._over = over
         self._lock = Lock()
         self._received: deque[list[Change] | Error] = deque()  # guarded by _lock
@@ -249,7 +255,7 @@ class EtcdFeed(Feed):
         except Error as error:
             self._enqueue(error)
         except grpc.RpcError as error:
-            self._enqueue(refusal(error, writes=False))
+            self._enqueue(self._failure(error))
         finally:
             self._over.set()
 

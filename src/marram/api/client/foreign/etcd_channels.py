@@ -2,8 +2,10 @@
 
 * If a connection breaks, a read is retried at the next member. A write is retried only if the
   connection was never made; a write that may have arrived raises OutcomeUnknown.
-* If etcd no longer accepts the login token, the client logs in again and repeats the call. That is
-  safe, because the call was refused before it ran.
+* Three refusals come before a call runs, so it is repeated. After "too many requests" the client
+  pauses first, and gives up at its timeout. After a learner's refusal it asks the next member.
+  After a refused token it logs in again.
+* While etcd's authentication is off, the URL's user and password are not used.
 * A forked child can't use its parent's channels, because gRPC's threads don't exist there.
 
 Not here: which requests are sent (etcd.py).
@@ -20,7 +22,7 @@ import grpc
 
 from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.tls import Tls, reason
-from marram.api.client.waiting import until
+from marram.api.client.waiting import PAUSE_S, Timeouts, pause, until
 from marram.errors import (
     Closed,
     Conflict,
@@ -37,6 +39,9 @@ from marram.foundation.env import posix_env
 from marram.grpc import etcd_pb2 as messages
 
 T = TypeVar("T")
+Failure = Callable[[grpc.RpcError], Error]
+"""Takes note of a stream's error, and returns the exception to raise."""
+_Metadata = tuple[tuple[str, str], ...]
 
 _OPTIONS: Final = [
     ("grpc.enable_http_proxy", 0),
@@ -44,13 +49,19 @@ _OPTIONS: Final = [
     # A member that comes back is found at once.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 1000),
-    # Else a watch would wait for ever on a connection whose peer has vanished.
-    ("grpc.keepalive_time_ms", 10_000),
+    # A watch notices within 13 s that its peer has vanished. etcd allows a ping every 5 s.
+    ("grpc.keepalive_time_ms", 8_000),
     ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),  # newer releases of gRPC use this timeout instead
+    ("grpc.http2.max_pings_without_data", 0),  # else pings stop after two on a quiet watch
 ]
 
 _NOT_SENT: Final = "failed to connect to all addresses"
-_LOGIN_OVER: Final = ("invalid auth token", "revision of auth store is old")
+_LOGIN_OVER: Final = ("invalid auth token", "revision of auth store is old", "user name is empty")
+_NO_LOGINS: Final = "authentication is not enabled"
+_LEARNER: Final = "not supported for learner"  # its status code differs between releases of etcd
+_OVERLOADED: Final = "etcdserver: too many requests"
+_PAUSE_MAX_S: Final = 1.0
 
 _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
     ("too many operations", InvalidArgument,
@@ -81,6 +92,8 @@ Source: grpc/grpc doc/PROTOCOL-HTTP2.md, "Errors".
 def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
     """Return the exception for a failed call. writes: whether it may have changed anything."""
     code, text = error.code(), error.details() or ""
+    if _LEARNER in text:
+        return ConnectionLost(f"etcd: {text}; name a voting member in the URL")
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
         if writes and not text.startswith(_NOT_SENT):
             return OutcomeUnknown(f"etcd: {text}; the write may or may not have happened")
@@ -118,7 +131,7 @@ class EtcdChannels:
         self._pid = posix_env().pid()
         self._member = 0
         self._channels: list[grpc.Channel | None] = [None] * len(target.hosts)
-        self._login: tuple[tuple[str, str], ...] = ()
+        self._login: _Metadata | None = None if target.user else ()  # None: log in first
         self._is_closed = False
 
     async def call(
@@ -127,39 +140,45 @@ class EtcdChannels:
         """Send a request, and return the response. Raises the exceptions of refusal()."""
         # One extra try: that an idle connection has broken shows only when it is used.
         tries = len(self._channels) + 1
+        overload, pause_s = Timeouts(self._timeout_s), PAUSE_S
         while True:
-            tries -= 1
+            member, may_write = self._member, False
             try:
-                if self._target.user and not self._login:
-                    await self._log_in()
-                return await self._ask(path, request, answer)
+                login = await self._logged_in(member)
+                may_write = writes
+                return await self._ask(member, path, request, answer, login)
             except grpc.FutureCancelledError:
-                raise _closed(writes=writes) from None
+                raise _closed(writes=may_write) from None
             except grpc.RpcError as error:
-                if tries and any(part in (error.details() or "") for part in _LOGIN_OVER):
-                    self._login = ()  # log in again
+                text, meant = error.details() or "", self._failure(member, error, writes=may_write)
+                if text == _OVERLOADED:
+                    overload.lost(meant)
+                    await pause(pause_s)
+                    pause_s = min(2 * pause_s, _PAUSE_MAX_S)
                     continue
-                meant = refusal(error, writes=writes)
-                if isinstance(meant, ConnectionLost | OutcomeUnknown):
-                    self.move_on()
+                tries -= 1
+                if tries and self._target.user and any(part in text for part in _LOGIN_OVER):
+                    self._login = None
+                    continue
                 is_late = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
                 if not tries or is_late or not isinstance(meant, ConnectionLost):
                     raise meant from error
 
-    async def stream(self, path: str, requests: Any, answer: type[Any]) -> Any:
-        """Start a streaming call, and return gRPC's iterator. Use call() first: it logs in."""
-        ask = self._channel().stream_stream(
+    async def stream(self, path: str, requests: Any, answer: type[Any]) -> tuple[Any, Failure]:
+        """Start a streaming call. Use call() first, which renews the login.
+
+        Returns gRPC's iterator, and a function that takes the error with which it ends.
+        """
+        member = self._member
+        ask = self._channel(member).stream_stream(
             path,
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=answer.FromString,
         )
         # A member without a leader receives no changes. This makes it fail the watch instead.
-        metadata = (*self._login, ("hasleader", "true"))
-        return self._begin(lambda: ask(requests, metadata=metadata))
-
-    def move_on(self) -> None:
-        """Ask the next member from now on."""
-        self._member = (self._member + 1) % len(self._channels)
+        metadata = (*(self._login or ()), ("hasleader", "true"))
+        answers = self._begin(lambda: ask(requests, metadata=metadata))
+        return answers, lambda error: self._failure(member, error, writes=False)
 
     def check_open(self) -> None:
         """Raise Closed or Forked if the channels can't be used."""
@@ -175,15 +194,24 @@ class EtcdChannels:
             for channel in filter(None, self._channels):
                 channel.close()
 
-    async def _ask(self, path: str, request: Any, answer: type[Any]) -> Any:
-        ask = self._channel().unary_unary(
+    def _failure(self, member: int, error: grpc.RpcError, *, writes: bool) -> Error:
+        """Return the exception for a failed call, and leave a member that does not serve."""
+        meant = refusal(error, writes=writes)
+        # Calls that fail together move on only once; else they might come back to this member.
+        if isinstance(meant, ConnectionLost | OutcomeUnknown) and self._member == member:
+            self._member = (member + 1) % len(self._channels)
+        return meant
+
+    async def _ask(
+        self, member: int, path: str, request: Any, answer: type[Any], metadata: _Metadata = ()
+    ) -> Any:
+        ask = self._channel(member).unary_unary(
             path,
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=answer.FromString,
         )
-        timeout_s, metadata = self._timeout_s, self._login
         return await until(
-            self._begin(lambda: ask.future(request, timeout=timeout_s, metadata=metadata))
+            self._begin(lambda: ask.future(request, timeout=self._timeout_s, metadata=metadata))
         )
 
     def _begin(self, ask: Callable[[], T]) -> T:
@@ -194,17 +222,27 @@ class EtcdChannels:
             self.check_open()
             raise
 
-    async def _log_in(self) -> None:
+    async def _logged_in(self, member: int) -> _Metadata:
+        """Return the metadata with the login token, after logging in if that is needed."""
+        login = self._login
+        if login is not None:
+            return login
         request = messages.AuthenticateRequest(
             name=self._target.user, password=self._target.password
         )
         path = "/etcdserverpb.Auth/Authenticate"
-        answer = await self._ask(path, request, messages.AuthenticateResponse)
-        self._login = (("token", answer.token),)
+        try:
+            answer = await self._ask(member, path, request, messages.AuthenticateResponse)
+            login = (("token", answer.token),)
+        except grpc.RpcError as error:
+            if _NO_LOGINS not in (error.details() or ""):
+                raise
+            login = ()
+        self._login = login
+        return login
 
-    def _channel(self) -> grpc.Channel:
+    def _channel(self, member: int) -> grpc.Channel:
         self.check_open()
-        member = self._member
         channel = self._channels[member]
         if channel is None:
             host = self._target.hosts[member]

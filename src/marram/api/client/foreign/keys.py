@@ -11,13 +11,17 @@ Threading: Keys from any thread; a Changes or a Pages by one thread at a time.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
 
 from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_value
 from marram.api.client.foreign.engine import Commit, Count, Done, Engine, Found, Page, Range, Row
+from marram.api.handles.opening import CHUNK_ROWS
 from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.arguments import check_seconds, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import prefix_range
+
+_LONG_SCAN_PAGES: Final = 4
 
 
 class Keys:
@@ -51,9 +55,9 @@ class Keys:
         rows = iter(found.rows)
         return Found(found.at, [next(rows) if key else None for key in keys])
 
-    async def scan(self, slices: Slices, at: int) -> Page:
-        """Engine.scan() for the next slice."""
-        within = self.within(slices.low, slices.high)
+    async def scan(self, slices: Slices, low: bytes, at: int) -> Page:
+        """Engine.scan() for the next slice, without the keys below `low`."""
+        within = self.within(low, slices.high)
         if not has_room(within):
             return Page((await self.read([b"\0"], at)).at, [], more=False)
         page = await self.engine.scan(within, slices.wanted, reverse=slices.reverse, at=at)
@@ -183,14 +187,20 @@ class View:
 
 
 class Pages:
-    """The chunks of a scan, all at one position; see Chunks in handles/opening.py."""
+    """The chunks of a scan, all at one position; see Chunks in handles/opening.py.
 
-    __slots__ = ("_keys", "_slices", "_view", "changed")
+    For each page of a reverse scan, etcd reads and sorts the whole range. So once such a scan turns
+    out to be long, it is read forwards once, to split the rest into ranges of one page.
+    """
+
+    __slots__ = ("_fetched", "_keys", "_slices", "_splits", "_view", "changed")
 
     def __init__(self, keys: Keys, slices: Slices, view: View) -> None:
         self._keys = keys
         self._slices = slices
         self._view = view
+        self._fetched = 0  # pages
+        self._splits: list[bytes] = []  # ascending keys of the range that is still to be read
         self.changed: dict[bytes, int] = {}
         """The last page's keys, with the sequence of the last change of each."""
 
@@ -199,14 +209,28 @@ class Pages:
         slices, at = self._slices, self._view.at
         if slices.done:
             return None
-        page = await self._keys.scan(slices, at)
+        if slices.reverse and self._fetched == _LONG_SCAN_PAGES:
+            self._splits = await self._find_splits()
+        low = self._splits[-1] if self._splits else slices.low
+        page = await self._keys.scan(slices, low, at)
+        self._fetched += 1
         self._view.position = self._view.position or page.at
         self.changed = {row.key: row.changed for row in page.rows}
         rows = [(row.key, row.value) for row in page.rows]
         onward = None
         if page.more:
             onward = rows[-1][0] if slices.reverse else rows[-1][0] + b"\0"
+        elif self._splits:
+            onward = self._splits.pop()
         return slices.taken(Slice(onward, rows))
+
+    async def _find_splits(self) -> list[bytes]:
+        """Return the keys at which the second, third, ... page of a forward scan begin."""
+        rest = Slices(b"", self._slices.low, self._slices.high, False, None, CHUNK_ROWS)
+        forwards, firsts = Pages(self._keys, rest, self._view), []
+        while rows := await forwards.fetch():
+            firsts.append(rows[0][0])
+        return firsts[1:]
 
 
 def value_of(row: Row | None) -> bytes | None:
