@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from marram.cli.serve import serve
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
 from marram.server.app import Server
 from marram.server.systemd import listeners, notify
-from tests.server.serving import config_for
+from tests.e2e.cluster import until
+from tests.ports import free_ports
+from tests.server.serving import DEADLINE_S, config_for
 
 
 def handed_over(sock: socket.socket, name: str) -> dict[str, str]:
@@ -64,3 +70,38 @@ def test_systemd_is_told_how_the_server_is(tmp_path: Path) -> None:
         assert system.recv(100) == b"READY=1"
     notify({"NOTIFY_SOCKET": path}, "STOPPING=1")  # nobody is there any more
     notify({}, "READY=1")
+
+
+@pytest.mark.slow
+def test_with_several_processes_the_main_one_speaks_for_all(tmp_path: Path) -> None:
+    path, port = str(tmp_path / "notify"), free_ports(2, apart=10)[0]
+    command = [sys.executable, "-m", "marram", "serve", "--processes", "2", "--dir", str(tmp_path)]
+    command += ["--resp-port", str(port), "--http-port", "off", "--grpc-port", "off"]
+
+    def have_logged(event: str) -> bool:
+        return all(f'"{event}"' in (tmp_path / f"node{n}.log").read_text() for n in (1, 2))
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as system:
+        system.bind(path)
+        system.settimeout(4 * DEADLINE_S)
+        environ = {**os.environ, "NOTIFY_SOCKET": path}
+        with subprocess.Popen(command, env=environ, process_group=0) as main:
+            try:
+                assert system.recv(100) == b"READY=1"
+                main.send_signal(signal.SIGHUP)
+                until(lambda: have_logged("SIGHUP"), "both servers to reload")
+            finally:
+                os.killpg(main.pid, signal.SIGINT)  # as Ctrl-C does
+        assert (main.returncode, have_logged("stopped")) == (0, True)
+        assert system.recv(100) == b"STOPPING=1"
+        system.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            system.recv(100)
+
+
+def test_several_processes_refuse_systemds_sockets(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    monkeypatch.setenv("LISTEN_PID", str(os.getpid()))
+    assert serve(["--processes", "2", "--dir", str(tmp_path)]) == 2
+    assert "disable the .socket units" in capsys.readouterr().err

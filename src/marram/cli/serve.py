@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from marram.errors import InvalidArgument
+from marram.foundation.env import posix_env
 from marram.server.config import OFF, OPTIONS, PORT, SWITCH, Option, ServerConfig, load
 
 if TYPE_CHECKING:
@@ -62,6 +63,8 @@ def serve(arguments: Sequence[str]) -> int:
     if flags.processes > 1:
         if not isinstance(config.resp_port, int) or not config.resp_port:
             return _refused("--processes needs a --resp-port to count from")
+        if os.environ.get("LISTEN_PID") == str(posix_env().pid()):
+            return _refused("--processes can't use sockets from systemd: disable the .socket units")
         return _serve_local_cluster(config, config.resp_port, flags.processes, arguments)
     if not config.huge_pages:
         _refuse_huge_pages()
@@ -84,9 +87,11 @@ def _serve_local_cluster(
     config: ServerConfig, port: int, count: int, arguments: Sequence[str]
 ) -> int:
     """Run `count` servers as the shards of one cluster, each in a subdirectory of config.dir."""
+    import signal
     from pathlib import Path
 
     from marram.cli.cluster.local_cluster import LocalCluster
+    from marram.server import systemd
 
     host = "127.0.0.1" if config.host in ("", "0.0.0.0", "::") else config.host
     ports = {"http": config.http_port, "grpc": config.grpc_port}
@@ -102,8 +107,11 @@ def _serve_local_cluster(
                 why_not = cluster.await_ready()
                 if not why_not:
                     nodes = ",".join(cluster.addresses)
+                    signal.signal(signal.SIGHUP, lambda number, _: cluster.send_signal(number))
                     print(f"marram ready dir={config.dir} nodes={nodes}", flush=True)
+                    systemd.notify(os.environ, "READY=1")
                     why_not = cluster.wait_for_one()
+                    systemd.notify(os.environ, "STOPPING=1")
     if why_not:
         print(f"Error: {why_not}", file=sys.stderr)
     return 1 if why_not else 0

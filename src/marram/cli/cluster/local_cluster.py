@@ -2,6 +2,9 @@
 
 Owns the processes, their directories and their ports. The servers elect their leaders themselves.
 
+Only this process talks to the terminal and to systemd. A server that got a signal from them and
+another from here would take the second as an order to exit at once, without finishing its requests.
+
 Threading: the main thread.
 """
 
@@ -10,6 +13,7 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Collection, Iterator, Sequence
@@ -82,9 +86,8 @@ class LocalCluster:
                 self._start(number)
             yield
         finally:
-            signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches them too; wait for them
-            for process in self._processes:
-                process.send_signal(signal.SIGTERM)
+            signal.signal(signal.SIGINT, signal.SIG_IGN)  # wait for them
+            self.send_signal(signal.SIGTERM)
             for process in self._processes:
                 process.wait()
 
@@ -92,6 +95,11 @@ class LocalCluster:
     def pids(self) -> list[int]:
         """The servers' process ids."""
         return [process.pid for process in self._processes]
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the servers that are running."""
+        for process in self._processes:
+            process.send_signal(number)
 
     def add_shard(self) -> None:
         """Start one more shard, which has no slots yet."""
@@ -135,6 +143,10 @@ class LocalCluster:
     def await_ready(self) -> str:
         """Wait until all nodes have joined, and spread the slots. Return "", or what failed."""
         env = posix_env()
+        # This has no time limit: a server listens after its recovery, however long that takes.
+        for number in range(len(self.addresses)):
+            while not self._ended() and not self._is_listening(number):
+                env.wait(_POLL_S)
         until_ns = env.monotonic_ns() + int(_READY_S * 1e9)
         is_spread = False
         while env.monotonic_ns() < until_ns:
@@ -150,6 +162,12 @@ class LocalCluster:
                     is_spread = True
             env.wait(_POLL_S)
         return f"the servers did not find each other in time: see their logs in {self._directory}"
+
+    def _is_listening(self, number: int) -> bool:
+        port = self._port + number * PORTS_APART + _LISTENERS.index("frame")
+        with suppress(OSError), socket.create_connection((self._host, port), _READY_S):
+            return True
+        return False
 
     def _start(self, number: int) -> None:
         """Start a server. The first node of a shard creates it, and the others join."""
@@ -171,9 +189,10 @@ class LocalCluster:
                 name not in _NEEDS or find_spec(_NEEDS[name]) is not None
             )
             command += [f"--{name}-port", str(port + offset) if is_there else "off"]
+        environ = {name: text for name, text in os.environ.items() if name != "NOTIFY_SOCKET"}
         with (self._directory / f"node{number + 1}.log").open("ab") as log:
             started = subprocess.Popen(
-                command, stdout=log, stderr=log,
+                command, stdout=log, stderr=log, env=environ, process_group=0,
                 preexec_fn=_end_with_parent,  # noqa: PLW1509 (no threads run here)
             )  # fmt: skip
             self._processes.append(started)
