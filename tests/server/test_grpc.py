@@ -271,3 +271,14 @@ def test_the_generated_code_is_that_of_the_proto(tmp_path: Path) -> None:
         for path in (tmp_path / "marram/grpc/marram_pb2.py", Path(marram_pb2.__file__))
     )
     assert now == then, "marram.proto was changed, and its code not generated: CONTRIBUTING.md"
+
+
+@pytest.mark.slow
+def test_a_client_that_pings_every_second_keeps_its_quiet_watch(tmp_path: Path) -> None:
+    pings = [("grpc.keepalive_time_ms", 1000), ("grpc.http2.max_pings_without_data", 0)]
+    with (
+        serving(tmp_path, grpc_port=0) as running,
+        grpc.insecure_channel("{}:{}".format(*running.address("grpc")), pings) as to_it,
+    ):
+        watch = KVStub(to_it).Watch(WatchRequest(), timeout=5)  # the fourth ping would end it
+        assert refusal(lambda: next(watch))[0] is StatusCode.DEADLINE_EXCEEDED

@@ -632,9 +632,9 @@ def test_this_machines_names_and_addresses_are_answered(quick: Web, host: str) -
 
 
 def test_allowed_hosts_are_answered(tmp_path: Path) -> None:
-    named = serving(tmp_path, http_port=0, allowed_hosts=["Store.Example"])
+    named = serving(tmp_path, http_port=0, allowed_hosts=["Store.Example"], announce="Node1")
     with named as running, Web(running) as web:
-        for host, status in (("store.example:80", 200), ("other.example", 421)):
+        for host, status in (("store.example:80", 200), ("node1", 200), ("other.example", 421)):
             assert web.ask("GET", "/v1/health", headers={"Host": host}).status == status
     with serving(tmp_path, http_port=0, allowed_hosts=["*"]) as running, Web(running) as web:
         assert web.ask("GET", "/v1/health", headers={"Host": "other.example"}).status == 200

@@ -298,6 +298,9 @@ class GrpcListener:
             ("grpc.max_receive_message_length", config.http_max_body_bytes),
             ("grpc.max_send_message_length", -1),
             ("grpc.max_concurrent_streams", config.http_max_connections),  # of one connection
+            # By default gRPC disconnects a client whose keepalives are less than 5 minutes apart.
+            ("grpc.http2.min_ping_interval_without_data_ms", 500),
+            ("grpc.keepalive_permit_without_calls", 1),
         )
         counter = _Counter()
         self.requests: dict[str, int] = counter.counts

@@ -27,9 +27,10 @@ class Access:
     """The two checks, and the host names that the configuration allows."""
 
     def __init__(self, config: ServerConfig) -> None:
-        names = {name.lower() for name in config.allowed_hosts}
+        names = config.allowed_hosts
         self._any_host = "*" in names
-        self._hosts = names | {"localhost", config.host.lower().strip("[]")}
+        own = {"localhost", config.host, config.announce or config.host}
+        self._hosts = {name.lower().strip("[]").rstrip(".") for name in (*own, *names)}
 
     def check_host(self, request: Request) -> None:
         """Raise Refused unless the Host header is an address or an allowed name."""
