@@ -8,6 +8,7 @@ import pytest
 
 import marram
 from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.backups import Backups
 from marram.server.node.deferred import Deferred
 from marram.server.node.settings import Settings
 from marram.storage.tools.series import backups_in
@@ -112,3 +113,11 @@ def test_scheduled_backups_hold_every_moment_and_a_failure_is_told() -> None:
     assert "backup_last_status:ok" in client("INFO", "marram").data.decode()
     (found,) = backups_in(world.machine, ROOT)
     assert (found.start, found.stop) == (1, 3)
+
+    client("SET", "k", "4")
+    world.env.add(Fault("allocate", f"{ROOT}/*", error=errno.ENOSPC, times=None))
+    restarted = Backups(world.node.store, settings, world.env)
+    restarted.tick()
+    world.settle()
+    figures = restarted.figures()
+    assert (figures["failures"], figures["last_ms"]) == (1, found.stop_ms), "the one on disk"

@@ -73,6 +73,8 @@ class Backups:
 
             settings = self._settings
             series = BackupSeries(self._store, settings.backup_dir, settings.backup_keep_s)
+            # After a restart, report the backup on disk while the first run lasts, or if it fails.
+            self._newest = self._newest or series.newest()
             self._newest = series.run()
             self._count += 1
             self._last_error = ""
