@@ -2,6 +2,7 @@
 #
 #   kubectl create secret generic marram --from-literal=password=...
 #   kubectl apply -f marram.yaml
+#   kubectl apply -f podmonitor.yaml    # if the Prometheus Operator is installed
 #
 # Programs in the cluster name all three, and follow the leader by themselves:
 # marram://:PASSWORD@marram-0.marram,marram-1.marram,marram-2.marram, or any client of Redis Cluster.
@@ -37,13 +38,16 @@ metadata:
 spec:
   serviceName: marram
   replicas: 3
+  # A node is ready only with a majority, so after a full stop the pods must start together. To change
+  # this field of an existing StatefulSet: kubectl delete statefulset marram --cascade=orphan, then apply.
+  podManagementPolicy: Parallel
   selector:
     matchLabels: {app: marram}
   template:
     metadata:
       labels: {app: marram}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7380", prometheus.io/path: /metrics}
     spec:
+      enableServiceLinks: false  # a Service named marram-* would add variables that look like options
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -64,31 +68,45 @@ spec:
         - name: marram
           image: marram:latest
           imagePullPolicy: IfNotPresent
-          # marram-0 founds the cluster, and the others join it. If marram-0 has lost its volume, the cluster
-          # already exists. Then it joins too, because a second cluster would be another store.
+          # The others join marram-0, which founds the cluster only if both say that they are in none.
+          # If it has lost its volume it joins them, because a second cluster would be another store.
           command:
             - /bin/sh
             - -c
             - |
-              others="$(python -c '
-              import socket
-              for name in ("marram-1.marram", "marram-2.marram"):
-                  try:
-                      socket.create_connection((name, 7381), 3).close()
-                  except OSError:
-                      continue
-                  print(name)
-                  break
-              ')"
-              case "$HOSTNAME" in
-                marram-0) cluster="${others:+$others:7381}" ;;
-                *) cluster=marram-0.marram:7381 ;;
-              esac
-              exec marram serve --dir /data/store --cluster "${cluster:-new}" --announce "$HOSTNAME.marram"
+              trap 'exit 0' TERM
+              cluster=marram-0.marram:7381
+              if [ "$HOSTNAME" = marram-0 ]; then
+                cluster=marram-1.marram:7381
+                until [ -e "$MARRAM_DIR/member" ]; do
+                  waiting=
+                  for other in marram-1.marram marram-2.marram; do
+                    case `marram cluster status --json --connect $other:7379` in
+                      *'"members": []'*) waiting=x$waiting ;;
+                      *'"members"'*) cluster=$other:7381; break 2 ;;
+                    esac
+                  done
+                  if [ "$waiting" = xx ]; then cluster=new; break; fi
+                  sleep 1
+                done
+              fi
+              exec marram serve --cluster $cluster --announce "$HOSTNAME.marram"
           env:
             - name: MARRAM_PASSWORD
               valueFrom:
                 secretKeyRef: {name: marram, key: password}
+            - {name: MARRAM_DIR, value: /data/store}
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: MARRAM_ALLOWED_HOSTS  # for HTTP; the announced name and addresses always pass
+              value: >-
+                marram, marram.$(NAMESPACE), marram.$(NAMESPACE).svc, marram.$(NAMESPACE).svc.cluster.local,
+                $(POD).marram.$(NAMESPACE), $(POD).marram.$(NAMESPACE).svc,
+                $(POD).marram.$(NAMESPACE).svc.cluster.local
           ports:
             - {name: resp, containerPort: 7379}
             - {name: http, containerPort: 7380}

@@ -1,0 +1,11 @@
+# Scrapes the nodes of deploy/docker/compose.yaml: prometheus --config.file prometheus.yml
+# The alerts expect one job for each shard, with marram in its name.
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  - job_name: marram
+    authorization:
+      credentials_file: /run/secrets/marram_password
+    static_configs:
+      - targets: ["node1:7380", "node2:7380", "node3:7380"]
