@@ -1,13 +1,30 @@
 """Checks of the keys, values and numbers that callers pass, with the error messages for them.
 
+Rule durations: an argument that is a length of time is named for what it limits, without a unit
+(ttl, timeout, delay, lease, hold, linger), and takes seconds or a timedelta. Where a release called
+it otherwise (timeout_s, linger_s, seconds), that name is accepted too: see renamed().
+
 Threading: pure functions.
 """
 
 from __future__ import annotations
 
+from operator import index
+from typing import TYPE_CHECKING, Any
+
 from marram.errors import InvalidArgument, InvalidType
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.coding.prefix import prefix_range
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    Duration = float | timedelta
+else:
+    Duration = float  # only annotations use it, and opening a store does not import datetime
+
+NOT_GIVEN: Any = ...
+"""The default of an argument for which None has a meaning of its own."""
 
 
 def check_key(key: object, max_bytes: int) -> bytes:
@@ -39,13 +56,57 @@ def to_bytes(given: object, what: str) -> bytes:
     raise InvalidType(f"the {what} is of type {type(given).__name__}; marram stores bytes")
 
 
-def check_seconds(seconds: float, what: str) -> int:
-    """Convert a positive number of seconds to milliseconds, at least 1. Raises InvalidArgument."""
-    if isinstance(seconds, bool) or not isinstance(seconds, int | float):
-        raise InvalidType(f"{what} is of type {type(seconds).__name__}; give seconds")
+def to_seconds(given: Any, what: str) -> float:
+    """Return a Duration in seconds. Raises InvalidType, naming the argument `what`."""
+    kind = type(given)
+    if kind is not bool:
+        if isinstance(given, int | float):
+            return given
+        if hasattr(kind, "total_seconds"):
+            return float(given.total_seconds())
+        if hasattr(kind, "__index__"):  # such as numpy's integers
+            return index(given)
+    raise InvalidType(f"{what} is of type {kind.__name__}; give seconds or a timedelta")
+
+
+def check_seconds(given: Duration, what: str) -> int:
+    """Convert a positive Duration to milliseconds, at least 1. Raises InvalidArgument."""
+    seconds = given if type(given) is int or type(given) is float else to_seconds(given, what)
     if not 0 < seconds < 10**11:  # also refuses nan
-        raise InvalidArgument(f"{what} must be above 0 and below 10**11 seconds, not {seconds!r}")
+        # A ttl of 0 means "for ever" in some stores and "not at all" in others.
+        is_unclear = seconds == 0 and what == "ttl"
+        advice = "; None never expires, and expire(key, 0) deletes" if is_unclear else ""
+        raise InvalidArgument(
+            f"{what} must be above 0 and below 10**11 seconds, not {given!r}{advice}"
+        )
     return max(1, round(seconds * 1000))
+
+
+def expiry_ms(ttl: Duration, seconds: Duration) -> int:
+    """Convert the arguments of expire() to milliseconds; 0 for now. Raises InvalidArgument."""
+    ttl = renamed("ttl", ttl, NOT_GIVEN, seconds)
+    if ttl is NOT_GIVEN or ttl is None:
+        raise InvalidType("expire() needs a ttl; persist() removes one")
+    return 0 if to_seconds(ttl, "ttl") == 0 else check_seconds(ttl, "ttl")
+
+
+def check_no_ttl(ttl: Duration | None) -> None:
+    """Raise InvalidArgument if a ttl is given together with keep_ttl=True."""
+    if ttl is not None:
+        raise InvalidArgument("ttl replaces the time to live, and keep_ttl keeps it: give only one")
+
+
+def renamed(name: str, given: Any, default: Any, former: Any) -> Any:
+    """Return an argument that has two names. Raises InvalidArgument if both were used.
+
+    given, default: what the parameter `name` has, and its default.
+    former: what the parameter with the former name has; its default is NOT_GIVEN.
+    """
+    if former is NOT_GIVEN:
+        return given
+    if given != default:
+        raise InvalidArgument(f"{name} is also given under its former name; give only {name}")
+    return former
 
 
 def scan_bounds(

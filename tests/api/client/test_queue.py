@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -83,6 +84,20 @@ def test_a_job_that_failed_too_often_is_dead_until_it_is_revived(db):
     assert jobs.drop(id_) is True
     assert jobs.drop(id_) is False
     assert db.count() == 0
+
+
+def test_the_attempts_of_the_producer_count_and_else_those_of_the_worker(db):
+    queue(db, "x", "str", attempts=1).put("once")
+    queue(db, "x", "str", attempts=1).put("thrice", attempts=3)
+    queue(db, "x", "str").put("as the worker says")
+    lost = queue(db, "x", "str", attempts=1).put("its worker is lost")
+    worker = queue(db, "x", "str", attempts=2, lease=timedelta(minutes=1))
+    while (job := worker.take(timeout=timedelta(0))) is not None:
+        if job.id == lost:
+            db.delete(b"marram-queues/{x}/held/%s.1" % lost.encode())
+        else:
+            job.retry(delay=timedelta(0))
+    assert [entry.attempts for entry in worker.entries("dead")] == [1, 3, 2, 1]
 
 
 def test_a_job_is_put_and_is_over_if_and_only_if_the_data_is(db):

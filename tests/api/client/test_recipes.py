@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial, wraps
 from typing import Any
 
@@ -273,6 +274,19 @@ def test_a_taken_lock_is_waited_for_in_time_and_its_object_is_not_reentrant(db):
     other.release()
     with pytest.raises(marram.LockLost):
         other.release()
+
+
+def test_a_lock_that_does_not_wait_raises_locked_while_it_is_taken(db):
+    with db.lock("nightly", ttl=timedelta(minutes=1), wait=False):
+        for options in ({"wait": False}, {"timeout": timedelta(milliseconds=1)}):
+            with pytest.raises(marram.Locked, match="nightly"), db.lock("nightly", **options):
+                raise AssertionError("it has two holders")
+        assert db.lock("nightly", wait=False).acquire() is False
+        assert db.lock("nightly").acquire(timeout=0) is False
+        with pytest.raises(marram.InvalidArgument, match="former name"):
+            db.lock("nightly").acquire(0, timeout_s=0)
+    with db.lock("nightly", wait=False) as lock:
+        assert lock.token
 
 
 def test_those_who_wait_get_the_lock_in_their_order(db):

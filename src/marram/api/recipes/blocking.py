@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from marram.api.recipes.steps import finished
+from marram.foundation.arguments import NOT_GIVEN, Duration
 
 if TYPE_CHECKING:
     from marram.api.recipes.codecs import Codec
@@ -47,46 +48,66 @@ class Recipes(Generic[Tx]):
 
     # -- generated from here on --
 
-    def lock(self, name: str, ttl: float = 30.0) -> Lock:
+    def lock(
+        self, name: str, ttl: Duration = 30.0, *, wait: bool = True, timeout: Duration | None = None
+    ) -> Lock:
         """`with db.lock("nightly") as lock`: a lock with one holder, also across machines.
 
         ttl: how long the lock stays taken after its holder has died, in seconds.
+        wait, timeout: entering the block raises Locked if the lock is not free at once
+        (wait=False), or within `timeout` seconds. By default it waits without a limit.
 
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
         from marram.api.recipes.lock import AsyncLock
 
-        return Lock(AsyncLock(self, name, ttl))
+        return Lock(AsyncLock(self, name, ttl, timeout if wait else 0))
 
     @overload
     def queue(
-        self, name: str, value: type[V] | Codec[V], *, lease: float = 30.0, attempts: int = 5
+        self,
+        name: str,
+        value: type[V] | Codec[V],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> Queue[V]: ...
 
     @overload
     def queue(
-        self, name: str, value: Literal["str"], *, lease: float = 30.0, attempts: int = 5
+        self,
+        name: str,
+        value: Literal["str"],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> Queue[str]: ...
 
     @overload
     def queue(
-        self, name: str, value: Literal["bytes"], *, lease: float = 30.0, attempts: int = 5
+        self,
+        name: str,
+        value: Literal["bytes"],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> Queue[bytes]: ...
 
     @overload
     def queue(
-        self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
+        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
     ) -> Queue[Any]: ...
 
     def queue(
-        self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
+        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
     ) -> Queue[Any]:
         """`for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
         value: the type of the jobs, as for typed().
         lease: the seconds after which the job of a worker that died goes to another worker.
-        attempts: how often a job is handed out before it becomes a dead letter.
+        attempts: how often a job is handed out before it becomes a dead letter. It is stored
+        with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
         """
         from marram.api.recipes.codecs import value_codec
         from marram.api.recipes.queue import AsyncQueue
@@ -95,13 +116,13 @@ class Recipes(Generic[Tx]):
 
     def memoize(
         self,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         ignore: Sequence[str] = (),
         name: str | None = None,
         version: int | str = 0,
         value: Any = None,
-        hold: float = 30.0,
+        hold: Duration = 30.0,
     ) -> Memoize:
         """`@db.memoize(ttl=60)`: cache a function's results in the store.
 
@@ -183,12 +204,17 @@ class Lock:
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
         return self._waited.token
 
-    def acquire(self, timeout_s: float | None = None) -> bool:
-        """Wait for the lock; return True once it is held, or False after `timeout_s` seconds.
+    def acquire(
+        self, timeout: Duration | None = NOT_GIVEN, *, timeout_s: Duration | None = NOT_GIVEN
+    ) -> bool:
+        """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
-        timeout_s: None waits without a limit. Raises InvalidArgument if this object already has it.
+        timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
+        given. timeout_s: its former name.
+
+        Raises InvalidArgument if this object already has the lock.
         """
-        return finished(self._waited.acquire(timeout_s))
+        return finished(self._waited.acquire(timeout, timeout_s=timeout_s))
 
     def renew(self) -> None:
         """Extend the lock to a full TTL from now. Raises LockLost if it is no longer held."""
@@ -220,29 +246,39 @@ class Queue(Generic[V]):
         """The queue's name."""
         return self._waited.name
 
-    def put(self, value: V, delay: float = 0, on: Any = None) -> str:
+    def put(
+        self, value: V, delay: Duration = 0, on: Any = None, *, attempts: int | None = None
+    ) -> str:
         """Add a job, and return its id.
 
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
+        attempts: for this job, in place of the queue's.
 
         Raises InvalidType if `value` is not of the queue's type.
         """
-        return finished(self._waited.put(value, delay, on))
+        return finished(self._waited.put(value, delay, on, attempts=attempts))
 
     @overload
     def take(self) -> Job[V]: ...
 
     @overload
-    def take(self, timeout_s: float | None) -> Job[V] | None: ...
+    def take(self, timeout: Duration | None) -> Job[V] | None: ...
 
-    def take(self, timeout_s: float | None = None) -> Job[V] | None:
-        """Wait for the next job and return it, or return None after `timeout_s` seconds.
+    @overload
+    def take(self, *, timeout_s: Duration | None) -> Job[V] | None: ...
+
+    def take(
+        self, timeout: Duration | None = None, *, timeout_s: Duration | None = NOT_GIVEN
+    ) -> Job[V] | None:
+        """Wait for the next job and return it, or return None after `timeout` seconds.
+
+        timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
 
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        found = finished(self._waited.take(timeout_s))
+        found = finished(self._waited.take(timeout, timeout_s=timeout_s))
         return None if found is None else Job(found)
 
     def __iter__(self) -> Self:
@@ -311,7 +347,7 @@ class Job(Generic[V]):
         """
         finished(self._waited.done(on))
 
-    def retry(self, delay: float | None = None, reason: str = "") -> None:
+    def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
 
         delay: the seconds until it can be taken again. None doubles the delay with each attempt:

@@ -19,7 +19,8 @@ from marram.api.recipes.leases import Lease
 from marram.api.recipes.queue_keys import Deliveries, QueueKeys
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import done
-from marram.errors import Error, InvalidArgument, InvalidType, JobLost
+from marram.errors import Error, InvalidArgument, JobLost
+from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import posix_env
 
 V = TypeVar("V")
@@ -34,7 +35,7 @@ class AsyncJob(Generic[V]):
     def __init__(
         self, db: Any, keys: QueueKeys, id_: bytes, deliveries: Deliveries, limit: int
     ) -> None:
-        """Use take() of a queue. limit: the queue's `attempts`."""
+        """Use take() of a queue. limit: how many attempts the job has."""
         self._db = db
         self._keys = keys
         self._id = id_
@@ -73,7 +74,7 @@ class AsyncJob(Generic[V]):
         else:
             raise InvalidArgument("done(on=...) needs a transaction: a batch cannot read the job")
 
-    async def retry(self, delay: float | None = None, reason: str = "") -> None:
+    async def retry(self, delay: Duration | None = None, reason: str = "") -> None:
         """Return the job to the queue. If its attempts are used up, it becomes a dead letter.
 
         delay: the seconds until it can be taken again. None doubles the delay with each attempt:
@@ -166,13 +167,12 @@ class AsyncJob(Generic[V]):
         )
 
 
-def delay_ms(delay: float) -> int:
-    """Convert a delay from seconds to milliseconds. Raises InvalidType, InvalidArgument."""
-    if isinstance(delay, bool) or not isinstance(delay, int | float):
-        raise InvalidType(f"delay is of type {type(delay).__name__}; give seconds")
-    if not 0 <= delay < 10**9:
+def delay_ms(delay: Duration) -> int:
+    """Convert a delay to milliseconds. Raises InvalidType, InvalidArgument."""
+    seconds = to_seconds(delay, "delay")
+    if not 0 <= seconds < 10**9:
         raise InvalidArgument(f"delay must be a number of seconds from now on, not {delay!r}")
-    return int(delay * 1000)
+    return int(seconds * 1000)
 
 
 def _reason_of(kind: type[BaseException], error: BaseException | None) -> str:

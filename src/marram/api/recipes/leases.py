@@ -19,7 +19,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from marram.api.recipes.steps import done, is_async
-from marram.errors import Closed, Error, InvalidArgument, InvalidType
+from marram.errors import Closed, Error, InvalidArgument
+from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import posix_env
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 class Lease:
     """Renews the TTL of one key at a time, until end()."""
 
-    def __init__(self, db: Any, ttl: float) -> None:
+    def __init__(self, db: Any, ttl: Duration) -> None:
         """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
         self._db = db
         self.ttl: float = checked_ttl(ttl)
@@ -85,13 +86,12 @@ class Lease:
                     self._task.cancel()
 
 
-def checked_ttl(ttl: float) -> float:
-    """Return `ttl` if it is a valid number of seconds. Raises InvalidType, InvalidArgument."""
-    if isinstance(ttl, bool) or not isinstance(ttl, int | float):
-        raise InvalidType(f"ttl is of type {type(ttl).__name__}; give seconds")
-    if not 0 < ttl < 10**9:
-        raise InvalidArgument(f"ttl must be a positive number of seconds, not {ttl!r}")
-    return ttl
+def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
+    """Return a positive Duration in seconds. Raises InvalidType, InvalidArgument."""
+    seconds = to_seconds(ttl, what)
+    if not 0 < seconds < 10**9:
+        raise InvalidArgument(f"{what} must be a positive number of seconds, not {ttl!r}")
+    return seconds
 
 
 def _renew(db: Any, key: bytes, ttl: float, renewing: threading.Lock) -> None:

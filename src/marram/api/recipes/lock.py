@@ -28,8 +28,9 @@ from urllib.parse import quote
 
 from marram.api.recipes.leases import Lease
 from marram.api.recipes.running import run
-from marram.api.recipes.steps import changed, done, rows, with_snapshot
-from marram.errors import Error, InvalidArgument, InvalidType, LockLost
+from marram.api.recipes.steps import changed, countdown, done, rows, with_snapshot
+from marram.errors import Error, InvalidArgument, InvalidType, Locked, LockLost
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
 from marram.foundation.env import posix_env
 
 LOCKS: Final = "marram-locks/"
@@ -41,7 +42,7 @@ _FOR_EVER: Final = 2**62
 class AsyncLock:
     """A fair lock; `async with` acquires and releases it. It is not reentrant."""
 
-    def __init__(self, db: Any, name: str, ttl: float) -> None:
+    def __init__(self, db: Any, name: str, ttl: Duration, timeout: Duration | None = None) -> None:
         """Use lock() of a handle."""
         if not isinstance(name, str):
             raise InvalidType(f"a lock's name must be a str, not {name!r}")
@@ -49,6 +50,7 @@ class AsyncLock:
             raise InvalidArgument("a lock's name must not be empty")
         self._db = db
         self._lease = Lease(db, ttl)
+        self._timeout = timeout
         # The braces are a hash tag, which keeps all of the lock's keys on one shard.
         self._queue = f"{LOCKS}{{{quote(name, safe='')}}}".encode()
         self._owner = posix_env().random_bytes(8)
@@ -59,15 +61,20 @@ class AsyncLock:
         self.token: int = 0
         """The fencing token: higher than that of every earlier holder; 0 while not held."""
 
-    async def acquire(self, timeout_s: float | None = None) -> bool:
-        """Wait for the lock; return True once it is held, or False after `timeout_s` seconds.
+    async def acquire(
+        self, timeout: Duration | None = NOT_GIVEN, *, timeout_s: Duration | None = NOT_GIVEN
+    ) -> bool:
+        """Wait for the lock; return True once it is held, or False after `timeout` seconds.
 
-        timeout_s: None waits without a limit. Raises InvalidArgument if this object already has it.
+        timeout: 0 does not wait, and None waits without a limit. The default is what lock() was
+        given. timeout_s: its former name.
+
+        Raises InvalidArgument if this object already has the lock.
         """
         if self.key:
             raise InvalidArgument(f"lock {self.name!r} is taken by this very object")
-        now_ns = posix_env().monotonic_ns
-        until_ns = now_ns() + int(_FOR_EVER if timeout_s is None else timeout_s * 1e9)
+        timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
+        time_left = countdown(self._timeout if timeout is NOT_GIVEN else timeout)
         queue: list[bytes] = []
         at: Any = None
         token = 0
@@ -78,7 +85,7 @@ class AsyncLock:
                     token = await run(self._db, self._enqueue, _FOR_EVER)
                     self._lease.keep(self.key)
                 else:
-                    left_s = (until_ns - now_ns()) / 1e9
+                    left_s = time_left()
                     if left_s <= 0:
                         return False
                     before = queue[queue.index(self.key) - 1]
@@ -107,7 +114,8 @@ class AsyncLock:
             raise LockLost(f"lock {self.name!r} was not held to the end")
 
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        if not await self.acquire():
+            raise Locked(f"lock {self.name!r} has another holder; try again later, or wait longer")
         self._lease.enter()
         return self
 
@@ -122,7 +130,7 @@ class AsyncLock:
 
     def __reduce__(self) -> Any:
         """Pickle as a new object for the same lock, which does not hold it."""
-        return AsyncLock, (self._db, self.name, self._lease.ttl)
+        return AsyncLock, (self._db, self.name, self._lease.ttl, self._timeout)
 
     async def _enqueue(self, transaction: Any) -> int:
         """Append an entry to the queue, and return its token."""

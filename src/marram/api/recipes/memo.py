@@ -49,6 +49,7 @@ from marram.api.recipes.leases import Lease, checked_ttl
 from marram.api.recipes.running import run
 from marram.api.recipes.steps import changed, done, finished, is_async
 from marram.errors import Error, InvalidArgument, InvalidType, StoreFull
+from marram.foundation.arguments import Duration
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.env import posix_env
 
@@ -119,12 +120,12 @@ class Memoize:
     """The decorator that a handle's memoize() returns. The fields are that method's arguments."""
 
     db: Any
-    ttl: float | None
+    ttl: Duration | None
     ignore: Sequence[str]
     name: str | None
     version: int | str
     value: Any
-    hold: float
+    hold: Duration
 
     def __post_init__(self) -> None:
         if callable(self.ttl):
@@ -194,7 +195,7 @@ class _Results:
         self._db = given.db
         self._function = function
         self._ttl = None if given.ttl is None else checked_ttl(given.ttl)
-        self._hold = checked_ttl(given.hold)
+        self._hold = checked_ttl(given.hold, "hold")
         # A task must not block its event loop, so steps on a blocking handle run on a thread.
         self._uses_thread = inspect.iscoroutinefunction(function) and not is_async(given.db)
         name = given.name or _name_of(function)

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
+from marram.foundation.arguments import Duration
+
 if TYPE_CHECKING:
     from marram.api.recipes.codecs import Codec
     from marram.api.recipes.lock import AsyncLock
@@ -44,42 +46,62 @@ class AsyncRecipes(Generic[Tx]):
 
         return await run(self, function, attempts)
 
-    def lock(self, name: str, ttl: float = 30.0) -> AsyncLock:
+    def lock(
+        self, name: str, ttl: Duration = 30.0, *, wait: bool = True, timeout: Duration | None = None
+    ) -> AsyncLock:
         """`async with db.lock("nightly") as lock`: a lock with one holder, also across machines.
 
         ttl: how long the lock stays taken after its holder has died, in seconds.
+        wait, timeout: entering the block raises Locked if the lock is not free at once
+        (wait=False), or within `timeout` seconds. By default it waits without a limit.
 
         lock.token is a fencing token: it grows with every holder, so the protected resource can
         refuse a smaller token than it has already seen.
         """
         from marram.api.recipes.lock import AsyncLock
 
-        return AsyncLock(self, name, ttl)
+        return AsyncLock(self, name, ttl, timeout if wait else 0)
 
     @overload
     def queue(
-        self, name: str, value: type[V] | Codec[V], *, lease: float = 30.0, attempts: int = 5
+        self,
+        name: str,
+        value: type[V] | Codec[V],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> AsyncQueue[V]: ...
     @overload
     def queue(
-        self, name: str, value: Literal["str"], *, lease: float = 30.0, attempts: int = 5
+        self,
+        name: str,
+        value: Literal["str"],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> AsyncQueue[str]: ...
     @overload
     def queue(
-        self, name: str, value: Literal["bytes"], *, lease: float = 30.0, attempts: int = 5
+        self,
+        name: str,
+        value: Literal["bytes"],
+        *,
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> AsyncQueue[bytes]: ...
     @overload
     def queue(
-        self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
+        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
     ) -> AsyncQueue[Any]: ...
     def queue(
-        self, name: str, value: Any = "json", *, lease: float = 30.0, attempts: int = 5
+        self, name: str, value: Any = "json", *, lease: Duration = 30.0, attempts: int | None = None
     ) -> AsyncQueue[Any]:
         """`async for job in db.queue("mails", Mail)`: a work queue; each job goes to one worker.
 
         value: the type of the jobs, as for typed().
         lease: the seconds after which the job of a worker that died goes to another worker.
-        attempts: how often a job is handed out before it becomes a dead letter.
+        attempts: how often a job is handed out before it becomes a dead letter. It is stored
+        with the jobs that this object puts. Jobs that have none get the worker's, by default 5.
         """
         from marram.api.recipes.codecs import value_codec
         from marram.api.recipes.queue import AsyncQueue
@@ -88,13 +110,13 @@ class AsyncRecipes(Generic[Tx]):
 
     def memoize(
         self,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         ignore: Sequence[str] = (),
         name: str | None = None,
         version: int | str = 0,
         value: Any = None,
-        hold: float = 30.0,
+        hold: Duration = 30.0,
     ) -> Memoize:
         """`@db.memoize(ttl=60)`: cache a function's results in the store.
 

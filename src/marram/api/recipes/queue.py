@@ -10,7 +10,8 @@ process: take() also requeues the jobs whose lease has expired or whose delay is
 * The oldest ready job is delivered first. A job that becomes ready again after a failure is
   noticed within a second. If many workers take jobs at once, the order can be off by a few places.
 * After `attempts` deliveries a job becomes a dead letter, also if its workers crashed. It is not
-  delivered again, and is kept for inspection.
+  delivered again, and is kept for inspection. The producer's `attempts` is stored with the job.
+  Only a job that has none gets the worker's.
 * A waiting take() is woken by the change feed, or when a job is due. On a cluster with several
   shards, where no single position covers the queue, it polls a few times a second.
 * If take() is cancelled while it claims a job, that does not count as an attempt, and the job is
@@ -27,6 +28,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from math import ceil
+from numbers import Real
 from typing import Any, Final, Generic, NamedTuple, Self, TypeVar, overload
 
 from marram.api.recipes.codecs import Codec, decoded, encoded
@@ -35,14 +38,16 @@ from marram.api.recipes.leases import checked_ttl
 from marram.api.recipes.queue_keys import (
     Deliveries,
     QueueKeys,
+    attempts_of,
     due_of,
     id_of,
     new_id,
     read_deliveries,
 )
 from marram.api.recipes.running import run
-from marram.api.recipes.steps import backoff, changed, done, rows, with_snapshot
+from marram.api.recipes.steps import backoff, changed, countdown, done, rows, with_snapshot
 from marram.errors import Conflict, Error, InvalidArgument, InvalidType
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Event
 from marram.foundation.env import posix_env
@@ -50,6 +55,7 @@ from marram.foundation.env import posix_env
 V = TypeVar("V")
 
 _FOR_EVER: Final = 2**62
+_ATTEMPTS: Final = 5  # if neither the producer nor the worker gives a number
 _NEVER_S: Final = 3600.0  # a wait that only a change ends
 _REQUEUE_NS: Final = 10**9  # how long a due job may go unnoticed while other jobs are ready
 _CANDIDATES: Final = 8  # competing workers spread over this many of the oldest jobs
@@ -95,34 +101,40 @@ class AsyncQueue(Generic[V]):
     """A durable queue of jobs of one type; `async for job in queue` takes them one by one."""
 
     def __init__(
-        self, db: Any, name: str, values: Codec[V], lease: float = 30.0, attempts: int = 5
+        self,
+        db: Any,
+        name: str,
+        values: Codec[V],
+        lease: Duration = 30.0,
+        attempts: int | None = None,
     ) -> None:
         """Use queue() of a handle."""
         if not isinstance(name, str):
             raise InvalidType(f"a queue's name must be a str, not {name!r}")
         if not name:
             raise InvalidArgument("a queue's name must not be empty")
-        if attempts < 1:
-            raise InvalidArgument(f"attempts must be at least 1, not {attempts!r}")
         self.name: str = name
         """The queue's name."""
         self._db = db
         self._values = values
-        self._lease_s = checked_ttl(lease)
-        self._attempts = attempts
+        self._lease_s = checked_ttl(lease, "lease")
+        self._attempts = _checked_attempts(attempts)
         self._keys = QueueKeys(name)
         self._requeue_at_ns = 0  # when to check for due jobs, even if others are ready
         self._first = b""  # the oldest ready job last seen; until that check, scans start here
 
-    async def put(self, value: V, delay: float = 0, on: Any = None) -> str:
+    async def put(
+        self, value: V, delay: Duration = 0, on: Any = None, *, attempts: int | None = None
+    ) -> str:
         """Add a job, and return its id.
 
         delay: the seconds until the job can be taken.
         on: a transaction or batch; the job is added if and only if that commits.
+        attempts: for this job, in place of the queue's.
 
         Raises InvalidType if `value` is not of the queue's type.
         """
-        id_ = new_id()
+        id_ = new_id(_checked_attempts(attempts) or self._attempts)
         data = encoded(self._values, value, "job")
         wait_ms = delay_ms(delay)
         state_key = self._keys.ready + id_
@@ -139,15 +151,20 @@ class AsyncQueue(Generic[V]):
     @overload
     async def take(self) -> AsyncJob[V]: ...
     @overload
-    async def take(self, timeout_s: float | None) -> AsyncJob[V] | None: ...
-    async def take(self, timeout_s: float | None = None) -> AsyncJob[V] | None:
-        """Wait for the next job and return it, or return None after `timeout_s` seconds.
+    async def take(self, timeout: Duration | None) -> AsyncJob[V] | None: ...
+    @overload
+    async def take(self, *, timeout_s: Duration | None) -> AsyncJob[V] | None: ...
+    async def take(
+        self, timeout: Duration | None = None, *, timeout_s: Duration | None = NOT_GIVEN
+    ) -> AsyncJob[V] | None:
+        """Wait for the next job and return it, or return None after `timeout` seconds.
+
+        timeout: 0 does not wait, and None waits without a limit. timeout_s: its former name.
 
         Raises WrongType if the job's value is not of the queue's type. That counts as a failed
         attempt, and the job is returned to the queue as by retry().
         """
-        now_ns = posix_env().monotonic_ns
-        until_ns = now_ns() + int(_FOR_EVER if timeout_s is None else timeout_s * 1e9)
+        time_left = countdown(renamed("timeout", timeout, None, timeout_s))
         pause_s = backoff(_PAUSE_S, _PAUSE_MAX_S)
         while True:
             ready = await self._find_ready()
@@ -157,7 +174,7 @@ class AsyncQueue(Generic[V]):
                     return job
             if ready.ids:
                 continue  # other workers took them first
-            left_s = (until_ns - now_ns()) / 1e9
+            left_s = time_left()
             if left_s <= 0:
                 return None
             wait_s = min(left_s, ready.wait_s)
@@ -238,6 +255,9 @@ class AsyncQueue(Generic[V]):
             return event.key.startswith((self._keys.ready, self._keys.delayed))
         return event.is_expired
 
+    def _attempts_of(self, id_: bytes) -> int:
+        return attempts_of(id_, self._attempts or _ATTEMPTS)
+
     def _lease_key(self, taken: bytes, row: bytes) -> bytes:
         """Return the lease key of a job, given its key and value under taken/."""
         return self._keys.lease_key(id_of(taken), read_deliveries(row))
@@ -307,7 +327,7 @@ class AsyncQueue(Generic[V]):
                 continue  # another worker has taken it meanwhile
             transaction.delete(key)
             deliveries = read_deliveries(found)
-            if deliveries.times < self._attempts:
+            if deliveries.times < self._attempts_of(id_of(key)):
                 transaction.put(keys.ready + id_of(key), found)
             else:
                 lost = deliveries._replace(reason="its worker was lost")
@@ -346,7 +366,7 @@ class AsyncQueue(Generic[V]):
             raise
         if found is None:
             return None
-        job: AsyncJob[V] = AsyncJob(self._db, keys, id_, found[1], self._attempts)
+        job: AsyncJob[V] = AsyncJob(self._db, keys, id_, found[1], self._attempts_of(id_))
         try:
             job.value = decoded(self._values, found[0], job.id)
         except WrongType as error:
@@ -368,6 +388,15 @@ class AsyncQueue(Generic[V]):
 
     def __repr__(self) -> str:
         return f"<marram.{type(self).__name__} {self.name!r} of {self._db!r}>"
+
+
+def _checked_attempts(attempts: int | None) -> int | None:
+    """Return a number of attempts as an int; infinity becomes a number that is never reached."""
+    if attempts is None:
+        return None
+    if not isinstance(attempts, int | float | Real) or not attempts >= 1:
+        raise InvalidArgument(f"attempts must be a number, at least 1, not {attempts!r}")
+    return ceil(min(attempts, _FOR_EVER))
 
 
 def _spread(ids: list[bytes]) -> Iterator[bytes]:

@@ -11,6 +11,9 @@ Each job has exactly one state key: ready, delayed, taken or dead. Its value is 
 deliveries, then a space and the reason of the last failure: b"2 OSError: no route". So a change of
 state writes a few bytes, however large the job is.
 
+If the producer has limited a job's attempts, its ID ends with "-x" and that number. There it needs
+no read, and workers that don't know of it still take the job.
+
 Threading: pure functions.
 """
 
@@ -84,8 +87,15 @@ def due_of(key: bytes) -> int:
     return int(key.split(b"/")[-2])
 
 
-def new_id() -> bytes:
+def attempts_of(id_: bytes, default: int) -> int:
+    """Return the attempts that a job's producer gave it, or `default` if it gave none."""
+    _, _, attempts = id_.partition(b"-x")
+    return int(attempts) if attempts.isdigit() else default
+
+
+def new_id(attempts: int | None = None) -> bytes:
     """Return a unique job id. Ids sort by creation time, according to the producers' clocks."""
     env = posix_env()
     number = next(_numbers) % 10**6
-    return b"%015d-%06d-%s" % (env.wall_ms(), number, env.random_bytes(6).hex().encode())
+    id_ = b"%015d-%06d-%s" % (env.wall_ms(), number, env.random_bytes(6).hex().encode())
+    return id_ if attempts is None else b"%s-x%d" % (id_, attempts)

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from marram.errors import ConnectionLost, InvalidArgument, LogGone, NotLeader, Unsupported
+from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.event import Event
 from marram.foundation.env import posix_env
 
@@ -22,6 +23,7 @@ T = TypeVar("T")
 _POLL_S: Final = 0.02
 """The polling interval where there is no change feed."""
 _TRIES: Final = 5
+_FOR_EVER_S: Final = 10**9
 
 
 def is_async(db: Any) -> bool:
@@ -77,14 +79,13 @@ async def changed(
     poll_s: how long to sleep instead if the change feed is not available. So the caller must check
         its condition after every return.
     """
-    now_ns = posix_env().monotonic_ns
-    until_ns = now_ns() + int(wait_s * 1e9)
+    left_s = countdown(wait_s)
     try:
         watch = db.watch(prefix, after, timeout_s=wait_s)
         try:
             while True:
                 event = await anext(watch, None) if is_async(db) else next(watch, None)
-                if event is None or matters(event) or now_ns() >= until_ns:
+                if event is None or matters(event) or left_s() <= 0:
                     return
         finally:
             watch.close()
@@ -105,6 +106,17 @@ def finished(step: Awaitable[T]) -> T:
         return result
     running.close()
     raise InvalidArgument("this handle is for threads: the function must not wait for a loop")
+
+
+def countdown(timeout: Duration | None) -> Callable[[], float]:
+    """Return a function that gives the seconds left of `timeout`. Raises InvalidType.
+
+    None has no end. False counts as 0, as in threading's acquire(False).
+    """
+    seconds = _FOR_EVER_S if timeout is None else to_seconds(timeout or 0, "timeout")
+    now_ns = posix_env().monotonic_ns
+    until_ns = now_ns() + int(min(seconds, _FOR_EVER_S) * 1e9)
+    return lambda: (until_ns - now_ns()) / 1e9
 
 
 def backoff(first_s: float, most_s: float) -> Callable[[], float]:
