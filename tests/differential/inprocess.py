@@ -91,6 +91,13 @@ class InProcess:
             self._apply(changes)
         return result
 
+    def append(self, changes: list[Change]) -> int:
+        """Write a control handler's batch, after the deletions of the keys it found expired."""
+        view = self.view
+        expired, view.expired = view.expired, []
+        self._apply(self._expiry.expire_deletes(self.engine.spaces, expired, self.now_ms) + changes)
+        return self._sequence
+
     def _apply(self, changes: list[Change]) -> None:
         self._sequence += 1
         self.engine.apply(Batch(None, changes), self._sequence)

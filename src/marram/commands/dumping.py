@@ -1,7 +1,7 @@
 """DUMP and RESTORE: a key's value serialized in Redis's format.
 
-Not here: the format itself (storage/interchange/rdb.py).
-Threading: pure handlers (spec.py).
+Not here: the format itself (storage/interchange/rdb.py and rdb_reading.py).
+Threading: DUMP is a pure handler, RESTORE a control handler (spec.py).
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from marram.commands.context import BlockingContext
 from marram.commands.elements import row
 from marram.commands.spec import (
     SYNTAX,
@@ -17,14 +18,16 @@ from marram.commands.spec import (
     CommandError,
     Events,
     Reply,
+    following,
     integer,
     invalid_time,
 )
-from marram.foundation.coding.batch import PUT, Batch, delete_of
+from marram.foundation.coding.batch import PUT, delete
 from marram.foundation.coding.collections import HASH, by_clock
 from marram.foundation.coding.entry import MAX_MS, flat
 from marram.foundation.protocol.replies import OK
-from marram.storage.interchange.rdb import BadFooter, payload_of, value_of
+from marram.storage.interchange.rdb import payload_of
+from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 from marram.storage.store.clock import store_time
 from marram.storage.store.view import View
 
@@ -43,9 +46,11 @@ def dump(view: View, args: Args) -> Reply:
     return payload_of(entry.type, value)
 
 
-def restore(view: View, args: Args) -> Reply:
-    """RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]."""
+def restore(context: BlockingContext, args: Args) -> Reply:
+    """RESTORE key ttl value [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]."""
+    view, key = context.view, args[1]
     replaces = is_absolute = False
+    idle_s = frequency = -1
     words = iter(args[4:])
     for given in words:
         option = given.upper()
@@ -53,33 +58,51 @@ def restore(view: View, args: Args) -> Reply:
             replaces = True
         elif option == b"ABSTTL":
             is_absolute = True
-        elif option in (b"IDLETIME", b"FREQ") and (operand := next(words, None)) is not None:
-            least, most, name = (0, 255, "FREQ") if option == b"FREQ" else (0, 2**63, "IDLETIME")
-            if not least <= integer(operand) <= most:
-                limits = "must be >= 0 and <= 255" if name == "FREQ" else "must be >= 0"
-                raise CommandError(f"ERR Invalid {name} value, {limits}")
+        elif option == b"IDLETIME" and frequency < 0:
+            idle_s = integer(following(words))
+            if idle_s < 0:
+                raise CommandError("ERR Invalid IDLETIME value, must be >= 0")
+        elif option == b"FREQ" and idle_s < 0:
+            frequency = integer(following(words))
+            if not 0 <= frequency <= 255:
+                raise CommandError("ERR Invalid FREQ value, must be >= 0 and <= 255")
         else:
             raise CommandError(SYNTAX)
-    if not replaces and view.exists(args[1]):
+    if not replaces and view.exists(key):
         raise CommandError("BUSYKEY Target key name already exists.")
     ttl_ms = integer(args[2])
     if ttl_ms < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
-    try:
-        type_, value = value_of(args[3])
-    except BadFooter:
-        raise CommandError("ERR DUMP payload version or checksum are wrong") from None
-    except ValueError:
-        raise CommandError("ERR Bad data format") from None
+    type_, value = _decoded(args[3])
     until_ms = 0
     if ttl_ms:
         until_ms = store_time(ttl_ms, view.ahead_ms) if is_absolute else ttl_ms + view.now_ms
         if until_ms > MAX_MS:
             raise invalid_time("restore")
     if 0 < until_ms <= view.now_ms:
-        return delete_of(OK, view.keyspace, args[1])
+        context.append([delete(view.keyspace, key)])
+        return OK
     value = by_clock(type_, value, view.ahead_ms)
-    return Batch(OK, [(PUT, view.keyspace, args[1], value, until_ms, type_)])
+    context.append([(PUT, view.keyspace, key, value, until_ms, type_)])
+    # Only now, because the write itself counts as a use.
+    if idle_s >= 0:
+        view.usage().set_idle(key, idle_s * 1000)
+    elif frequency >= 0:
+        view.usage().set_frequency(key, frequency)
+    return OK
+
+
+def _decoded(payload: bytes) -> tuple[int, bytes]:
+    try:
+        return value_of(payload)
+    except BadFooter:
+        raise CommandError("ERR DUMP payload version or checksum are wrong") from None
+    except OtherType as error:
+        raise CommandError(f"ERR the payload has a type that marram lacks: {error}") from None
+    except NewerForm as error:
+        raise CommandError(f"ERR DUMP payload version or checksum are wrong: {error}") from None
+    except ValueError:
+        raise CommandError("ERR Bad data format") from None
 
 
 _row: Final = partial(row, "generic", since="2.6.0")
@@ -90,5 +113,5 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("restore", restore, -4, "denyoom write",
          "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
          "Stores a value from DUMP, marram's or Redis's.", access="OW update",
-         events=Events(key_added="restore"), categories="keyspace dangerous"),
+         events=Events(key_added="restore"), categories="keyspace dangerous", control=True),
 )  # fmt: skip

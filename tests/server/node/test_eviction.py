@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from marram.foundation.protocol.replies import NULL_ARRAY, OK, Push
 from tests.server.node.harness import Client, World
 
@@ -73,4 +75,27 @@ def test_idle_time_is_known_from_when_it_is_asked_for() -> None:
         assert client("OBJECT", "IDLETIME", "k") == 5, words
     client("GET", "k")
     assert client("OBJECT", "IDLETIME", "k") == 0
+    world.close()
+
+
+@pytest.mark.parametrize(
+    ("policy", "option", "kept", "evicted"),
+    [("allkeys-lru", "IDLETIME", 5, 1000), ("allkeys-lfu", "FREQ", 100, 1)],
+)
+def test_restored_keys_are_evicted_by_the_use_that_they_bring_along(
+    policy: str, option: str, kept: int, evicted: int
+) -> None:
+    world = World()
+    client = world.client()
+    client("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", 3500)
+    client("SET", "unused", b"x" * 1000)
+    payload = client("DUMP", "unused")
+    client("RESTORE", "kept", 0, payload, option, kept)
+    client("RESTORE", "evicted", 0, payload, option, evicted)
+    assert [client("OBJECT", option, key) for key in ("kept", "evicted")] == [kept, evicted]
+    client("SET", "new", b"x" * 1000)
+    assert client("EXISTS", "evicted") == 0
+    assert client("EXISTS", "kept", "unused", "new") == 3
+    assert client("RESTORE", "new", 0, payload, "REPLACE", "IDLETIME", 2**63 - 1) is OK
+    assert client.error("RESTORE", "k", 0, payload, "IDLETIME", 1, "FREQ", 1) == "ERR syntax error"
     world.close()

@@ -24,7 +24,8 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, STREAM, number_bytes
-from marram.storage.interchange.rdb import VERSION, BadFooter, payload_of, value_of
+from marram.storage.interchange.rdb import VERSION, payload_of
+from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
 
 ID = (7).to_bytes(16, "big")
 GROUPED = [
@@ -46,12 +47,12 @@ TIMED = made_by(
     step(ADD, [b"f", b"v", b"g", b"1", b"h", b"2"])
     + step(UNTIL, [number(9000), b"f", number(10**12), b"h"]),
 )
-FORMS = [0, 1, 2, 4, 5, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25]
+FORMS = [*range(37), 0xF1, 0xF3]
 
 
-def sealed(body: bytes) -> bytes:
+def sealed(body: bytes, version: int = VERSION) -> bytes:
     """A payload with a right checksum, whatever it says."""
-    body += struct.pack("<H", VERSION)
+    body += struct.pack("<H", version)
     return body + struct.pack("<Q", crc64(body))
 
 
@@ -75,7 +76,30 @@ def test_deadlines_of_fields_come_back_in_a_version_that_knows_them() -> None:
     steps = step(ADD, [b"f", b"v", b"g", b"1"]) + step(UNTIL, [number(10000), b"f"])
     assert value_of(sealed(packed)) == (HASH, made_by(HASH, steps))
     flat = b"\x16\2\1f\1v" + number(10000) + b"\1g\1" + b"1" + b"\xff" * 8
-    assert value_of(sealed(flat)) == (HASH, made_by(HASH, steps)), "as Valkey 9 writes it"
+    assert value_of(sealed(flat, 80)) == (HASH, made_by(HASH, steps)), "as Valkey 9 writes it"
+
+
+def test_a_payload_of_any_version_is_read_if_its_form_is_known() -> None:
+    for version in (6, 14, 17, 80, 999):
+        assert value_of(sealed(b"\0\2hi", version)) == (TYPE_STRING, b"hi")
+    with pytest.raises(NewerForm):
+        value_of(sealed(b"\x40\2hi", 18))
+    with pytest.raises(NewerForm):  # a hash with deadlines in Redis, but not in Valkey
+        value_of(sealed(payload_of(HASH, TIMED)[:-10], 80))
+    with pytest.raises(OtherType, match="rate limiter"):
+        value_of(sealed(b"\x24\5", 17))
+    metadata = b"\xf3\1name\2\7\0"
+    assert value_of(sealed(metadata + b"\xf1\0\2hi", 17)) == (TYPE_STRING, b"hi")
+
+
+@pytest.mark.parametrize(("last", "read"), [(0, 0), (7, 1), (8, -1), (9, 3)])
+def test_what_a_group_of_redis_6_has_read_is_estimated(last: int, read: int) -> None:
+    ids = [number.to_bytes(16, "big") for number in (7, 8, 9)]
+    entries = made_by(STREAM, b"".join(step(ADD, [id_, b"f", b"v"]) for id_ in ids))
+    # Without the first id, the greatest deleted id, the number added and that of the groups.
+    old = b"\x0f" + payload_of(STREAM, entries)[1:-16] + b"\1\1g\0%c\0\0" % last
+    group = step(GROUP, [b"g", last.to_bytes(16, "big"), number(read + 1)])
+    assert value_of(sealed(old, 9)) == (STREAM, made_by(STREAM, entries + group))
 
 
 @pytest.mark.parametrize("type_", VALUES)

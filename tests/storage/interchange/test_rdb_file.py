@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import struct
+from pathlib import Path
 
 import pytest
 
@@ -12,15 +13,17 @@ from marram.foundation.coding.checksum import crc64
 from marram.foundation.coding.collections import ADD, HASH, SET, UNTIL, number, step
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.live import made_by
+from marram.foundation.coding.streams import Stream
 from marram.storage.interchange.dump import Row
 from marram.storage.interchange.rdb_file import (
     PIECE_BYTES,
     Library,
-    ModuleKey,
+    OtherKey,
     pieces_of_file,
     read_file,
 )
 
+GOLDEN = Path(__file__).parents[2] / "golden" / "rdb"
 MEMBERS = step(ADD, [b"%06d:" % n for n in range(40_000)])
 ROWS: list[Row] = [
     (0, b"text", b"v" * 70, 0, TYPE_STRING),
@@ -29,9 +32,9 @@ ROWS: list[Row] = [
 ]
 
 
-def sealed(parts: bytes) -> io.BytesIO:
+def sealed(parts: bytes, head: bytes = b"REDIS0012") -> io.BytesIO:
     """A file with these parts."""
-    body = b"REDIS0012" + parts + b"\xff"
+    body = head + parts + b"\xff"
     return io.BytesIO(body + struct.pack("<Q", crc64(body)))
 
 
@@ -63,4 +66,70 @@ def test_what_newer_servers_and_modules_add_is_passed_over() -> None:
         read_file(sealed(b"\xf7" + module + sizes + idle + often + fields + b"\x07\x01m" + module))
     )
     steps = step(ADD, [b"f", b"v", b"g", b"w"]) + step(UNTIL, [number(4), b"g"])
-    assert found == [(0, b"h", made_by(HASH, steps), 0, HASH), ModuleKey(0, b"m")]
+    assert found == [(0, b"h", made_by(HASH, steps), 0, HASH), OtherKey(0, b"m", "of a module")]
+
+
+@pytest.mark.parametrize("server", ["redis-8.6.2", "redis-8.8.0", "valkey-9.0.3", "valkey-9.1.0"])
+def test_a_file_that_a_newer_server_saved_is_read(server: str) -> None:
+    with (GOLDEN / f"{server}.rdb").open("rb") as file:
+        library, *found = read_file(file)
+    assert isinstance(library, Library)
+    others = [each for each in found if isinstance(each, OtherKey)]
+    assert others == [OtherKey(0, b"array", "array")] * (server == "redis-8.8.0")
+    rows = {each[1]: each[2:] for each in found if len(each) == 5}
+    assert set(rows) - {b"once"} == set(
+        b"text timed list set numbers scores hash fields stream".split()
+    )
+    assert (b"once" in rows) == server.startswith("redis"), "a stream with idempotent producers"
+    assert rows[b"timed"] == (b"12345", 4_102_444_800_000, TYPE_STRING)
+    deadline = step(UNTIL, [number(4_102_444_800_000), b"f"])
+    assert rows[b"fields"][0].endswith(deadline)
+    stream = Stream(0)
+    stream.apply(rows[b"stream"][0])
+    consumers = [each.consumer for _, each in sorted(stream.groups[b"g"].pending.items())]
+    released = b"" if server == "redis-8.8.0" else b"ann"  # by XNACK
+    assert (stream.count(), consumers) == (3, [released, b"ann"])
+
+
+def listpack(*words: bytes) -> bytes:
+    """Short words as a listpack, in a string."""
+    body = b"".join(b"%c%b%c" % (0x80 | len(word), word, len(word) + 1) for word in words)
+    return b"%c" % (len(body) + 7) + struct.pack("<IH", len(body) + 7, len(words)) + body + b"\xff"
+
+
+def test_the_hashes_of_redis_8_10_share_the_names_of_their_fields() -> None:
+    template = b"\xf2\7\2\1f\1g"
+    hashes = [
+        b"\x1d\1h\0" + listpack(b"f", b"g") + listpack(b"0", b"v", b"w"),
+        b"\x1e\1h" + listpack(b"7", b"v", b"w"),
+        b"\x1f\1h\1\2\1f\1g\1v\1w",
+        b"\x20\1h\7\1v\1w",
+    ]
+    row = (0, b"h", made_by(HASH, step(ADD, [b"f", b"v", b"g", b"w"])), 0, HASH)
+    assert list(read_file(sealed(template + b"".join(hashes), b"REDIS0016"))) == [row] * 4
+    with pytest.raises(InvalidArgument, match="damaged at byte"):
+        list(read_file(sealed(hashes[3], b"REDIS0016")))
+
+
+@pytest.mark.parametrize(
+    ("head", "part", "name"),
+    [
+        (b"REDIS0017", b"\x21\1k\5\2ab", "roaring bitmap"),
+        (b"REDIS0017", b"\x22\1k" + bytes(8) + listpack(b"a", b"0"), "set with expiring members"),
+        (b"REDIS0017", b"\x23\1k" + bytes(8) + b"\2\0\1a\5\1b", "set with expiring members"),
+        (b"REDIS0017", b"\xf1\xf3\1name\5\1x\0\x24\1k\5", "rate limiter"),
+        (b"VALKEY081", b"\x17\1k\1\2/a\1\1f\1v", "path hash"),
+    ],
+)
+def test_a_key_of_another_type_is_named_and_the_rest_is_read(
+    head: bytes, part: bytes, name: str
+) -> None:
+    found = list(read_file(sealed(b"\xfc" + number(5) + part + b"\0\1s\1v", head)))
+    assert found == [OtherKey(0, b"k", name), (0, b"s", b"v", 0, TYPE_STRING)]
+
+
+def test_a_file_that_cannot_be_read_although_it_is_whole_says_why() -> None:
+    with pytest.raises(InvalidArgument, match=r"newer server.*form 64 of RDB version 18"):
+        list(read_file(sealed(b"\x40\1k", b"REDIS0018")))
+    with pytest.raises(InvalidArgument, match=r"^the file was saved while slots were moving"):
+        list(read_file(sealed(b"\xf3", b"VALKEY080")))

@@ -19,7 +19,7 @@ from marram.cli.progress import Callback
 from marram.cli.sink import BATCH_ROWS, longest
 from marram.commands.glob import Glob
 from marram.storage.interchange.dump import Row
-from marram.storage.interchange.rdb_file import Library, ModuleKey, read_file
+from marram.storage.interchange.rdb_file import Library, OtherKey, read_file
 
 _BATCH_BYTES: Final = 16 << 20
 
@@ -58,8 +58,8 @@ def copy_file(
             continue
         seen += 1
         keyspace = database if selection.keyspace is None else selection.keyspace
-        if isinstance(found, ModuleKey):
-            tally.others.setdefault("of a module", SkippedKeys()).add(database, key)
+        if isinstance(found, OtherKey):
+            tally.others.setdefault(found.type_name, SkippedKeys()).add(database, key)
         elif keyspace >= KEYSPACES:
             importer.skip(database, key, f"of a database beyond {KEYSPACES - 1}")
         elif 0 < found[3] <= now_ms:

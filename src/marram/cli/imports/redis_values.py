@@ -25,7 +25,7 @@ from marram.foundation.coding.collections import (
 from marram.foundation.coding.live import made_by
 from marram.foundation.coding.streams import CONSUMER, GROUP, PENDING, SET_LAST, STREAM
 from marram.foundation.native.elements import score_bytes, step
-from marram.storage.interchange.rdb import value_of as payload_value
+from marram.storage.interchange.rdb_reading import value_of as payload_value
 
 READS: Final[dict[str, tuple[int, str]]] = {
     "hash": (HASH, "DUMP %"),  # the only command that returns the fields with their deadlines
@@ -56,7 +56,7 @@ def value_of(type_: int, reply: Any) -> bytes | None:
         if reply is None:
             return b""
         if isinstance(reply, bytes):  # of DUMP
-            found, value = payload_value(reply, is_copy=True)
+            found, value = payload_value(reply)
             return value if found == type_ else None
         if type_ == STREAM:
             return made_by(STREAM, b"".join(_stream(reply)))

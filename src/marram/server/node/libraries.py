@@ -35,7 +35,8 @@ from marram.server.lua.runtime import (
 from marram.server.node.context import COMPATIBLE_VERSION
 from marram.server.node.scripts import Running, Scripts
 from marram.storage.engines.contract import Pin
-from marram.storage.interchange.rdb import BadFooter, libraries_of, libraries_payload
+from marram.storage.interchange.rdb import libraries_payload
+from marram.storage.interchange.rdb_reading import BadFooter, libraries_of
 
 if TYPE_CHECKING:
     from marram.server.node.node import Node

@@ -1,13 +1,13 @@
 """Redis's RDB files: many keys with their deadlines, and function libraries.
 
-    file        "REDIS" and four digits, then parts, then ff and the CRC-64 of all before it
+    file        "REDIS" or "VALKEY" and the version, parts, ff and the CRC-64 of all before it
     part        fe database | fb two counts | fa name value | f5 text of a library | key
     key         [fc deadline, ms since 1970, u64] form, key, value
 
 Files are streamed in both directions: only one piece and one value are in memory at a time. Each
 value is validated before it is yielded, but the file's checksum can only be checked at the end.
 
-Not here: the encoding of values (rdb.py), and where the rows come from or go.
+Not here: the encoding of values (rdb.py, rdb_reading.py), and where the rows come from or go.
 
 Threading: pure functions.
 """
@@ -22,26 +22,28 @@ from typing import BinaryIO, Final, NamedTuple
 from marram.errors import InvalidArgument
 from marram.foundation.coding.checksum import crc64
 from marram.storage.interchange.dump import Row
-from marram.storage.interchange.rdb import (
-    VERSION,
+from marram.storage.interchange.rdb import VERSION, form_of, length_of, pieces_of, string_of
+from marram.storage.interchange.rdb_reading import (
+    KEY_METADATA,
+    NO_EVICTION,
+    VALKEY_VERSION,
+    NewerForm,
+    OtherType,
     Reader,
-    form_of,
-    length_of,
-    pieces_of,
     read_value,
-    string_of,
+    skip_key_metadata,
+    skip_module,
 )
 
 PIECE_BYTES: Final = 64 << 10
 """The minimum size of each piece that is written, except the last."""
 
-_HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)[0-9]{3,4}")
+_HEAD: Final = re.compile(rb"(?:REDIS|VALKEY)([0-9]{3,4})")
 _HEAD_BYTES: Final = 9
 _READ_BYTES: Final = 1 << 20
 _LIBRARY, _AUX, _COUNTS, _UNTIL_MS, _UNTIL_S, _DATABASE, _END = (
     0xF5, 0xFA, 0xFB, 0xFC, 0xFD, 0xFE, 0xFF,
 )  # fmt: skip
-_MODULE: Final = 7
 
 
 def pieces_of_file(libraries: Iterable[bytes], rows: Iterable[Row]) -> Iterator[bytes]:
@@ -82,11 +84,12 @@ class Library(NamedTuple):
     text: bytes
 
 
-class ModuleKey(NamedTuple):
-    """A key whose value has the type of a Redis module, and cannot be imported."""
+class OtherKey(NamedTuple):
+    """A key whose value has a type that marram does not have, such as "array"."""
 
     database: int
     key: bytes
+    type_name: str
 
 
 class _FileReader(Reader):
@@ -124,8 +127,8 @@ class _FileReader(Reader):
         self._data, self._at = b"".join(parts), 0
 
 
-def read_file(stream: BinaryIO) -> Iterator[Row | Library | ModuleKey]:
-    """Yield the rows, libraries and module keys of an RDB file, in the file's order.
+def read_file(stream: BinaryIO) -> Iterator[Row | Library | OtherKey]:
+    """Yield the rows, libraries and keys of other types in an RDB file, in the file's order.
 
     Raises InvalidArgument if it is not an RDB file; or, with the offset, if it is damaged or has an
     unknown encoding. The items yielded before that were well-formed.
@@ -135,43 +138,57 @@ def read_file(stream: BinaryIO) -> Iterator[Row | Library | ModuleKey]:
         head = reader.take(_HEAD_BYTES)
     except ValueError:
         head = b""
-    if not _HEAD.fullmatch(head):
+    match = _HEAD.fullmatch(head)
+    if match is None:
         raise InvalidArgument("it is no RDB file: it does not begin with REDIS and a version")
+    reader.version = int(match[1])
     try:
         yield from _read(reader)
+    except NewerForm as error:
+        raise InvalidArgument(
+            f"the file is from a newer server than this release knows, or damaged: at byte "
+            f"{reader.offset}, {error}. Import from the running server instead"
+        ) from error
+    except InvalidArgument:
+        raise
     except (ValueError, struct.error) as error:
         raise InvalidArgument(f"the file is damaged at byte {reader.offset}: {error}") from error
 
 
-def _skip_module(reader: Reader) -> None:
-    """Skip a module's value: its id, then its integers, floats and strings."""
-    reader.length()
-    while (kind := reader.length()) != 0:
-        if kind not in _MODULE_PARTS:
-            raise ValueError("no module's value")
-        _MODULE_PARTS[kind](reader)
+def _read_template(reader: Reader) -> None:
+    template = reader.length()
+    reader.templates[template] = reader.strings()
 
 
-_MODULE_PARTS: Final[dict[int, Callable[[Reader], object]]] = {
-    1: Reader.length,
-    2: Reader.length,
-    3: lambda reader: reader.take(4),
-    4: lambda reader: reader.take(8),
-    5: Reader.string,
-}
+def _refuse_slot_import(reader: Reader) -> None:
+    raise InvalidArgument(
+        "the file was saved while slots were moving to that server, so it has keys that belong to "
+        "another one: save it again after the move"
+    )
 
-_SKIPPED: Final[dict[int, Callable[[Reader], object]]] = {
+
+_Parts = dict[int, Callable[[Reader], object]]
+"""For the opcode of each part that has no keys: the function that consumes it."""
+
+_PARTS: Final[_Parts] = {
     0xF4: lambda reader: [reader.length() for _ in range(3)],  # sizes of a slot
-    0xF7: _skip_module,  # a module's auxiliary data
+    0xF7: skip_module,  # a module's auxiliary data
     0xF8: Reader.length,  # a key's idle time (LRU)
     0xF9: lambda reader: reader.take(1),  # a key's access frequency (LFU)
     _AUX: lambda reader: (reader.string(), reader.string()),
     _COUNTS: lambda reader: (reader.length(), reader.length()),
 }
-"""For the opcode of each part that contains no data: the function that skips it."""
+_REDIS_PARTS: Final[_Parts] = {
+    **_PARTS,
+    NO_EVICTION: lambda _: None,
+    0xF2: _read_template,
+    KEY_METADATA: skip_key_metadata,
+}
+_VALKEY_PARTS: Final[_Parts] = {**_PARTS, 0xF3: _refuse_slot_import}
 
 
-def _read(reader: _FileReader) -> Iterator[Row | Library | ModuleKey]:
+def _read(reader: _FileReader) -> Iterator[Row | Library | OtherKey]:
+    parts = _VALKEY_PARTS if reader.version >= VALKEY_VERSION else _REDIS_PARTS
     database = deadline_ms = 0
     while (code := reader.take(1)[0]) != _END:
         if code == _DATABASE:
@@ -182,15 +199,15 @@ def _read(reader: _FileReader) -> Iterator[Row | Library | ModuleKey]:
             deadline_ms = 1000 * int.from_bytes(reader.take(4), "little")
         elif code == _LIBRARY:
             yield Library(reader.string())
-        elif code in _SKIPPED:
-            _SKIPPED[code](reader)
+        elif code in parts:
+            parts[code](reader)
         else:
             key = reader.string()
-            if code == _MODULE:
-                _skip_module(reader)
-                yield ModuleKey(database, key)
-            else:
+            try:
                 type_, value = read_value(code, reader)
+            except OtherType as other:
+                yield OtherKey(database, key, str(other))
+            else:
                 yield database, key, value, deadline_ms, type_
             deadline_ms = 0
     computed = reader.checksum()

@@ -4,7 +4,8 @@ The scores are kept in a hash table of their own, for either engine, with 8 byte
 four slots a key. Nothing of it is on disk: after a restart all keys count as used at the start.
 
     a slot, 64 bits        score, 48 bits | 16 bits of the key's hash, never 0
-    score, by time         ms since the start << 12 | the use's number in that ms, so no two tie
+    score, by time         ms << 12 | the use's number in that ms, so no two tie. The ms count from
+                           198 days before the start, so that RESTORE can give a key an earlier use
     score, by frequency    Redis's logarithmic counter, 8 bits | the minute of the last use
 
 A key's hash selects four slots. If other keys have all four, the one with the lowest score is
@@ -37,6 +38,7 @@ _SLOTS_MIN: Final = 1 << 16
 _SLOTS_MAX: Final = 1 << 27
 _MINUTE_MS: Final = 60_000
 _SPAN_MS: Final = 1 << 35  # 398 days: half of what a score by time has room for
+_START = 1 << 34 + 12  # the score by time of a use at the start
 
 
 class KeyUsage:
@@ -65,7 +67,7 @@ class KeyUsage:
         self.log_factor: int = log_factor
         self.decay_minutes: int = decay_minutes
         self._start_ms = now_ms
-        self._now = 0  # by time: the score of the last use; by frequency: the minute
+        self._now = 0 if by_frequency else _START  # the minute; the score of the last use
         self._random = Random(now_ms)
         self._count = _SLOTS_MIN
         self._slots = zeros(_SLOTS_MIN)
@@ -86,17 +88,17 @@ class KeyUsage:
         if not self.by_frequency and passed_ms >= _SPAN_MS:
             self._move_start(passed_ms - _SPAN_MS // 2)
             passed_ms = now_ms - self._start_ms
-        now = passed_ms // _MINUTE_MS if self.by_frequency else passed_ms << 12
+        now = passed_ms // _MINUTE_MS if self.by_frequency else _START + (passed_ms << 12)
         self._now = max(self._now, now)
 
     def _move_start(self, by_ms: int) -> None:
         """Count from a later start, before the scores overflow. Earlier uses count as made then."""
         self._start_ms += by_ms
         less = min(by_ms, _SPAN_MS) << 12
-        self._now = self._now - less if self._now > less else 0
+        self._now = self._now - less if self._now > _START + less else _START
         for place in range(self._count):
             slot = self._slots[place]
-            self._slots[place] = slot - (less << 16) if slot >> 16 > less else 0
+            self._slots[place] = slot - (less << 16) if slot >> 16 > _START + less else 0
 
     # -- using -----------------------------------------------------------------------------------
 
@@ -120,13 +122,23 @@ class KeyUsage:
         else:
             self.touch(key)
 
+    def set_idle(self, key: bytes, idle_ms: int) -> None:
+        """Date a key's last use back, as far as the scores reach. No effect by frequency."""
+        if not self.by_frequency:
+            self._set_score(key, max(0, self._now - (idle_ms << 12)))
+
+    def set_frequency(self, key: bytes, counter: int) -> None:
+        """Set a key's logarithmic counter, 0 to 255. No effect by time."""
+        if self.by_frequency:
+            self._set_score(key, counter << 40 | self._now)
+
     # -- asking ----------------------------------------------------------------------------------
 
     def score(self, key: bytes) -> int:
         """Return a key's score. The key with the lowest one is evicted first."""
         place = self._find(key)
         if not self.by_frequency:
-            return 0 if place < 0 else self._slots[place] >> 16
+            return _START if place < 0 else self._slots[place] >> 16
         score = _NEW << 40 if place < 0 else self._slots[place] >> 16
         return self._decayed(score) << 40 | score & 0xFFFFFFFFFF
 
@@ -152,6 +164,10 @@ class KeyUsage:
             if slots[place] < slots[least]:
                 least = place
         return ~least
+
+    def _set_score(self, key: bytes, score: int) -> None:
+        place = self._find(key)
+        self._slots[~place if place < 0 else place] = score << 16 | _tag(key)
 
     def _decayed(self, score: int) -> int:
         """Return a score's counter after its decay."""

@@ -1,0 +1,554 @@
+"""Reading values in Redis's RDB encoding: the payloads that RESTORE accepts, and those in files.
+
+The first byte of a value names its form (RDB's object type). All forms of Redis 2.6 to 8.12 and of
+Valkey up to 9.2 are known. From 22 on the two number their forms differently; the version tells
+them apart, because Valkey counts its own from 80. No form has ever changed its meaning, so a newer
+version is read too, as long as its forms are known.
+
+A value of a type that marram does not have is consumed, and raises OtherType. Two things are
+dropped: the producers' ids of an idempotent stream (XADD IDMP), and modules' metadata of a key.
+
+value_of() is the inverse of rdb.payload_of(), for both type and value. It checks the checksum
+first, and every length before it slices.
+
+Not here: writing (rdb.py), the commands, and files with many values (rdb_file.py).
+
+Threading: a Reader is for one thread; the rest are pure functions.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from math import inf, nan
+from typing import Any, Final
+
+from marram.foundation.coding.checksum import crc64
+from marram.foundation.coding.collections import (
+    ADD,
+    HASH,
+    LIST,
+    PUSH_TAIL,
+    SET,
+    SORTED_SET,
+    UNTIL,
+    number,
+    read_number,
+)
+from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.coding.live import made_by
+from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
+from marram.foundation.native.elements import score_bytes, step
+from marram.storage.interchange.rdb import (
+    DOUBLE,
+    FOOTER,
+    LIBRARY,
+    TIMED_HASH,
+    TIMED_VERSION,
+    VERSION,
+    halves_of,
+)
+
+VALKEY_VERSION: Final = 80
+"""The first version that only Valkey writes."""
+
+_NEVER: Final = b"\xff" * 8
+_SPECIAL_SCORES: Final = {253: nan, 254: inf, 255: -inf}
+_DELETED, _SAME_FIELDS = 1, 2  # flags of a stream's entry
+
+
+class BadFooter(ValueError):
+    """The payload's checksum is wrong."""
+
+
+class OtherType(ValueError):
+    """A well-formed value has a type that marram does not have. The text names the type."""
+
+
+class NewerForm(ValueError):
+    """A form is not known, and the version is new enough to have such forms."""
+
+
+class Reader:
+    """A cursor over a payload. Every method raises ValueError on truncated or invalid input.
+
+    version: the RDB version of the data.
+    templates: the field names that the hashes of a file share, by the number of their template.
+    """
+
+    def __init__(self, data: bytes, version: int = VERSION) -> None:
+        self.version: int = version
+        self.templates: dict[int, list[bytes]] = {}
+        self._data = data
+        self._at = 0
+
+    def take(self, size: int) -> bytes:
+        """Consume and return the next `size` bytes."""
+        if size > len(self._data) - self._at:
+            raise ValueError("cut short")
+        self._at += size
+        return self._data[self._at - size : self._at]
+
+    def at_end(self) -> bool:
+        """Return whether all bytes have been consumed."""
+        return self._at == len(self._data)
+
+    def length(self) -> int:
+        """Read a length or a count."""
+        return self._length(self.take(1)[0])
+
+    def _length(self, first: int) -> int:
+        if first < 0x40:
+            return first
+        if first < 0x80:
+            return (first & 0x3F) << 8 | self.take(1)[0]
+        if first in (0x80, 0x81):
+            return int.from_bytes(self.take(4 if first == 0x80 else 8), "big")
+        raise ValueError("no length")
+
+    def string(self) -> bytes:
+        """Read a string in any encoding; an integer is returned as decimal text."""
+        first = self.take(1)[0]
+        if first < 0xC0:
+            return self.take(self._length(first))
+        kind = first & 0x3F
+        if kind < 3:
+            return b"%d" % int.from_bytes(self.take(1 << kind), "little", signed=True)
+        if kind != 3:
+            raise ValueError("no string")
+        packed, size = self.length(), self.length()
+        return _lzf_decompress(self.take(packed), size)
+
+    def strings(self, each: int = 1) -> list[bytes]:
+        """Read a count, and `each` strings for each that it counts."""
+        return [self.string() for _ in range(self.length() * each)]
+
+    def id(self) -> bytes:
+        """Read a stream id, which is encoded as two lengths."""
+        return b"".join(self.length().to_bytes(8, "big") for _ in range(2))
+
+
+def _lzf_decompress(data: bytes, size: int) -> bytes:
+    """Decompress LZF data, which must expand to `size` bytes."""
+    out, at = bytearray(), 0
+    while at < len(data):
+        control = data[at]
+        at += 1
+        if control < 32:
+            out += data[at : at + control + 1]
+            at += control + 1
+            continue
+        length = control >> 5
+        if length == 7:
+            length += data[at]
+            at += 1
+        start = len(out) - ((control & 31) << 8 | data[at]) - 1
+        at += 1
+        if start < 0 or len(out) > size:
+            raise ValueError("damaged")
+        for source in range(start, start + length + 2):
+            out.append(out[source])
+    if len(out) != size:
+        raise ValueError("damaged")
+    return bytes(out)
+
+
+def _from_listpack(data: bytes) -> Iterator[bytes]:
+    reader = Reader(data)
+    reader.take(6)
+    while (first := reader.take(1)[0]) != 0xFF:
+        size = 1
+        if first < 0x80:
+            yield b"%d" % first
+        elif first < 0xC0:
+            yield reader.take(first & 0x3F)
+            size += first & 0x3F
+        elif first < 0xE0:
+            value = (first & 0x1F) << 8 | reader.take(1)[0]
+            yield b"%d" % (value - (1 << 13 if value >> 12 else 0))
+            size = 2
+        elif first < 0xF0:
+            count = (first & 0x0F) << 8 | reader.take(1)[0]
+            yield reader.take(count)
+            size = 2 + count
+        elif first == 0xF0:
+            count = int.from_bytes(reader.take(4), "little")
+            yield reader.take(count)
+            size = 5 + count
+        elif first <= 0xF4:
+            width = (2, 3, 4, 8)[first - 0xF1]
+            yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
+            size = 1 + width
+        else:
+            raise ValueError("no listpack")
+        reader.take(max(1, -(-size.bit_length() // 7)))
+
+
+def _from_ziplist(data: bytes) -> Iterator[bytes]:
+    reader = Reader(data)
+    reader.take(10)
+    while (previous := reader.take(1)[0]) != 0xFF:
+        if previous == 0xFE:
+            reader.take(4)
+        first = reader.take(1)[0]
+        if first < 0x40:
+            yield reader.take(first)
+        elif first < 0x80:
+            yield reader.take((first & 0x3F) << 8 | reader.take(1)[0])
+        elif first == 0x80:
+            yield reader.take(int.from_bytes(reader.take(4), "big"))
+        elif 0xF1 <= first <= 0xFD:
+            yield b"%d" % ((first & 0x0F) - 1)
+        else:
+            width = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}.get(first)
+            if width is None:
+                raise ValueError("no ziplist")
+            yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
+
+
+def _from_intset(data: bytes) -> Iterator[bytes]:
+    reader = Reader(data)
+    width, count = struct.unpack("<II", reader.take(8))
+    if width not in (2, 4, 8):
+        raise ValueError("no intset")
+    for _ in range(count):
+        yield b"%d" % int.from_bytes(reader.take(width), "little", signed=True)
+
+
+def _scored(items: Sequence[bytes]) -> bytes:
+    pairs = zip(items[::2], items[1::2], strict=True)
+    return step(ADD, [half for m, s in pairs for half in (score_bytes(float(s)), m)])
+
+
+def _with_doubles(reader: Reader) -> bytes:
+    items: list[bytes] = []
+    for _ in range(reader.length()):
+        member = reader.string()
+        items += (score_bytes(DOUBLE.unpack(reader.take(8))[0]), member)
+    return step(ADD, items)
+
+
+def _with_texts(reader: Reader) -> bytes:
+    """Read a sorted set whose scores are text, as Redis wrote it before 4.0."""
+    items: list[bytes] = []
+    for _ in range(reader.length()):
+        member, size = reader.string(), reader.take(1)[0]
+        score = _SPECIAL_SCORES[size] if size in _SPECIAL_SCORES else float(reader.take(size))
+        items += (score_bytes(score), member)
+    return step(ADD, items)
+
+
+def _quicklist(reader: Reader) -> bytes:
+    return step(PUSH_TAIL, [item for node in reader.strings() for item in _from_ziplist(node)])
+
+
+def _quicklist_2(reader: Reader) -> bytes:
+    items: list[bytes] = []
+    for _ in range(reader.length()):
+        is_packed = reader.length() == 2
+        node = reader.string()
+        items += _from_listpack(node) if is_packed else [node]
+    return step(PUSH_TAIL, items)
+
+
+def _entries(node: bytes, packed: bytes) -> Iterator[list[bytes]]:
+    """Yield [id, field, value, ...] for each entry of a stream's node that is not deleted."""
+    ms, sequence = halves_of(node)
+    values = _from_listpack(packed)
+
+    def read() -> int:
+        return int(next(values))
+
+    left = read() + read()
+    common = [next(values) for _ in range(read())]
+    read()
+    for _ in range(left):
+        flags = read()
+        id_ = (ms + read()).to_bytes(8, "big") + (sequence + read()).to_bytes(8, "big")
+        if flags & _SAME_FIELDS:
+            fields = [half for name in common for half in (name, next(values))]
+        else:
+            fields = [next(values) for _ in range(2 * read())]
+        read()
+        if not flags & _DELETED:
+            yield [id_, *fields]
+
+
+def _stream(reader: Reader, form: int) -> bytes:
+    steps: list[bytes] = []
+    first = b""
+    for _ in range(reader.length()):
+        for entry in _entries(reader.string(), reader.string()):
+            first = first or entry[0]
+            steps.append(step(ADD, entry))
+    added, last, deleted = reader.length(), reader.id(), NO_ID
+    if form >= 19:
+        reader.id()
+        deleted, added = reader.id(), reader.length()
+    steps.append(step(SET_LAST, [last, number(added), deleted]))
+    for _ in range(reader.length()):
+        name, group_last = reader.string(), reader.id()
+        if form >= 19:
+            read = reader.length()
+        elif not added or group_last == last:  # before 7.0 it is not stored; estimate it as Redis
+            read = added
+        else:
+            read = -1 if group_last > first else int(group_last == first)
+        steps.append(step(GROUP, [name, group_last, number(read + 1 & 2**64 - 1)]))
+        steps += _deliveries(reader, form, name)
+    if form >= 26:
+        _skip_producers(reader)
+    return b"".join(steps)
+
+
+def _deliveries(reader: Reader, form: int, group: bytes) -> Iterator[bytes]:
+    """Yield the steps for a group's consumers and its pending entries."""
+    pending = {
+        reader.take(16): (reader.take(8), number(reader.length())) for _ in range(reader.length())
+    }
+
+    def of_consumer(consumer: bytes, seen_ms: bytes, count: int) -> Iterator[bytes]:
+        yield step(CONSUMER, [group, consumer, seen_ms])
+        for _ in range(count):
+            id_ = reader.take(16)
+            yield step(PENDING, [group, consumer, id_, *pending[id_]])
+
+    for _ in range(reader.length()):
+        name, seen_ms = reader.string(), reader.take(8)
+        if form >= 21:
+            reader.take(8)
+        yield from of_consumer(name, seen_ms, reader.length())
+    if form >= 27 and (released := reader.length()):
+        # Entries that XNACK released belong to no consumer; here, to one without a name.
+        yield from of_consumer(b"", number(0), released)
+
+
+def _skip_producers(reader: Reader) -> None:
+    """Skip what XADD IDMP remembers: two limits, the ids of each producer, and two counters."""
+    reader.id()
+    for _ in range(reader.length()):
+        reader.string()
+        for _ in range(reader.length()):
+            reader.string()
+            reader.id()
+    reader.id()
+
+
+def _timed_fields(reader: Reader) -> bytes:
+    first_ms = read_number(reader.take(8))
+    items: list[bytes] = []
+    until: list[bytes] = []
+    for _ in range(reader.length()):
+        later, field = reader.length(), reader.string()
+        items += (field, reader.string())
+        if later:
+            until += (number(first_ms + later - 1), field)
+    return step(ADD, items) + step(UNTIL, until)
+
+
+def _packed_timed_fields(reader: Reader) -> bytes:
+    """Read a hash as a listpack of triples: field, value, and deadline or 0."""
+    reader.take(8)
+    words = list(_from_listpack(reader.string()))
+    items: list[bytes] = []
+    until: list[bytes] = []
+    for field, value, at_ms in zip(*[iter(words)] * 3, strict=True):
+        items += (field, value)
+        until += (number(int(at_ms)), field)
+    return step(ADD, items) + step(UNTIL, until)
+
+
+def _fields_until(reader: Reader) -> bytes:
+    """Read a hash as Valkey 9 writes it: field, value, and deadline or -1."""
+    items: list[bytes] = []
+    until: list[bytes] = []
+    for _ in range(reader.length()):
+        field = reader.string()
+        items += (field, reader.string())
+        at_ms = reader.take(8)
+        if at_ms != _NEVER:
+            until += (at_ms, field)
+    return step(ADD, items) + step(UNTIL, until)
+
+
+def _template_hash(reader: Reader, *, is_packed: bool, is_shared: bool) -> bytes:
+    """Read a hash whose field names stand apart from its values, as Redis 8.10 can write it.
+
+    is_packed: the values are a listpack, which begins with the number of the template.
+    is_shared: the names came earlier in the file.
+    """
+    fields: list[bytes] = []
+    if not is_shared:
+        fields = reader.strings() if reader.length() else list(_from_listpack(reader.string()))
+    if is_packed:
+        template, *values = _from_listpack(reader.string())
+        fields = reader.templates[int(template)] if is_shared else fields
+    else:
+        fields = reader.templates[reader.length()] if is_shared else fields
+        values = [reader.string() for _ in fields]
+    return step(ADD, [half for pair in zip(fields, values, strict=True) for half in pair])
+
+
+# -- types that marram does not have ---------------------------------------------------------------
+
+_MODULE_PARTS: Final[dict[int, Callable[[Reader], object]]] = {
+    1: Reader.length,
+    2: Reader.length,
+    3: lambda reader: reader.take(4),
+    4: lambda reader: reader.take(8),
+    5: Reader.string,
+}
+
+
+def skip_module(reader: Reader) -> None:
+    """Skip a module's value: its id, then its parts."""
+    reader.length()
+    _skip_module_parts(reader)
+
+
+def skip_key_metadata(reader: Reader) -> None:
+    """Skip what modules have attached to the next key."""
+    for _ in range(reader.length()):
+        reader.take(4)
+        _skip_module_parts(reader)
+
+
+def _skip_module_parts(reader: Reader) -> None:
+    while (kind := reader.length()) != 0:
+        if kind not in _MODULE_PARTS:
+            raise ValueError("no module's value")
+        _MODULE_PARTS[kind](reader)
+
+
+def _skip_array(reader: Reader) -> None:
+    count = reader.length()
+    if reader.length():
+        reader.length()  # the index at which ARINSERT continues
+    for _ in range(count):
+        reader.length()
+        if reader.length() in (1, 2):  # an integer or a double
+            reader.take(8)
+        else:
+            reader.string()
+
+
+def _skip_timed_members(reader: Reader) -> None:
+    reader.take(8)
+    for _ in range(reader.length()):
+        reader.length()
+        reader.string()
+
+
+def _skip_path_hash(reader: Reader) -> None:
+    for _ in range(reader.length()):
+        reader.string()
+        reader.strings(2)
+
+
+# -- the forms -------------------------------------------------------------------------------------
+
+_Form = tuple[int | str, Callable[[Reader], Any]]
+"""marram's type and the function that reads it, or the name of another type and one that skips."""
+
+_FORMS: Final[dict[int, _Form]] = {
+    0: (TYPE_STRING, lambda r: r.string()),
+    1: (LIST, lambda r: step(PUSH_TAIL, r.strings())),
+    2: (SET, lambda r: step(ADD, r.strings())),
+    3: (SORTED_SET, _with_texts),
+    4: (HASH, lambda r: step(ADD, r.strings(2))),
+    5: (SORTED_SET, _with_doubles),
+    7: ("of a module", skip_module),
+    10: (LIST, lambda r: step(PUSH_TAIL, list(_from_ziplist(r.string())))),
+    11: (SET, lambda r: step(ADD, list(_from_intset(r.string())))),
+    12: (SORTED_SET, lambda r: _scored(list(_from_ziplist(r.string())))),
+    13: (HASH, lambda r: step(ADD, list(_from_ziplist(r.string())))),
+    14: (LIST, _quicklist),
+    16: (HASH, lambda r: step(ADD, list(_from_listpack(r.string())))),
+    17: (SORTED_SET, lambda r: _scored(list(_from_listpack(r.string())))),
+    18: (LIST, _quicklist_2),
+    20: (SET, lambda r: step(ADD, list(_from_listpack(r.string())))),
+    **{form: (STREAM, partial(_stream, form=form)) for form in (15, 19, 21)},
+}
+_REDIS_FORMS: Final[dict[int, _Form]] = {
+    **_FORMS,
+    TIMED_HASH: (HASH, _timed_fields),
+    25: (HASH, _packed_timed_fields),
+    **{form: (STREAM, partial(_stream, form=form)) for form in (26, 27)},
+    28: ("array", _skip_array),
+    29: (HASH, partial(_template_hash, is_packed=True, is_shared=False)),
+    30: (HASH, partial(_template_hash, is_packed=True, is_shared=True)),
+    31: (HASH, partial(_template_hash, is_packed=False, is_shared=False)),
+    32: (HASH, partial(_template_hash, is_packed=False, is_shared=True)),
+    33: ("roaring bitmap", lambda r: (r.length(), r.string())),
+    # Without their deadlines the members would live for ever, so these sets are not read.
+    34: ("set with expiring members", lambda r: (r.take(8), r.string())),
+    35: ("set with expiring members", _skip_timed_members),
+    36: ("rate limiter", Reader.length),
+}
+_VALKEY_FORMS: Final[dict[int, _Form]] = {
+    **_FORMS,
+    22: (HASH, _fields_until),
+    23: ("path hash", _skip_path_hash),
+}
+
+NO_EVICTION, KEY_METADATA = 0xF1, 0xF3
+"""The opcodes that Redis may put before a value's form, in a payload as in a file."""
+
+
+def read_value(form: int, reader: Reader) -> tuple[int, bytes]:
+    """Read the next value; return (type, a row's value).
+
+    Raises OtherType after consuming the value; NewerForm; ValueError if the value is invalid.
+    """
+    forms = _VALKEY_FORMS if reader.version >= VALKEY_VERSION else _REDIS_FORMS
+    if form not in forms:
+        kind = NewerForm if reader.version > TIMED_VERSION else ValueError
+        raise kind(f"form {form} of RDB version {reader.version} is not known here")
+    type_, read = forms[form]
+    try:
+        value = read(reader)
+        if isinstance(type_, str):
+            raise OtherType(type_)
+        return type_, value if type_ == TYPE_STRING else made_by(type_, value)
+    except (LookupError, OverflowError, StopIteration, RuntimeError, struct.error) as error:
+        raise ValueError("no value") from error
+
+
+def _reader_of(payload: bytes) -> Reader:
+    """Check a payload's footer, and return a reader of what precedes it. Raises BadFooter."""
+    if len(payload) < FOOTER.size:
+        raise BadFooter("too short")
+    body, footer = payload[: -FOOTER.size], payload[-FOOTER.size :]
+    version, checksum = FOOTER.unpack(footer)
+    if checksum != crc64(footer[:2], crc64(body)):
+        raise BadFooter("damaged")
+    return Reader(body, version)
+
+
+def value_of(payload: bytes) -> tuple[int, bytes]:
+    """Decode a DUMP payload into (type, a row's value). Raises BadFooter, and as read_value()."""
+    reader = _reader_of(payload)
+    form = reader.take(1)[0]
+    while form in (NO_EVICTION, KEY_METADATA) and reader.version < VALKEY_VERSION:
+        if form == KEY_METADATA:
+            skip_key_metadata(reader)
+        form = reader.take(1)[0]
+    found = read_value(form, reader)
+    if not reader.at_end():
+        raise ValueError("bytes are left")
+    return found
+
+
+def libraries_of(payload: bytes) -> list[bytes]:
+    """Decode a FUNCTION DUMP payload into source texts. Raises BadFooter, ValueError."""
+    reader = _reader_of(payload)
+    texts = []
+    while not reader.at_end():
+        if reader.take(1) != LIBRARY:
+            raise ValueError("given type is not a function")
+        try:
+            texts.append(reader.string())
+        except (LookupError, ValueError):
+            raise ValueError("failed loading the given functions payload") from None
+    return texts
