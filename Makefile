@@ -10,7 +10,7 @@ PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/py
 	 install --quiet --disable-pip-version-check --no-compile
 
 .PHONY: serve test test-adapters test-benchmarks test-upgrade test-interpreted lint install build \
-	check-c bench peers wheels docs clean
+	check-c bench peers wheels pages docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -132,6 +132,11 @@ wheels: $(VENV)/.has-wheels
 	    MARRAM_REQUIRE_COMPILED=1 $$python -m pip wheel --quiet --no-deps --wheel-dir build/wheels . || exit 1; \
 	done
 	PATH=$(abspath $(BIN)):$$PATH $(BIN)/auditwheel repair --strip --wheel-dir dist build/wheels/*.whl
+
+# Rewrites what is generated in README.md and docs/. Without the variable, the same tests check it.
+pages: $(VENV)/.has-test
+	MARRAM_WRITE_DOCS=1 $(BIN)/python -m pytest tests/repo/test_documents.py tests/repo/test_figures.py \
+	    tests/server/test_metrics.py
 
 # The documentation as a site, which needs no server.
 docs: $(VENV)/.has-docs

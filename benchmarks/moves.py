@@ -1,6 +1,6 @@
 """python -m benchmarks.moves: what shared=True costs at opening, and when the store moves.
 
-Prints the figures of docs/processes.md. Opening: a new process, after its imports, opens a small
+Prints the figures of docs/benchmarks.md. Opening: a new process, after its imports, opens a small
 store, with and without `shared` in turns. Moves: four threads write with durability "sync" while a
 visitor comes and goes; the figure is their longest call in each direction. Medians of the rounds.
 

@@ -2,7 +2,7 @@
 
     python -m benchmarks.processes [--seconds 1.5] [--rounds 5] [--dir DIR]
 
-Owns the figures of docs/processes.md: 100-byte values, 200 keys of each process's own, written and
+Owns the figures of docs/benchmarks.md: 100-byte values, 200 keys of each process's own, written and
 read one at a time. No store syncs a write before returning. All take turns; medians. Those that are
 not installed are left out.
 """

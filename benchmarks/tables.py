@@ -1,4 +1,4 @@
-"""Results as tables of Markdown, for the documents; tests/repo/test_figures.py keeps them in step.
+"""Results as Markdown: docs/results.md, and the README's headlines. `make pages` writes them.
 
 Threading: pure functions.
 """
@@ -25,18 +25,53 @@ WORDS = {  # for the phases of compare_embedded.py
 }
 
 
+def page(results: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return docs/results.md. results: those in benchmarks/results, by the stem of their file."""
+    small, large, served = results["embedded"], results["embedded-5m"], results["server"]
+    redis, *valkeys = [name for name in served["settings"]["order"] if name != "marram"]
+    parts = [
+        "# Benchmark results",
+        "[Benchmarks](benchmarks.md) sums these tables up, and says how to repeat them.",
+        "## Against embedded stores",
+        _rows_measured(small) + " Only `sync1` and `sync16` wait for the disk; for the other "
+        "workloads, lmdb, sqlite3 and diskcache use transactions of 1,000.",
+        about(small), embedded(small, "marram-memory"),
+        "![against embedded stores](pictures/embedded.png)",
+        "## With more data than memory",
+        f"{_rows_measured(large)} Each store has {large['settings']['memory_mb']} MiB. `seekwrite` "
+        "runs beside compactions, and varies most.",
+        about(large), embedded(large, "marram-lsm"),
+        "## Against redis-server and valkey-server",
+        "Requests a second at equal durability, and the median and range of their ratios. `-P 16` "
+        "means pipelines of 16. In the last two rows, less is better.",
+        about(served), servers(served, [redis]),
+        "The same run against valkey-server, with one thread and with `--io-threads 2`:",
+        servers(served, valkeys),
+        "![against redis-server](pictures/server.png)",
+        "## With replicas",
+        about(results["replication"]), replicas(results["replication"]),
+        "Failovers after `kill -9` of the primary:", failovers(results["replication"]),
+        "![a primary and its replicas](pictures/replication.png)",
+    ]  # fmt: skip
+    return "\n\n".join(parts)
+
+
+def _rows_measured(result: Mapping[str, Any]) -> str:
+    rows = result["settings"]["keys"]
+    return f"Operations a second in one process, with {rows:,} rows of 16 + 100 bytes."
+
+
 def about(result: Mapping[str, Any]) -> str:
-    """Where and with what it was measured, as a sentence."""
+    """The command, the machine and the versions, as a sentence."""
     facts = result["about"]
     versions = {name: version.partition(" (")[0] for name, version in facts["versions"].items()}
     others = [
         f"{name} {version}" for name, version in versions.items()
         if version and "marram" not in name and "threads" not in name
     ]  # fmt: skip
-    return (
-        f"{facts['cpu']}, {facts['cpus']} cores, {facts['file_system'].partition(' on ')[0]};"
-        f" marram at commit {facts['commit']}; {', '.join(others)}."
-    )
+    machine = f"{facts['cpu']}, {facts['cpus']} cores, {facts['file_system'].partition(' on ')[0]}"
+    programs = ", ".join([f"marram at commit {facts['commit']}", *others])
+    return f"`{facts['command']}` on {machine}; {programs}."
 
 
 def embedded(result: Mapping[str, Any], ours: str) -> str:
@@ -74,22 +109,49 @@ def servers(result: Mapping[str, Any], others: Sequence[str]) -> str:
     return _table(["", *others, "marram", *(f"marram / {name}" for name in others)], lines)
 
 
+def replicas(result: Mapping[str, Any]) -> str:
+    """The throughput of durable SETs with each number of replicas and each ack level."""
+    lines = []
+    for each in result["set_ups"]:
+        found, to_alone = each["medians"], each["ratios"].get("alone")
+        ratio = spread_text(to_alone["requests_per_s"]) if to_alone else ""
+        rate, latency = f"{found['requests_per_s']:,.0f}", f"{found['p99_ms']:.1f}"
+        lines.append([each["name"], rate, ratio, latency])
+    return _table(["replicas, ack level", "SET a second", "of a primary alone", "p99, ms"], lines)
+
+
+def failovers(result: Mapping[str, Any]) -> str:
+    """What the failovers lost at each ack level, and how long they took."""
+    lines = [
+        [
+            each["level"] if each["acks"] else "none", str(len(each["rounds"])),
+            f"{each['acknowledged']:,}", f"{each['lost']:,}", f"{each['written_ms']['max']:.0f}",
+        ]
+        for each in result["failover"]
+    ]  # fmt: skip
+    head = ["ack level", "failovers", "acknowledged writes", "lost", "longest outage, ms"]
+    return _table(head, lines)
+
+
 def headlines(servers: Mapping[str, Any], stores: Mapping[str, Any]) -> str:
-    """For the README: four ratios where marram leads in every run, and one where it does not."""
+    """For the README: four ratios where marram leads in every run, and one where it loses."""
     rows = {row["name"]: row for row in servers["rows"]}
     lines = [
-        [rows[name]["title"] + note, peer, spread_text(rows[name]["ratios"][peer])]
-        for name, note, peer in (
-            ("set-50-p16", "", "redis-server"),
-            ("get-50-p16", "", "redis-server"),
-            ("memory", " (less is better)", "valkey-server"),
+        [title, "Redis", spread_text(rows[name]["ratios"]["redis-server"])]
+        for name, title in (
+            ("set-50-p16", "durable `SET`, pipelined"),
+            ("get-50-p16", "`GET`, pipelined"),
         )
     ]
-    lines[2:2] = [
-        [WORDS[phase], peer, spread_text(stores["ratios"][f"marram-memory / {peer}"][phase])]
-        for phase, peer in (("readrandom", "lmdb"), ("sync16", "rocksdict"))
+    lines += [
+        [title, shown, spread_text(stores["ratios"][f"marram-{engine} / {peer}"][phase])]
+        for title, engine, phase, peer, shown in (
+            ("durable writes, 16 threads", "memory", "sync16", "rocksdict", "RocksDB"),
+            ("random reads", "memory", "readrandom", "lmdb", "LMDB"),
+            ('random reads, `engine="lsm"`', "lsm", "readrandom", "lmdb", "LMDB"),
+        )
     ]
-    return _table(["", "beside", "marram / the other"], lines)
+    return _table(["workload", "against", "times as fast"], lines)
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

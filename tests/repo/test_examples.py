@@ -34,15 +34,17 @@ def test_the_example_runs(path: pathlib.Path) -> None:
 
 
 def test_blocks_print_what_the_comments_behind_it_say(tmp_path: pathlib.Path) -> None:
-    for page in ("README.md", "docs/howto.md"):
+    for page in ("README.md", "docs/howto.md", "docs/store.md"):
         blocks = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
         assert blocks
+        folder = tmp_path / pathlib.Path(page).stem
+        folder.mkdir()
         for block in blocks:
             source = block.replace("shared=True", "shared=True, linger_s=2")
-            (tmp_path / "page.py").write_text(source)
+            (folder / "page.py").write_text(source)
             out = subprocess.run(
                 [sys.executable, "page.py"],
-                cwd=tmp_path,
+                cwd=folder,
                 capture_output=True,
                 text=True,
                 check=False,
@@ -50,8 +52,8 @@ def test_blocks_print_what_the_comments_behind_it_say(tmp_path: pathlib.Path) ->
             assert out.returncode == 0, out.stderr
             expected = re.findall(r"(?:print\(.*\)  # |# prints: )(.+)", block)
             assert out.stdout.splitlines() == expected, block
-    for name in ("data", "cache"):
-        wait_ended(tmp_path / name)
+    for lock in tmp_path.glob("*/*/owner.lock"):
+        wait_ended(lock.parent)
 
 
 @pytest.mark.parametrize("number", [0, 1])
@@ -81,7 +83,6 @@ def test_what_the_page_about_typed_views_and_locks_shows_runs(tmp_path: pathlib.
         "[(('ada', 9), '/a'), (('ada', 10), '/b')]",
         "[(('ada', 10), '/b'), (('bob', 1), '/c')]",
         "['ada']",
-        "[b'70', b'30']",
         "b'<html>'",
         "<h1>1</h1> 0",
     ]
@@ -125,7 +126,7 @@ def test_what_the_page_about_processes_shows_runs(tmp_path: pathlib.Path) -> Non
         )
         assert out.returncode == 0, out.stderr
         printed.append(out.stdout)
-    assert printed == ["b'hello'\n", "b'2'\n", "", "b'hello'\n"]
+    assert printed == ["b'2'\n", ""]
     wait_ended(tmp_path / "data")
 
 
@@ -142,8 +143,18 @@ def test_what_the_page_about_etcd_shows_runs(tmp_path: pathlib.Path) -> None:
     assert out.stdout == "b'user:1' b'Ada'\nb'user:2' b'Ada Lovelace'\nTrue\n"
 
 
+def anchors_of(document: pathlib.Path) -> set[str]:
+    """The names that code hosts give to a document's headings."""
+    headings = re.findall(r"^#+ (.+)", document.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 def test_the_links_in_the_documents_lead_somewhere() -> None:
-    for document in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]:
-        for target in re.findall(r"\]\(([^)#]+)(?:#[^)]*)?\)", document.read_text()):
-            if "://" not in target:
-                assert (document.parent / target).exists(), f"{document.name}: {target}"
+    folders = ("docs", "deploy", "benchmarks", "tests")
+    broken = []
+    for document in [*ROOT.glob("*.md"), *(p for f in folders for p in (ROOT / f).rglob("*.md"))]:
+        for target, anchor in re.findall(r"\]\(([\w./-]*)(?:#([^)]+))?\)", document.read_text()):
+            path = document.parent / target if target else document
+            if not path.exists() or (anchor and anchor not in anchors_of(path)):
+                broken.append(f"{document.relative_to(ROOT)}: {target}#{anchor}")
+    assert broken == []

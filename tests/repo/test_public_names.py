@@ -77,7 +77,7 @@ def names(db: marram.DB) -> Iterator[tuple[str, Any]]:
             words += [f"{words[-1]} {each['name']}" for each in about.get("parameters", ())]
     for message in marram_pb2.DESCRIPTOR.message_types_by_name.values():
         words += [f"{message.full_name}.{each.name} = {each.number}" for each in message.fields]
-    metrics = (ROOT / "docs" / "operations.md").read_text()  # which test_metrics.py keeps in step
+    metrics = (ROOT / "docs" / "metrics.md").read_text()  # which test_metrics.py keeps in step
     words += re.findall(r"^\| `((?:marram|process)_\w+)", metrics, re.MULTILINE)
     yield from ((word, None) for word in words)
 

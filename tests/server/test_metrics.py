@@ -12,12 +12,19 @@ from typing import Any
 import pytest
 
 from marram.server.config import OPTIONS
-from tests.repo.test_documents import ROOT, check
+from tests.repo.test_documents import ROOT, check_page
 from tests.server.serving import serving
 
 DEPLOY = ROOT / "deploy"
 _FAMILY = re.compile(r"^# HELP (\S+) (.*)\n# TYPE \S+ (\w+)$", re.MULTILINE)
 _ENDINGS = ("_bucket", "_sum", "_count")
+
+INTRODUCTION = """# Metrics
+
+A server has these at `GET /metrics`, for Prometheus. If it has a password, send that as HTTP Basic
+([users](access.md#users)). The names are stable. Metrics of the `lsm` engine, of clusters and of
+replicas appear only where these are in use.
+"""
 
 SERVERS: tuple[dict[str, Any], ...] = (
     {"engine": "lsm", "cluster": "new", "frame_port": 0},
@@ -41,12 +48,10 @@ def families(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[str, s
     return found
 
 
-def test_the_page_about_operations_lists_every_metric(
-    families: dict[str, tuple[str, str]],
-) -> None:
-    rows = ["| metric | kind | |", "|---|---|---|"]
+def test_the_page_about_metrics_lists_every_one(families: dict[str, tuple[str, str]]) -> None:
+    rows = ["| metric | kind | meaning |", "|---|---|---|"]
     rows += [f"| `{name}` | {kind} | {help} |" for name, (kind, help) in families.items()]
-    check(ROOT / "docs" / "operations.md", "metrics", "\n".join(rows))
+    check_page("metrics.md", "\n".join([INTRODUCTION, *rows]))
 
 
 def test_alerts_and_board_name_metrics_that_exist(families: dict[str, tuple[str, str]]) -> None:

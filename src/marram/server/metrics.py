@@ -1,7 +1,7 @@
 """The Prometheus metrics: their names, types and help texts.
 
 To add a metric for a figure that exists, yield it from one of the _about_*() functions. The table
-in docs/operations.md is generated from them.
+in docs/metrics.md is generated from them.
 
 * Metrics are read from plain counters at each scrape. No code here runs while a command does.
 * No name or label contains a key.

@@ -13,7 +13,7 @@ Log shipping, between a replica and its upstream (docs/protocols/replication.md)
     acks.py             when a write has reached its ack level, and so is committed
     lag.py              how far a replica is behind
 
-Raft, among the members of a shard (docs/raft.md, docs/protocols/members.md):
+Raft, among the members of a shard (docs/internals/raft.md, docs/protocols/members.md):
 
     quorum.py           majorities
     members.py          voters and learners, and joint consensus

@@ -14,7 +14,7 @@ A primary and its replicas (docs/replication.md):
     descriptions.py         shards and nodes, as they are described to clients
     figures.py              what INFO, ROLE and `marram cluster status` report
 
-A shard that elects its leader (docs/raft.md):
+A shard that elects its leader (docs/internals/raft.md):
 
     membership.py           Membership: carries out what the election decides
     mesh.py                 the connections to the other nodes
@@ -27,7 +27,7 @@ A shard that elects its leader (docs/raft.md):
     broadcast.py            PUBLISH across nodes
     recover.py              recovering a shard that lost its majority
 
-Several shards (docs/placement.md):
+Several shards (docs/internals/sharding.md):
 
     shard.py                Shard: the slots served here, gossip, and giving slots away
     shard_connections.py    requests between shards

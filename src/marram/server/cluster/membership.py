@@ -2,7 +2,7 @@
 
 Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
 and calls Replication (role.py) to lead, follow or step down. It also reads the membership row from
-the log, and sets the heartbeat that reads wait for. docs/raft.md maps all this to Raft's paper.
+the log, and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's paper.
 
 * Effects are carried out in order, and StepDown at once: the link is closed, writes are refused and
   `committed` stops advancing before a vote for another node is persisted (rule step-down-first).
