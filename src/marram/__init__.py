@@ -8,14 +8,16 @@
 
 open() returns an embedded store; with shared=True, many processes can have it open at once.
 connect() returns a handle with the same methods for a server. open_async() and connect_async() are
-the same for asyncio. Importing marram loads no network code and nothing outside the standard
-library; other modules are loaded on first use.
+the same for asyncio. redis(), redis_async() and redis_url() make a directory a program's Redis.
+Importing marram loads no network code and nothing outside the standard library; other modules are
+loaded on first use.
 
 Threading: each handle documents its own rules. Embedded handles may be shared between threads.
 
 The parts of the package, from top to bottom. A part imports only parts below it:
 
     adapters/     marram behind the interfaces of other libraries; uses only the public API
+    testing/      Redis inside the process of a test, for redis-py and pytest
     __main__.py   `python -m marram`
     cli/          the `marram` command
     shared/       open(), and the background process that owns a shared store
@@ -98,6 +100,9 @@ if TYPE_CHECKING:
     from marram.foundation.options import Options as Options
     from marram.shared.opening import open_async as open_async
     from marram.shared.opening import open_db as open
+    from marram.shared.redis import redis as redis
+    from marram.shared.redis import redis_async as redis_async
+    from marram.shared.redis import redis_url as redis_url
 
 _LAZY = {
     "Acks": ("marram.api.client.ack_levels", "Acks"),
@@ -128,8 +133,12 @@ _LAZY = {
     "connect": ("marram.api.client.sync", "connect"),
     "connect_async": ("marram.api.client.aio", "connect_async"),
     "open_async": ("marram.shared.opening", "open_async"),
+    "redis": ("marram.shared.redis", "redis"),
+    "redis_async": ("marram.shared.redis", "redis_async"),
+    "redis_url": ("marram.shared.redis", "redis_url"),
 }
 
+# Without "redis": `from marram import *` would replace the caller's module of that name.
 __all__ = [
     "DB",
     "Acks",
@@ -189,6 +198,8 @@ __all__ = [
     "connect_async",
     "open",
     "open_async",
+    "redis_async",
+    "redis_url",
 ]
 
 
@@ -206,4 +217,4 @@ if not TYPE_CHECKING:  # with a __getattr__, a type checker would accept any nam
 
 
 def __dir__() -> list[str]:
-    return __all__
+    return [*__all__, "redis"]

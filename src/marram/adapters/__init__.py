@@ -3,6 +3,7 @@
     location.py         what they share: a directory or a server, opened on first use
     django.py           Django's cache
     django_tasks.py     Django's tasks
+    docket.py           Docket's backend for marram:///directory
     dogpile.py          dogpile.cache
     requests_cache.py   requests-cache
     dbm.py              like dbm: shelve, Scrapy's HTTP cache

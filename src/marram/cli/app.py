@@ -18,7 +18,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from keyword import iskeyword
 from typing import Any
 
 import click
@@ -28,6 +27,7 @@ from marram.version import __version__
 
 _COMMANDS = {
     "serve": "app",
+    "run": "app",
     "shell": "shell.command",
     "get": "oneshot",
     "put": "oneshot",
@@ -68,8 +68,8 @@ class _Commands(click.Group):
         module = _COMMANDS.get(cmd_name)
         if module is None:
             return super().get_command(ctx, cmd_name)
-        attribute = f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name
-        found = getattr(import_module(f"marram.cli.{module}"), attribute)
+        names = vars(import_module(f"marram.cli.{module}"))
+        found = names.get(f"{cmd_name}_") or names[cmd_name]  # with "_" if the name is taken
         assert isinstance(found, click.Command)
         return found
 
@@ -104,6 +104,15 @@ def serve(arguments: tuple[str, ...]) -> int:
     from marram.cli.serve import serve as run_server
 
     return run_server(arguments)
+
+
+@click.command("run", add_help_option=False, context_settings={"ignore_unknown_options": True})
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def run_(arguments: tuple[str, ...]) -> int:
+    """Run a program with a directory as its Redis."""
+    from marram.cli.run import run_program
+
+    return run_program(arguments)
 
 
 @marram.command()

@@ -1,7 +1,7 @@
 """The entry point `marram`.
 
-`serve` and `--version` are handled here, so they work without any extra. If another command needs
-an extra that is not installed, or the system is unsupported, the user gets a one-line error.
+`serve`, `run` and `--version` are handled here, so they work without any extra. If another command
+needs an extra that is not installed, or the system is unsupported, the user gets a one-line error.
 
 Threading: the main thread.
 """
@@ -40,6 +40,10 @@ def main() -> None:
             from marram.cli.serve import serve
 
             code = serve(arguments[1:])
+        elif arguments[:1] == ["run"]:
+            from marram.cli.run import run_program
+
+            code = run_program(arguments[1:])
         elif arguments == ["--version"]:
             print(__version__)
             code = 0

@@ -16,6 +16,12 @@ store moves back to it. The handles stay the same throughout.
     place.py        connects to the owner, and starts a background one if there is none
     takeover.py     `marram serve` on a shared directory: takes it over, or waits
 
+Programs that speak Redis's protocol are always clients of a background owner:
+
+    redis.py          marram.redis(), redis_async() and redis_url()
+    redis_clients.py  redis-py's clients and connections on a directory
+    keeper.py         keeps an owner running for programs that have only a URL
+
 Threading: nothing here.
 """
 

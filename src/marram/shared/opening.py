@@ -69,7 +69,7 @@ def open_db(
     options: these and the other fields of marram.foundation.options.Options, by name.
     Raises Locked, NotAStore, Corruption, UnsupportedFormat, InvalidArgument, OSError.
     """
-    if _is_url(directory):
+    if is_url(directory):
         from marram.api.client.sync import connect
 
         return connect(str(directory), **_for_client(options, "timeout_s", "max_connections"))
@@ -98,7 +98,7 @@ def open_async(
 
     The arguments and errors are marram.open()'s. Recovery runs on a thread, or in another process.
     """
-    if _is_url(directory):
+    if is_url(directory):
         from marram.api.client.aio import connect_async
 
         return connect_async(str(directory), **_for_client(options, "timeout_s"))
@@ -119,7 +119,8 @@ def open_async(
     return Opening(opened)
 
 
-def _is_url(address: Path) -> bool:
+def is_url(address: Path) -> bool:
+    """Whether the address names a server, and not a directory."""
     return isinstance(address, str) and _URL.match(address) is not None
 
 
@@ -137,18 +138,36 @@ def _open_shared(
     env: Env | None = None, **options: Any,
 ) -> Sharing:  # fmt: skip
     """Create the directory if needed, and open its store or wait for its owner."""
-    from marram.foundation.env.posix import posix_env
     from marram.shared.sharing import Sharing
-    from marram.storage.store.directory import prepare_directory
 
     if env is not None:
         raise InvalidArgument(
             "env cannot be used with shared=True: its store may move to another process"
         )
-    if isinstance(linger_s, bool) or not isinstance(linger_s, int | float) or not linger_s > 0:
-        raise InvalidArgument(f"linger_s must be a positive number, not {linger_s!r}")
     if isinstance(near_bytes, bool) or not isinstance(near_bytes, int) or near_bytes < 0:
         raise InvalidArgument(f"near_bytes must be 0 or more bytes, not {near_bytes!r}")
+    sharing = Sharing(*prepare_shared(directory, linger_s, options), linger_s, near_bytes)
+    try:
+        sharing.find()
+    except BaseException:
+        sharing.close()
+        raise
+    return sharing
+
+
+def prepare_shared(
+    directory: Path, linger_s: float, options: dict[str, Any]
+) -> tuple[str, dict[str, Any]]:
+    """Check the arguments, and create the directory if needed; open nothing.
+
+    Returns its absolute path, and the options for an owner. Raises InvalidArgument, NotAStore,
+    OSError.
+    """
+    from marram.foundation.env.posix import posix_env
+    from marram.storage.store.directory import prepare_directory
+
+    if isinstance(linger_s, bool) or not isinstance(linger_s, int | float) or not linger_s > 0:
+        raise InvalidArgument(f"linger_s must be a positive number, not {linger_s!r}")
     given = {name: value for name, value in options.items() if value is not None}
     chosen = options_from(given)
     if chosen.read_only:
@@ -166,10 +185,4 @@ def _open_shared(
             "connect()"
         )
     given.pop("create", None)
-    sharing = Sharing(path, given, linger_s, near_bytes)
-    try:
-        sharing.find()
-    except BaseException:
-        sharing.close()
-        raise
-    return sharing
+    return path, given

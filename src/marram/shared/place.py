@@ -38,7 +38,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
 from marram import errors
-from marram.errors import ConnectionLost, Error, Locked, ReadOnly, Unsupported
+from marram.errors import ConnectionLost, Error, InvalidArgument, Locked, ReadOnly, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.key_versions import KeyVersions
 from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
@@ -219,6 +219,21 @@ class OwnerConnector:
         known = {field.name for field in fields(Options)}
         return {name: value for name, value in self._owner_info().items() if name in known}
 
+    def adopt_options(self, given: dict[str, Any]) -> None:
+        """Take the running store's options, so that the next owner gets them too.
+
+        Raises InvalidArgument if one of `given` differs.
+        """
+        running = self.running_options()
+        for name, value in given.items():
+            present = running.get(name)
+            if present is not None and present != value:
+                raise InvalidArgument(
+                    f"{self.name} is shared with {name}={present!r} now, not {value!r}: "
+                    "leave it out, or open the store after all other processes have closed it"
+                )
+        self.options = {**given, **running}
+
     def _is_outdated(self) -> bool:
         """Whether the owner is older than one that this process would start."""
         return self._owner_version() < self._version
@@ -281,17 +296,12 @@ class OwnerConnector:
 
     def _start(self) -> None:
         """Start an owner, and return when it is ready or raise its error. Needs owner.lock."""
-        log = f"{self.name}/{OWNER_LOG}"
         with self._listen() as listener, pipe() as (read_end, write_end):
             launch_owner(self.name, listener, write_end, self.linger_s, self.options, {})
             # Close our copies, so that the pipe and the socket are closed if the owner dies.
             write_end.close()
             listener.close()
-            message = read_all(read_end.fd)
-        if not message:
-            raise ConnectionLost(f"the owner of {self.name} ended while it started; see {log}")
-        if message != READY:
-            raise decode_error(message)
+            wait_until_ready(self.name, read_end)
 
     def _listen(self) -> Descriptor:
         try:
@@ -320,6 +330,16 @@ def launch_owner(
     }  # fmt: skip
     fds = [each.fd for each in (listener, tells, *inherited)]
     start_detached("marram.shared.owner", json.dumps(arguments), fds, f"{directory}/{OWNER_LOG}")
+
+
+def wait_until_ready(directory: str, status: Descriptor) -> None:
+    """Read a starting owner's pipe to its end. Raises the owner's error, or ConnectionLost."""
+    message = read_all(status.fd)
+    if not message:
+        log = f"{directory}/{OWNER_LOG}"
+        raise ConnectionLost(f"the owner of {directory} ended while it started; see {log}")
+    if message != READY:
+        raise decode_error(message)
 
 
 def encode_info(info: dict[str, Any]) -> bytes:

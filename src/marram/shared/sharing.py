@@ -28,7 +28,7 @@ from typing import Any, Final, Protocol
 from weakref import WeakSet, WeakValueDictionary
 
 from marram.api.embedded.db import open_db
-from marram.errors import Closed, InvalidArgument, Locked, Moved, Unsupported
+from marram.errors import Closed, Locked, Moved, Unsupported
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import OWNER_SOCKET
 from marram.foundation.options import Options, options_from
@@ -99,15 +99,7 @@ class Sharing(OwnerConnector):
         given = self.options
         with suppress(Moved):
             self.connect().close()
-        running = self.running_options()
-        for name, value in given.items():
-            present = running.get(name)
-            if present is not None and present != value:
-                raise InvalidArgument(
-                    f"{self.name} is shared with {name}={present!r} now, not {value!r}: "
-                    "leave it out, or open the store after all other processes have closed it"
-                )
-        self.options = {**given, **running}
+        self.adopt_options(given)
         self.limits = options_from(self.options)
 
     def store(self) -> Store | None:

@@ -1,0 +1,201 @@
+"""Keeps an owner running, for programs that have only a URL and so cannot start one.
+
+A keeper is a thread with an idle connection, so the owner neither exits nor hands the store back.
+When that connection ends, the keeper connects again, which starts the next owner.
+
+Many programs give up at the first refused connection. So a keeper that starts an owner keeps a copy
+of its listening socket. If that owner is killed, clients wait in the socket's queue, and the next
+owner inherits the socket. A pipe that only the owner has open shows that it has really ended. In
+every other case the keeper closes its copy first, or it would wait for an answer from itself.
+
+* A forked child has keepers of its own, because its parent may end first.
+* A keeper ends with its process, or when the directory is removed.
+
+`marram run` replaces itself with the program, so its keeper has a process of its own: keep_for().
+
+Not here: how an owner is found and started (place.py).
+Threading: keep() from any thread. Once it is started, only its own thread uses a Keeper.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import select
+import signal
+import socket
+import threading
+from contextlib import ExitStack, closing, suppress
+from typing import Any, Final
+
+from marram.errors import Error
+from marram.foundation.env import posix_env
+from marram.foundation.env.layout import OWNER_LOCK, OWNER_LOG, OWNER_SOCKET
+from marram.foundation.env.processes import Descriptor, pipe, start_detached
+from marram.shared.place import READY, OwnerConnector, encode_error, launch_owner, wait_until_ready
+
+_logger = logging.getLogger("marram.store")
+
+_ENDING_MS: Final = 1000  # a killed owner has closed all of its descriptors by then
+_PAUSE_S: Final = 0.5
+_PAUSE_MAX_S: Final = 8.0
+_CHECK_S: Final = 0.25  # how often keep_for()'s process checks that the program still runs
+
+_lock = threading.RLock()
+_keepers: dict[str, Keeper] = {}  # by absolute path; guarded by _lock
+
+
+def keep(path: str, options: dict[str, Any], linger_s: float) -> None:
+    """Return once the directory has an owner, and keep one running while this process runs.
+
+    Raises what marram.open() does.
+    """
+    keeper = Keeper(path, options, linger_s)
+    with _lock, ExitStack() as unless_started:
+        unless_started.callback(keeper.release)
+        connection = unless_started.enter_context(keeper.connect())
+        keeper.adopt_options(options)
+        if path not in _keepers:
+            keeper.start(connection)
+            _keepers[path] = keeper
+            unless_started.pop_all()
+
+
+class Keeper(OwnerConnector):
+    """The keeper of one directory."""
+
+    def __init__(self, path: str, options: dict[str, Any], linger_s: float) -> None:
+        super().__init__(path, options, linger_s, 0)
+        self.connection: socket.socket | None = None
+        self._pipe = ExitStack()  # closes _owner_ended
+        # If this keeper has started the owner: the socket, and the read end of the owner's pipe.
+        self._listener: Descriptor | None = None
+        self._owner_ended: Descriptor | None = None
+        self._inode = 0  # of owner.sock then
+
+    def start(self, connection: socket.socket | None) -> None:
+        """Start the thread, which takes over this connection to the owner."""
+        self.connection = connection
+        posix_env().start("marram-keeper", self._run)
+
+    def release(self) -> None:
+        """Close the copy of the socket, if there is one."""
+        if self._listener is not None:
+            self._listener.close()
+        self._pipe.close()
+        self._listener = self._owner_ended = None
+
+    def _run(self) -> None:
+        pause_s = _PAUSE_S
+        while True:
+            if self.connection is not None:
+                with self.connection as connection:  # idle, so it is readable only at its end
+                    self._wait_for_end(connection.fileno())
+                self.connection = None
+            try:
+                self._prepare_successor()
+                self.connection, pause_s = self.connect(), _PAUSE_S
+            except (Error, OSError) as error:
+                self.release()
+                with _lock:
+                    if not os.path.isdir(self.name):
+                        del _keepers[self.name]
+                        return
+                _logger.warning("%s has no owner; will try again: %s", self.name, error)
+                posix_env().wait(pause_s)
+                pause_s = min(2 * pause_s, _PAUSE_MAX_S)
+
+    def _prepare_successor(self) -> None:
+        """After the connection has ended: start an owner on the kept socket, or release that."""
+        listener = self._listener
+        if listener is not None and self._wait_for_end(timeout_ms=_ENDING_MS) and self._has_files():
+            with closing(self._open_lock()) as lock:
+                # A process that has the lock is about to replace the socket.
+                if lock.take() and self._socket_inode() == self._inode:
+                    self._start_on(listener)
+                    return
+        self.release()
+        if not self._has_files():  # `rm -r` may be at work, and new files would make it fail
+            posix_env().wait(_PAUSE_S)
+
+    def _wait_for_end(self, *fds: int, timeout_ms: int | None = None) -> bool:
+        """Wait for the end of the owner's pipe or of one of `fds`; return False at the timeout."""
+        poll = select.poll()
+        for fd in fds if self._owner_ended is None else (*fds, self._owner_ended.fd):
+            poll.register(fd, select.POLLIN)
+        return bool(poll.poll(timeout_ms))
+
+    def _has_files(self) -> bool:
+        return all(os.path.exists(f"{self.name}/{name}") for name in (OWNER_SOCKET, OWNER_LOCK))
+
+    def _socket_inode(self) -> int:
+        return os.stat(f"{self.name}/{OWNER_SOCKET}").st_ino
+
+    # -- as a connector --------------------------------------------------------------------------
+
+    def _is_answered(self, sock: socket.socket) -> bool:
+        # An owner on the kept socket has reported READY. If it has ended since, a PING would hang.
+        return self._listener is not None or super()._is_answered(sock)
+
+    def _start(self) -> None:
+        self.release()
+        self._listener = self._listen()
+        self._inode = self._socket_inode()
+        self._start_on(self._listener)
+
+    def _start_on(self, listener: Descriptor) -> None:
+        """Start an owner on the kept socket, or release that. Needs owner.lock."""
+        try:
+            self._pipe.close()
+            self._owner_ended, alive = self._pipe.enter_context(pipe())
+            with alive, pipe() as (status, tells):
+                launch_owner(self.name, listener, tells, self.linger_s, self.options, {}, alive)
+                tells.close()
+                wait_until_ready(self.name, status)
+        except BaseException:
+            self.release()
+            raise
+
+
+def _restart_in_child() -> None:
+    """The threads are gone, and so are the copies of the sockets (env/processes.py)."""
+    global _lock  # noqa: PLW0603 - a thread of the parent may have held it
+    _lock = threading.RLock()
+    for path, old in list(_keepers.items()):
+        _keepers[path] = Keeper(path, old.options, old.linger_s)
+        is_open = old.connection is not None and old.connection.fileno() >= 0
+        _keepers[path].start(old.connection if is_open else None)  # both processes see it end
+
+
+os.register_at_fork(after_in_child=_restart_in_child)
+
+
+# -- in a process of its own -----------------------------------------------------------------------
+
+
+def keep_for(pid: int, path: str, options: dict[str, Any], linger_s: float) -> None:
+    """Like keep(), from a detached process that ends with process `pid`."""
+    with pipe() as (status, tells):
+        argument = json.dumps([pid, tells.fd, path, options, linger_s])
+        start_detached(__name__, argument, [tells.fd], f"{path}/{OWNER_LOG}")
+        tells.close()
+        wait_until_ready(path, status)
+
+
+def main(text: str) -> None:
+    """Run keep_for()'s process. text: its arguments as JSON."""
+    pid, status_fd, *arguments = json.loads(text)
+    # A service manager sends SIGTERM to all processes, and the program needs an owner to finish.
+    signal.signal(signal.SIGTERM, lambda *_: None)
+    with open(status_fd, "wb") as status:
+        try:
+            keep(*arguments)
+        except Exception as error:
+            status.write(encode_error(error))
+            return
+        status.write(READY)
+    with suppress(ProcessLookupError, PermissionError):
+        while True:
+            os.kill(pid, 0)
+            posix_env().wait(_CHECK_S)

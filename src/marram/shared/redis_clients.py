@@ -1,0 +1,128 @@
+"""redis-py's clients and connections on a directory.
+
+A connection differs from one on a Unix socket in one method: _connect() finds or starts the owner.
+So when redis-py reconnects, as it does after any lost connection, a killed owner is replaced.
+
+Connecting waits until an owner answers, so the clients retry without redis-py's pauses. As with
+any server, redis-py sends a command again if its reply was lost.
+
+Not here: checking the arguments (redis.py), and how an owner is found (place.py).
+Threading: as redis-py's classes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from functools import partial
+from typing import Any, ClassVar, Final, Self
+
+import redis
+import redis.asyncio
+import redis.asyncio.retry
+import redis.retry
+from redis.backoff import NoBackoff
+
+from marram.errors import Error
+from marram.foundation.env.layout import OWNER_SOCKET
+from marram.shared.place import OwnerConnector
+
+_RETRIES: Final = 3
+
+
+class _Connector(OwnerConnector):
+    """Connects the connections of one pool. It can be pickled with the pool's arguments."""
+
+    _has_adopted = False
+
+    def connect(self) -> socket.socket:
+        """See OwnerConnector. Raises only OSError, which redis-py turns into its own error."""
+        given = self.options
+        try:
+            sock = super().connect()
+            if not self._has_adopted:
+                try:
+                    self.adopt_options(given)
+                except Error:
+                    sock.close()
+                    raise
+                self._has_adopted = True
+        except Error as error:
+            raise ConnectionError(str(error)) from error
+        return sock
+
+
+class DirectoryConnection(redis.UnixDomainSocketConnection):
+    """A connection to the current owner of a directory."""
+
+    def __init__(self, *, connector: OwnerConnector, **options: Any) -> None:
+        super().__init__(**options)  # type: ignore[no-untyped-call]
+        self._connector = connector
+
+    def _connect(self) -> socket.socket:
+        sock = self._connector.connect()
+        sock.settimeout(self.socket_timeout)
+        return sock
+
+
+class AsyncDirectoryConnection(redis.asyncio.UnixDomainSocketConnection):
+    """DirectoryConnection for asyncio."""
+
+    def __init__(self, *, connector: OwnerConnector, **options: Any) -> None:
+        super().__init__(**options)
+        self._connector = connector
+
+    async def _connect(self) -> None:
+        # If this is cancelled, the thread's result is dropped, which closes it.
+        sock = await asyncio.to_thread(self._connector.connect)
+        self._reader, self._writer = await asyncio.open_unix_connection(sock=sock)
+
+
+class _OnDirectory:
+    """What the two clients add to redis-py's: a constructor for a directory, and pickling."""
+
+    _connection_class: ClassVar[type]
+    _retry_class: ClassVar[type]
+    _arguments: tuple[Any, ...] = ()  # of create()
+
+    @classmethod
+    def create(
+        cls, path: str, store: dict[str, Any], linger_s: float, options: dict[str, Any]
+    ) -> Self:
+        """Return a client that has not connected yet. options: for redis-py's constructor."""
+        chosen = {
+            "retry": cls._retry_class(NoBackoff(), _RETRIES),
+            "retry_on_error": [redis.ConnectionError],  # redis-py 5 retries only what is listed
+            **options,
+            "unix_socket_path": f"{path}/{OWNER_SOCKET}",
+            "single_connection_client": False,  # that would connect before the pool is ours
+        }
+        client: Any = cls(**chosen)
+        pool = client.connection_pool
+        pool.connection_class = cls._connection_class
+        pool.connection_kwargs["connector"] = _Connector(path, store, linger_s, 0)
+        if options.get("single_connection_client"):
+            client.auto_close_connection_pool = False
+            client = client.client()
+            client.auto_close_connection_pool = True
+        client._arguments = path, store, linger_s, options
+        return client  # type: ignore[no-any-return]
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        if not self._arguments:
+            raise TypeError("this client only borrows a pool: pickle the one that marram returned")
+        return partial(type(self).create, *self._arguments), ()
+
+
+class DirectoryRedis(_OnDirectory, redis.Redis):
+    """What marram.redis() returns."""
+
+    _connection_class = DirectoryConnection
+    _retry_class = redis.retry.Retry
+
+
+class AsyncDirectoryRedis(_OnDirectory, redis.asyncio.Redis):  # type: ignore[misc]
+    """What marram.redis_async() returns."""
+
+    _connection_class = AsyncDirectoryConnection
+    _retry_class = redis.asyncio.retry.Retry

@@ -1,0 +1,1 @@
+"""Redis inside the process of a test."""

@@ -1,0 +1,236 @@
+"""Redis without a server: marram.redis(), redis_async(), redis_url() and `marram run`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pickle
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+
+import marram
+from marram.adapters.docket import connection_pool
+from marram.cli.run import run_program
+from marram.shared import keeper
+
+STORE: dict[str, Any] = {"linger_s": 0.1, "durability": "interval"}
+
+
+def wait_until(is_so: Callable[[], object]) -> None:
+    while not is_so():
+        time.sleep(0.01)
+
+
+def has_ended(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
+def kill_owner(client: redis.Redis) -> None:
+    pid = client.info("server")["process_id"]
+    os.kill(pid, signal.SIGKILL)
+    wait_until(lambda: has_ended(pid))
+
+
+@pytest.fixture(scope="module")
+def data(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A directory that has an owner throughout."""
+    path = tmp_path_factory.mktemp("redis") / "data"
+    with marram.redis(path, store=STORE) as client:
+        client.ping()
+        yield path
+
+
+def test_clients_and_handles_share_the_directory(data: Path) -> None:
+    async def increment() -> int:
+        async with marram.redis_async(data, single_connection_client=True) as client:
+            return await client.incr("n")
+
+    with marram.redis(data, decode_responses=True, single_connection_client=True) as client:
+        assert isinstance(client, redis.Redis)
+        assert client.connection is not None
+        assert client.incr("n") == 1
+        assert asyncio.run(increment()) == 2
+        with marram.open(data, shared=True) as db:
+            assert db.increment(b"n") == 3
+        assert client.get("n") == "3"
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_client_works_after_fork_and_after_pickling(data: Path) -> None:
+    with marram.redis(data, db=3, decode_responses=True) as client:
+        client.rpush("from", "parent")
+        if not (pid := os.fork()):
+            try:
+                client.rpush("from", "child")
+            finally:
+                os._exit(0)
+        os.waitpid(pid, 0)
+        with pickle.loads(pickle.dumps(client)) as copy:
+            assert copy.lrange("from", 0, -1) == ["parent", "child"]
+
+
+def test_an_option_that_differs_from_the_stores_is_refused(data: Path) -> None:
+    differs = "is shared with durability='interval' now"
+    with pytest.raises(redis.ConnectionError, match=differs):
+        marram.redis(data, store={"durability": "sync"}).ping()
+    with pytest.raises(marram.InvalidArgument, match=differs):
+        marram.redis_url(data, store={"durability": "sync"})
+
+
+def test_dockets_url_names_a_directory(data: Path) -> None:
+    async def write() -> None:
+        pool = connection_pool(f"marram://{data}?db=5&durability=interval", socket_timeout=None)
+        await redis.asyncio.Redis(connection_pool=pool).set("from", "docket")
+        await pool.aclose()
+
+    asyncio.run(write())
+    with marram.redis(data, db=5) as client:
+        assert client.get("from") == b"docket"
+    with pytest.raises(marram.InvalidArgument, match="marram:///absolute/path"):
+        connection_pool("marram://data")
+
+
+def test_bad_arguments_are_refused_before_anything_is_created(tmp_path: Path) -> None:
+    path = tmp_path / "data"
+    calls: dict[str, Callable[[], object]] = {
+        "host is for servers": lambda: marram.redis(path, host="localhost"),
+        "not a URL": lambda: marram.redis_async("redis://localhost"),
+        "did you mean 'durability'": lambda: marram.redis(path, store={"durabilty": "none"}),
+        "store must be a dict": lambda: marram.redis(path, store="sync"),  # type: ignore[arg-type]
+        "'redis', 'celery', 'limits'": lambda: marram.redis_url(path, form="rq"),  # type: ignore[arg-type]
+        "from 0 to 15": lambda: marram.redis_url(path, db=16),
+    }
+    for message, call in calls.items():
+        with pytest.raises(marram.InvalidArgument, match=message):
+            call()
+    assert not path.exists()
+
+
+def test_without_redis_py_the_extra_is_named(tmp_path: Path, monkeypatch: Any) -> None:
+    monkeypatch.setitem(sys.modules, "redis", None)
+    with pytest.raises(marram.Unsupported, match=r"marram\[redis\]"):
+        marram.redis(tmp_path)
+
+
+def test_a_star_import_leaves_the_module_redis_alone() -> None:
+    assert "redis" not in marram.__all__
+    assert "redis" in dir(marram)
+
+
+def test_a_client_takes_the_store_from_a_handle_and_replaces_a_killed_owner(tmp_path: Path) -> None:
+    with marram.redis(tmp_path / "data") as client:
+        with marram.open(tmp_path / "data", shared=True, **STORE) as db:  # it has the store itself
+            db[b"k"] = b"v"
+            assert client.append("k", "w") == 2
+        kill_owner(client)
+        assert client.get("k") == b"vw"
+        assert client.config_get("appendfsync") == {"appendfsync": "everysec"}
+
+
+def test_a_url_refuses_no_client_while_a_killed_owner_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / ("long, & in need of escapes?" * 4)
+    url = marram.redis_url(path, db=2, store=STORE)
+    link = Path(url.removeprefix("unix://").removesuffix("/owner.sock?db=2"))
+    may_start, launch_owner = threading.Event(), keeper.launch_owner
+    monkeypatch.setattr(keeper, "launch_owner", lambda *a: may_start.wait() and launch_owner(*a))
+    try:
+        with redis.from_url(url, socket_timeout=None) as client:
+            client.set("k", "v")
+            kill_owner(client)
+            with socket.socket(socket.AF_UNIX) as waiting:
+                waiting.connect(f"{link}/owner.sock")
+                waiting.sendall(b"PING\r\n")
+                may_start.set()
+                assert waiting.recv(100) == b"+PONG\r\n"
+            assert client.get("k") == b"v"
+            pid = client.info("server")["process_id"]
+            assert client.client_kill_filter(skipme=True) == 1  # the keeper, which must reconnect
+            wait_until(lambda: len(client.client_list()) == 2)
+            assert client.info("server")["process_id"] == pid
+    finally:
+        may_start.set()
+        shutil.rmtree(path)
+        link.unlink()
+    wait_until(lambda: str(path) not in keeper._keepers)
+    assert not path.exists()
+
+
+DAEMON = """
+import os, sys, marram
+print(marram.redis_url(sys.argv[1], store={"linger_s": 0.1}), flush=True)
+if not os.fork():
+    sys.stdin.read()
+"""
+
+
+def test_a_forked_child_keeps_the_owner_when_its_parent_has_ended(tmp_path: Path) -> None:
+    command = [sys.executable, "-W", "ignore", "-c", DAEMON, str(tmp_path / "d")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as run:
+        assert run.stdout is not None
+        url = run.stdout.readline().strip()
+        assert run.wait() == 0
+        retry = redis.retry.Retry(redis.backoff.ConstantBackoff(0.02), 3000)
+        with redis.from_url(url, retry=retry, socket_timeout=None) as client:
+            client.set("k", "v")
+            kill_owner(client)
+            assert client.get("k") == b"v"
+
+
+PROGRAM = """
+import json, os, socket, sys
+with socket.socket(socket.AF_UNIX) as sock:
+    sock.connect(os.environ["REDIS_URL"].removeprefix("unix://").partition("?")[0])
+    sock.sendall(b"INFO server\\r\\n")
+    owner = int(sock.recv(9999).partition(b"process_id:")[2].split()[0])
+print(json.dumps([os.getpid(), owner, dict(os.environ)]))
+sys.exit(7)
+"""
+
+
+def test_run_becomes_the_program_and_gives_it_the_urls(data: Path) -> None:
+    given = {"CELERY_BROKER_URL": "redis://127.0.0.1:1", "CELERY_RESULT_BACKEND": "django-db"}
+    command = [sys.executable, "-m", "marram", "run", "--db", "1", str(data), "--"]
+    command += [sys.executable, "-c", PROGRAM]
+    with marram.redis(data) as client:
+        before = {each["id"] for each in client.client_list()}
+        with subprocess.Popen(command, env=os.environ | given, stdout=subprocess.PIPE) as program:
+            pid, owner, environment = json.loads(program.communicate()[0])
+        assert (pid, program.returncode) == (program.pid, 7)
+        assert owner == client.info("server")["process_id"]
+        # Its keeper ends with it.
+        wait_until(lambda: {each["id"] for each in client.client_list()} <= before)
+    path = environment["REDIS_URL"].removeprefix("unix://").removesuffix("?db=1")
+    assert os.path.samefile(path, data / "owner.sock")
+    assert environment["CELERY_BROKER_URL"] == f"redis+socket://{path}?virtual_host=1"
+    assert environment["RATELIMIT_STORAGE_URL"] == f"redis+unix://{path}?db=1"
+    assert environment["CELERY_RESULT_BACKEND"] == "django-db"
+
+
+def test_run_says_in_one_line_why_it_cannot(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    cases = [
+        ([], 2, "name the program after --"),
+        (["--what", "--", "false"], 2, "no such option: --what"),
+        (["--", "no-such-program"], 127, "no-such-program: no such program"),
+        (["--durability", "sync", "--", "false"], 2, "is shared with durability='interval' now"),
+    ]
+    for arguments, code, message in cases:
+        assert run_program([str(data), *arguments]) == code
+        (line,) = capsys.readouterr().err.splitlines()
+        assert message in line
