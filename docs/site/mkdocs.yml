@@ -29,26 +29,6 @@ theme:
 plugins:
   - search
   - offline
-  - mkdocstrings:
-      handlers:
-        python:
-          paths: [../../src]
-          options:
-            docstring_style: null
-            heading_level: 3
-            inherited_members: true
-            members_order: alphabetical
-            show_bases: false
-            separate_signature: true
-            show_root_heading: true
-            show_root_full_path: false
-            show_source: false
-            show_signature_annotations: true
-            show_overloads: false
-            line_length: 88
-            extensions: [docstrings.py]
-            show_if_no_docstring: false
-            filters: ["!^_", "!^store$"]
 
 markdown_extensions:
   - attr_list
@@ -57,6 +37,7 @@ markdown_extensions:
   - tables
   - toc:
       permalink: true
+      toc_depth: 3
       # As code hosts name headings.
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
 

@@ -12,13 +12,19 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 import marram
 from marram.api.client.foreign.etcd import LACKS
+from marram.cli.serve import serve
 from marram.commands.spec import Command, Support
 from marram.grpc import etcd_pb2, marram_pb2
 from marram.server.commands.table import TABLE
+from marram.server.config import OPTIONS
+from tools.pages import command_line, configuration, python_api
 
 ROOT = pathlib.Path(__file__).parents[2]
 RESP = ROOT / "docs" / "protocols" / "resp.md"
 GENERATED = {  # whole pages in docs/, and what each is made from
+    "api.md": "the docstrings",
+    "command-line.md": "the commands' help",
+    "configuration.md": "the declarations of the options",
     "metrics.md": "the /metrics of running servers",
     "results.md": "benchmarks/results",
 }
@@ -123,10 +129,32 @@ def test_the_page_about_etcd_lists_what_it_refuses() -> None:
     check(ROOT / "docs" / "etcd.md", "lacks", "\n".join(rows))
 
 
+def test_the_reference_pages_are_current() -> None:
+    check_page("api.md", python_api.page())
+    check_page("command-line.md", command_line.page())
+    check_page("configuration.md", configuration.page())
+
+
 def test_the_reference_has_every_public_name() -> None:
-    named = re.findall(r"^::: marram\.(\w+)$", (ROOT / "docs" / "api.md").read_text(), re.MULTILINE)
+    named = {name for names in python_api.SECTIONS.values() for name in names}
+    named |= {cls.__name__ for cls in python_api.errors()}
     former = {"Batch"}  # names that only earlier programs need
-    assert sorted(named) == sorted(set(marram.__all__) - {"__version__"} - former)
+    assert set(marram.__all__) - named - former == {"__version__"}
+
+
+def test_the_help_of_serve_has_every_option_under_a_heading(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert serve(["--help"]) == 0
+    _, *parts = re.split(r"^(\S[^\n]*):\n(?=  -)", capsys.readouterr().out, flags=re.MULTILINE)
+    heading_of = {
+        flag: heading
+        for heading, text in zip(parts[::2], parts[1::2], strict=True)
+        for flag in re.findall(r"^  (--[\w-]+)", text, re.MULTILINE)
+    }
+    assert {option.flag for option in OPTIONS} <= heading_of.keys()
+    assert (heading_of["--http-port"], heading_of["--http-keepalive-s"]) == ("Network", "Clients")
+    assert list(heading_of.values()).count("Process") <= 5, "give new options a group in serve.py"
 
 
 def test_the_page_about_errors_has_every_class() -> None:

@@ -20,21 +20,45 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from marram.errors import InvalidArgument
 from marram.foundation.env import posix_env
-from marram.server.config import OFF, OPTIONS, PORT, SWITCH, Option, ServerConfig, load
+from marram.server.config import OFF, OPTIONS, PORT, SIZE, SWITCH, Option, ServerConfig, load
 
 if TYPE_CHECKING:
     from marram.api.client.tls import Tls
 
 _ALIASES: Final = {"replica_of": ("--backup-of",)}
 
+_GROUPS: Final = {
+    "Store": ("dir", "engine", "durability", "interval_", "create", "max_key_", "max_value_",
+              "checkpoint_", "compression", "mapped_log"),
+    "Memory and eviction": ("max_bytes", "memory_", "eviction", "lfu_"),
+    "The lsm engine": ("memtable_", "filter_", "blob_", "compaction_", "max_open_tables"),
+    "Network": ("host", "resp_port", "http_port", "frame_port", "grpc_port", "tcp_", "announce"),
+    "Security": ("password", "allow", "tls_", "users_", "debug_"),
+    "Clients": ("maxclients", "max_request_", "handshake_", "idle_", "output_", "pubsub_", "http_",
+                "notify_"),
+    "Backups": ("backup_",),
+    "Cluster": ("cluster", "group", "election_", "read_lease_"),
+    "Replication": ("replica_", "primary_", "min_acks", "ack_", "max_replicas", "sync_rate"),
+    "Logging": ("log_", "slowlog_"),
+    "Process": ("",),
+}  # fmt: skip
+"""The headings of the help. An option is under the first one that has a prefix of its name."""
+
+_PLACEHOLDERS: Final = {
+    "dir": "DIR", "backup_dir": "DIR", "host": "ADDRESS", "announce": "ADDRESS",
+    "allowed_hosts": "NAME,...", "cluster": "new|HOST:FRAMEPORT",
+    "replica_of": "HOST:FRAMEPORT|none",
+}  # fmt: skip
+
 _ABOUT: Final = """Usage: marram serve [OPTIONS]
 
 Run the server.
 
-It speaks RESP (Redis's protocol), HTTP + JSON, and framed requests.
+It speaks RESP (Redis's protocol), HTTP + JSON, gRPC, and the framed protocol.
 
 Options come from, in ascending order of precedence: defaults, the file, the environment
 (MARRAM_RESP_PORT=...), flags. A port of 0 picks a free one, "off" disables the listener.
+Defaults are in [brackets]. Sizes may be written as 64mb.
 
 If programs share the directory (shared=True), the server takes it over and serves them too. Where
 it can't serve them, as with a password, it waits until they have closed the directory.
@@ -155,30 +179,52 @@ def _parser() -> ArgumentParser:
         "--processes", metavar="N", type=int, default=1,
         help="Run N servers that share the keys, to use N cores; RESP ports are 10 apart. [1]",
     )  # fmt: skip
-    for option in OPTIONS:
-        flags = (option.flag, *_ALIASES.get(option.name, ()))
-        text = _help(option).replace("%", "%%")
-        if option.kind is SWITCH:
-            parser.add_argument(*flags, action=BooleanOptionalAction, help=text)
-        else:
-            parser.add_argument(*flags, dest=option.name, metavar=_metavar(option), help=text)
+    for title, options in grouped_options().items():
+        group = parser.add_argument_group(title)
+        for option in options:
+            flags = (option.flag, *_ALIASES.get(option.name, ()))
+            text = _help(option).replace("%", "%%")
+            if option.kind is SWITCH:
+                group.add_argument(*flags, action=BooleanOptionalAction, help=text)
+            else:
+                group.add_argument(*flags, dest=option.name, metavar=_metavar(option), help=text)
     return parser
 
 
+def grouped_options() -> dict[str, list[Option]]:
+    """Return all options by their heading, in the order of the help."""
+    groups: dict[str, list[Option]] = {title: [] for title in _GROUPS}
+    for option in OPTIONS:
+        title = next(title for title, starts in _GROUPS.items() if option.name.startswith(starts))
+        groups[title].append(option)
+    return groups
+
+
 def _metavar(option: Option) -> str:
+    if option.name in _PLACEHOLDERS:
+        return _PLACEHOLDERS[option.name]
     if option.choices:
-        return "|".join(option.choices)
-    if option.name == "replica_of":
-        return "HOST:FRAMEPORT|none"
+        return "|".join(filter(None, option.choices))
     if option.kind is PORT:
         return "PORT"
+    if option.name.endswith("_file") or option.name.startswith("tls_"):
+        return "FILE"
     return (option.unit or option.kind.name.split()[-1]).upper()
 
 
 def _help(option: Option) -> str:
     text = re.sub(r"`(\w+)`", lambda name: "--" + name[1].replace("_", "-"), option.help)
     text = text[:1].upper() + text[1:] + "."
-    if option.secret or option.default in ("", ()):
-        return text
-    default = str(option.default).lower() if option.kind is SWITCH else option.default
-    return f"{text} [{default}]"
+    default = shown_default(option, option.default)
+    return f"{text} [{default}]" if default else text
+
+
+def shown_default(option: Option, value: object) -> str:
+    """Return a default as a user would write it, such as 64mb; "" if there is none."""
+    if option.secret or value in ("", ()):
+        return ""
+    if option.kind is SIZE and isinstance(value, int) and value:
+        for shift, unit in (30, "gb"), (20, "mb"), (10, "kb"):
+            if value % (1 << shift) == 0:
+                return f"{value >> shift}{unit}"
+    return str(value).lower() if option.kind is SWITCH else str(value)

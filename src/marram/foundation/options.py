@@ -189,27 +189,27 @@ class Options:
         "never", unit="minutes", maximum=INT32_MAX, redis="lfu-decay-time", changeable=True,
     )
     memory_limit: int = option(
-        0, "memory engine: the same as `max_bytes`, since all data is in memory. lsm engine: the "
-        "budget that memtables, the block cache and open tables share; 0 for 512 MiB", unit="bytes",
+        0, "with lsm: the memory that memtables, the block cache and open tables share; 0 for 512 "
+        "MiB. With the memory engine it is the same as `max_bytes`", unit="bytes",
     )
     memtable_bytes: int = option(
-        0, "lsm engine: flush the memtable to a table at this size; 0 for an eighth of "
+        0, "with lsm: flush the memtable to a table at this size; 0 for an eighth of "
         "`memory_limit`, but 64 MiB at most", unit="bytes",
     )
     filter_bits_per_key: int = option(
-        10, "lsm engine: the size of a table's filter, which avoids reading the table for a key "
+        10, "with lsm: the size of a table's filter, which avoids reading the table for a key "
         "that it does not have; 0 for no filter, 64 at most", unit="bits", maximum=64,
     )
     blob_bytes: int = option(
-        4 * KIB, "lsm engine: values of this size or more are kept in blob files, which "
+        4 * KIB, "with lsm: values of this size or more are kept in blob files, which "
         "compactions need not rewrite; 0 for no blob files, otherwise at least 64", unit="bytes",
     )
     compaction_rate: int = option(
-        0, "lsm engine: how much compactions may read and write per second, together; 0 for no "
+        0, "with lsm: how much compactions may read and write per second, together; 0 for no "
         "limit", unit="bytes",
     )
     max_open_tables: int = option(
-        1000, "lsm engine: how many table files may be open at once, and how many blob files",
+        1000, "with lsm: how many table files may be open at once, and how many blob files",
         minimum=1, server_maximum=10**6,
     )
     # fmt: on
@@ -243,7 +243,7 @@ def _described(name: str, declared: Declaration) -> str:
     return f"    {name}: {declared.help}.{choices} Default: {default}.\n"
 
 
-# So that help(marram.Options) and the reference list every option.
+# So that help(marram.Options) lists every option.
 Options.__doc__ = f"{(Options.__doc__ or '').rstrip()}\n\n" + "".join(
     [_described(name, declared) for name, declared in _DECLARED.items()]
 )

@@ -1,0 +1,198 @@
+"""docs/api.md: the public functions and classes, with their signatures and docstrings.
+
+The objects say where a name is defined, and the text comes from the source there. So the page is
+the same whether marram is compiled or not.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+from collections.abc import Iterator
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+from pkgutil import resolve_name
+from textwrap import dedent
+
+import marram
+from tools.pages.markdown import contents, prose, table
+
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+INTRODUCTION = """# Python reference
+
+[Keys and values](store.md) is the introduction. [Configuration](configuration.md) lists the
+options, and [Errors](errors.md) says what to do about each exception. Mappings, sequences and sets
+also have Python's usual operators, such as `in`, `len()` and indexing."""
+
+COLLECTIONS = [f"api.handles.elements.{name}" for name in ("Hash", "List", "Set", "SortedSet")]
+SECTIONS = {
+    "Opening": ["open", "open_async", "connect", "connect_async", "Options"],
+    "Handles": ["DB", "RemoteDB", "AsyncDB", "AsyncRemoteDB"],
+    "Batches, transactions, snapshots": [
+        "WriteBatch", "Transaction", "RemoteTransaction", "AsyncTransaction", "Snapshot",
+    ],
+    "Typed views": ["TypedDB", "AsyncTypedDB", "Codec"],
+    "Queues and locks": ["Queue", "Job", "Lock", "AsyncQueue", "AsyncJob", "AsyncLock"],
+    "Collections": COLLECTIONS,
+    "Values": ["Acks", "Event", "Position"],
+    "Redis without a server": ["redis", "redis_async", "redis_url"],
+}  # fmt: skip
+"""Names below `marram`. The errors follow them."""
+
+LIKE = {
+    "RemoteDB": "DB", "AsyncDB": "DB", "AsyncRemoteDB": "RemoteDB",
+    "RemoteTransaction": "Transaction", "AsyncTransaction": "Transaction",
+    "AsyncTypedDB": "TypedDB", "AsyncQueue": "Queue", "AsyncJob": "Job", "AsyncLock": "Lock",
+}  # fmt: skip
+"""Classes of which only the differences from another class are described."""
+
+INTERNAL = {
+    "DB": "commit store",
+    "RemoteDB": "by_group call each everywhere read",
+    "AsyncDB": "source",
+    "AsyncRemoteDB": "by_group call each everywhere read again pool source target",
+    "AsyncJob": "keep",
+    "Options": "sync_within_ns",
+    "Snapshot": "entries first held pin",
+    "WriteBatch": "end",
+}
+"""Members that only marram's own modules use."""
+
+
+def page() -> str:
+    """Return the page."""
+    index = [f"* {title}: {contents(map(short, names))}" for title, names in SECTIONS.items()]
+    parts = [INTRODUCTION, "\n".join(index)]
+    for title, names in SECTIONS.items():
+        parts.append(f"## {title}")
+        for name in names:
+            parts += described(name)
+    rows = [
+        [f"`{cls.__name__}`", ", ".join(f"`{base.__name__}`" for base in cls.__bases__), about(cls)]
+        for cls in errors()
+    ]
+    parts += ["## Errors", table(["class", "derives from", "meaning"], rows)]
+    return "\n\n".join(filter(None, parts))
+
+
+def errors() -> list[type]:
+    """Return the public exceptions."""
+    values = [getattr(marram, name) for name in sorted(marram.__all__)]
+    return [each for each in values if isinstance(each, type) and issubclass(each, Exception)]
+
+
+def about(cls: type) -> str:
+    """Return the docstring of a class as one line."""
+    return prose(inspect.getdoc(cls) or "")
+
+
+def short(name: str) -> str:
+    """Return a name without its module."""
+    return name.rpartition(".")[2]
+
+
+def described(name: str) -> Iterator[str]:
+    """Yield the paragraphs about a function or class."""
+    value = resolve_name(f"marram.{name}")
+    node = definition(value.__module__, value.__name__)
+    yield f"### {short(name)}"
+    if isinstance(node, Function):
+        yield f"```python\n{signature(node, f'marram.{name}')}\n```"
+        yield documented(node)
+        return
+    yield documented(node)
+    own = members(value)
+    if name in LIKE:
+        model = LIKE[name]
+        others = members(getattr(marram, model))
+        lacking = ", ".join(f"`{each}`" for each in sorted(others.keys() - own.keys()))
+        own = {key: member for key, member in own.items() if key not in others}
+        awaited = " for asyncio" if name.startswith("Async") else ""
+        yield (
+            f"It has the methods of {contents([model])}{awaited}"
+            f"{f', except {lacking}' if lacking else ''}.{' It also has:' if own else ''}"
+        )
+    for key, (head, text) in sorted(own.items()):
+        yield f"#### {short(name)}.{key}\n\n```python\n{head}\n```\n\n{text}"
+
+
+@cache
+def definition(module: str, name: str) -> ast.ClassDef | Function:
+    """Return the last definition of a name in a module's source; earlier ones are overloads."""
+    spec = find_spec(module)
+    assert spec is not None and spec.origin is not None
+    path = Path(spec.origin)
+    source = path.with_name(f"{path.name.partition('.')[0]}.py").read_text()
+    nodes = [each for each in ast.parse(source).body if isinstance(each, ast.ClassDef | Function)]
+    return [each for each in nodes if each.name == name][-1]
+
+
+def members(cls: type) -> dict[str, tuple[str, str]]:
+    """Return the signature and description of each public method and attribute, by name."""
+    found = {}
+    for base in reversed(cls.__mro__):
+        if base.__module__.startswith("marram."):
+            node = definition(base.__module__, base.__name__)
+            for name, head, text in members_of(node):
+                if text:  # an override without a docstring does what its base's says
+                    found[name] = head, text
+    internal = INTERNAL.get(cls.__name__, "").split()
+    return {name: each for name, each in found.items() if name[0] != "_" and name not in internal}
+
+
+def members_of(cls: ast.AST) -> Iterator[tuple[str, str, str]]:
+    """Yield the name, signature and description of what a class itself defines."""
+    body = list(ast.iter_child_nodes(cls))
+    for node, after in zip(body, [*body[1:], None], strict=True):
+        if isinstance(node, Function) and node.name == "__init__":
+            yield from members_of(node)
+        elif isinstance(node, Function):
+            yield node.name, signature(node, node.name), documented(node)
+        elif isinstance(node, ast.AnnAssign) and isinstance(after, ast.Expr):
+            name = ast.unparse(node.target).removeprefix("self.")
+            if isinstance(after.value, ast.Constant):
+                text = prose(str(after.value.value))
+                yield name, f"{name}: {ast.unparse(node.annotation)}", text
+
+
+def signature(node: Function, name: str) -> str:
+    """Return how a function is called, with one argument a line if it is long."""
+    result = ast.unparse(node.returns) if node.returns else "None"
+    if any(ast.unparse(each) == "property" for each in node.decorator_list):
+        return f"{name}: {result}"
+    listed = re.split(r", (?=[*/]|\w+: )", ast.unparse(node.args))
+    arguments = [re.sub(r"(?<=: )([^=]+)=", r"\1 = ", each) for each in listed]
+    arguments = [re.sub(r"= _?[A-Z_]+$", "= ...", each) for each in arguments]  # a constant
+    arguments = [each for each in arguments if not re.match(r"(self|cls)\b|$", each)]
+    start = f"await {name}" if isinstance(node, ast.AsyncFunctionDef) else name
+    line = f"{start}({', '.join(arguments)}) -> {result}"
+    if len(line) <= 100:
+        return line
+    return "\n".join([f"{start}(", *(f"    {each}," for each in arguments), f") -> {result}"])
+
+
+def documented(node: ast.ClassDef | Function) -> str:
+    """Return a docstring as Markdown: "name: meaning" becomes an item of a list."""
+    parts = []
+    for part in (ast.get_docstring(node) or "").split("\n\n"):
+        if part.startswith("    "):
+            parts.append(f"```\n{dedent(part)}\n```")
+            continue
+        for piece in re.split(r"\n(?=Raises [A-Z])", part):
+            parts.append(with_list(piece))
+    return "\n\n".join(parts)
+
+
+def with_list(paragraph: str) -> str:
+    """Return a paragraph. A sentence that begins with "name: " or "a, b: " starts an item."""
+    name = r"[a-z_][a-z_0-9]*"
+    item = rf"(?:^|(?<=[.)\]`\"]\n)|(?<=\. ))((?:{name}, )*{name}): "
+    first, *rest = re.split(item, paragraph, flags=re.DOTALL)
+    items = [
+        f"* {', '.join(f'`{each}`' for each in names.split(', '))}: {prose(text)}"
+        for names, text in zip(rest[::2], rest[1::2], strict=True)
+    ]
+    return "\n\n".join(filter(None, [prose(first), "\n".join(items)]))
