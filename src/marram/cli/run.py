@@ -48,8 +48,11 @@ _EXIT_NOT_FOUND: Final = 127  # as in a shell
 
 def run_program(arguments: Sequence[str]) -> int:
     """Replace this process with the program. Returns an exit code only if that fails."""
-    parser, at = _parser(), [*arguments, "--"].index("--")
-    flags, unknown = parser.parse_known_args(arguments[:at])
+    at = [*arguments, "--"].index("--")
+    try:
+        flags, unknown = _parser().parse_known_args(arguments[:at])
+    except SystemExit as end:  # it has printed the help, or what is wrong
+        return _EXIT_USAGE if end.code else 0
     command = list(arguments[at + 1 :])
     if not command:
         return _refuse(

@@ -48,7 +48,7 @@ def redis(
     store: options of marram.open(), such as {"durability": "interval"}.
     options: those of redis.Redis, such as db and decode_responses; none for an address.
     Raises InvalidArgument, NotAStore, OSError; Unsupported without redis-py. If the store cannot be
-    opened, a command raises redis.ConnectionError with the reason.
+    opened, a command raises redis-py's ConnectionError with the reason.
     """
     _check_client(options)
     from marram.shared.redis_clients import DirectoryRedis
