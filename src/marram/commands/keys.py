@@ -100,11 +100,6 @@ def keys(view: View, args: Args) -> Reply:
     return found
 
 
-def dbsize(view: View, args: Args) -> Reply:
-    """DBSIZE."""
-    return view.count()
-
-
 # -- moving and copying ----------------------------------------------------------------------------
 
 
@@ -219,7 +214,7 @@ def _check_flush(args: Args) -> None:
 
 def _flushed(view: View, keyspace: int) -> list[Change]:
     """The changes that empty a keyspace; none if it is empty already."""
-    return [delete_range(keyspace, b"", None)] if view.at(keyspace).count() else []
+    return [] if view.at(keyspace).is_empty() else [delete_range(keyspace, b"", None)]
 
 
 def swapdb(view: View, args: Args) -> Reply:
@@ -497,16 +492,6 @@ ROWS: Final = (
         "Inspects how a value is stored.",
         _OBJECT,
         since="2.2.3",
-    ),
-    Command(
-        "dbsize",
-        dbsize,
-        1,
-        _READ,
-        "server",
-        "Counts the keys of a keyspace.",
-        categories="keyspace",
-        tips="request_policy:all_shards response_policy:agg_sum",
     ),
     Command(
         "flushdb",

@@ -29,6 +29,7 @@ from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
 from marram.server.commands import absent, diagnostics
 from marram.server.node import info
 from marram.server.node.context import Context
+from marram.storage.store.counting import Counted, count_at_once
 
 if TYPE_CHECKING:
     from marram.storage.tools.verify import Report
@@ -45,6 +46,14 @@ def _time(context: Context, args: Args) -> Reply:
     """TIME: seconds, microseconds; by the wall clock, to the millisecond."""
     seconds, milliseconds = divmod(context.wall_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
+
+
+def _dbsize(context: Context, args: Args) -> Reply:
+    """DBSIZE. A long count runs in the background, except in a transaction, which can't wait."""
+    counted = Counted(context.session.keyspace, with_expired=True)
+    if context.in_transaction or count_at_once(context.node.store, counted) is not None:
+        return context.view.count()
+    return context.node.upkeep.count(counted)
 
 
 def _randomkey(context: Context, args: Args) -> Reply:
@@ -226,6 +235,11 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "time", _time, 1, flags("loading stale fast"), "server", "Gives the time.",
         since="2.6.0", control=True, tips="nondeterministic_output",
+    ),
+    Command(
+        "dbsize", _dbsize, 1, flags("readonly fast"), "server", "Counts the keys of a keyspace.",
+        control=True, categories="keyspace",
+        tips="request_policy:all_shards response_policy:agg_sum",
     ),
     Command(
         "randomkey", _randomkey, 1, flags("readonly"), "generic",

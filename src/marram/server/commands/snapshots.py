@@ -52,9 +52,12 @@ from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
 from marram.server.node.snapshots import OpenSnapshot
 from marram.storage.store.clock import store_time, wall_time
+from marram.storage.store.counting import Counted, type_number
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
+
+_COUNTED_KEYS: Final = 8192  # that one SNAPSHOT COUNT examines, in 1 to 2 ms
 
 Range = tuple[bytes, bytes | None]
 
@@ -143,6 +146,26 @@ def _scan_options(args: Args) -> tuple[int, bool, bool]:
         else:
             raise CommandError(SYNTAX)
     return limit, reverse, has_deadlines
+
+
+def _count(context: Context, args: Args) -> Reply:
+    """SNAPSHOT COUNT id start stop [TYPE type]: [cursor or null, the number of keys before it].
+
+    The cursor is the next call's start; null at the end.
+    """
+    snapshot = _find(context, args[2])
+    if len(args) != 5 and (len(args) != 7 or args[5].upper() != b"TYPE"):
+        raise CommandError(SYNTAX)
+    type_ = type_number(args[6].decode("ascii", "replace").lower() if args[5:] else None)
+    wanted = Counted(snapshot.keyspace, args[3], args[4] or None, type_)
+    store, now_ms = context.node.store, snapshot.now_ms
+    found = examined = 0
+    for rows in store.engine.scan_keys(snapshot.pin, wanted.where, now_ms, store.lock):
+        found += wanted.among(rows, now_ms, snapshot.served)
+        examined += len(rows)
+        if examined >= _COUNTED_KEYS:
+            return [rows[-1][0] + b"\0", found]
+    return [None, found]
 
 
 def _changed(context: Context, args: Args) -> Reply:
@@ -342,6 +365,12 @@ ROWS: Final[tuple[Command, ...]] = (
                  find_ranges=lambda args: [(args[3], args[4] or None)],
                  args=(_ID, _START, _STOP, Arg("limit", "integer", "LIMIT", True),
                        optional(word("REV")), optional(word("DEADLINES"))), categories="read"),
+            _row("snapshot|count", _count, -5,
+                 summary="Gives a cursor, and the number of keys of a range before it.",
+                 complexity="O(log(N)) for N stored keys; O(M) calls for M keys in the range",
+                 find_ranges=lambda args: [(args[3], args[4] or None)],
+                 args=(_ID, _START, _STOP, Arg("type", "string", "TYPE", True)),
+                 categories="read"),
             _row("snapshot|changed", _changed, -3,
                  summary="Says whether keys or ranges were written since.",
                  complexity="O(N+M) for N keys and ranges and M keys written since",

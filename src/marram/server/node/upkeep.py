@@ -30,7 +30,9 @@ from marram.server.node.deferred import UNBLOCKED, Deferred
 from marram.server.node.loop import Loop
 from marram.server.node.settings import Settings
 from marram.server.node.stalls import Stalls
+from marram.server.node.work import Work
 from marram.storage.engines.contract import Range
+from marram.storage.store.counting import Counted, count
 from marram.storage.store.store import Store
 
 _logger = logging.getLogger("marram.server.node")
@@ -46,8 +48,8 @@ _POLL_MAX_S: Final = 0.01
 class Replies(Protocol):
     """The methods of Node that Upkeep needs."""
 
-    def settle(self, deferred: Deferred, reply: Any) -> None:
-        """Resolve a deferred."""
+    def settle(self, deferred: Deferred, reply: Any, position: int = 0) -> None:
+        """Resolve a deferred. Its reply is held until `position` is committed."""
         ...
 
     def depend_on(self, position: int) -> None:
@@ -127,6 +129,7 @@ class Upkeep:
         self._expiring = False  # the next slice is scheduled
         self._evicting = False  # likewise
         self._logs_looked_at_ns = env.monotonic_ns()
+        self._counts = Work(self._env, self._loop, "marram-count")
         self._running: set[str] = set()  # the names of the jobs that _run() has in flight
 
     @property
@@ -267,6 +270,19 @@ class Upkeep:
         """
         self.compaction.check()
         return self._run("compact", lambda: answer(self.compaction.run(where)))
+
+    def count(self, counted: Counted) -> Deferred:
+        """Count keys in the background; the reply is their number. Requests take turns."""
+        deferred = Deferred()
+
+        def finish(found: tuple[int, int] | Exception) -> None:
+            if isinstance(found, Exception):
+                self._replies.settle(deferred, _refusal(found))
+            else:
+                self._replies.settle(deferred, *found)
+
+        self._counts.do(lambda: count(self._store, counted), finish)
+        return deferred
 
     @property
     def is_working(self) -> bool:

@@ -63,6 +63,13 @@ ANY, VOLATILE = range(2)
 SLICE_KEYS = 256
 """How many keys a long scan reads at a time, so that it holds the lock for well under 1 ms."""
 
+COUNTED_KEYS = 2048
+"""How many keys a count reads between two pauses."""
+
+CountingStep = Callable[[Lock, Callable[[], None]], None]
+"""step(lock, pause): a long part of counting. It takes the store's lock briefly and often, and
+calls pause() in between, which may raise to cancel it."""
+
 
 SPACE_ERRORS = (
     errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EMFILE, errno.ENFILE, errno.ENOMEM,
@@ -164,11 +171,11 @@ class Space(Protocol):
         ...
 
     def __len__(self) -> int:
-        """The exact number of keys. Counting them may take a while."""
+        """The exact number of keys. This takes long unless Engine.counts_at_once()."""
         ...
 
     def estimate_count(self) -> int:
-        """Return a quick estimate of the number of keys."""
+        """Return a quick estimate of the number of keys; 0 only if there are none."""
         ...
 
     def get(self, key: bytes) -> Stored | None:
@@ -188,7 +195,10 @@ class Space(Protocol):
         ...
 
     def key_at(self, index: int) -> bytes:
-        """Return a key whose rank in key order is roughly `index`, which is in [0, len)."""
+        """Return a key whose rank in key order is roughly `index`, which is below estimate_count().
+
+        Raises IndexError if there is none.
+        """
         ...
 
     def sample(
@@ -221,7 +231,7 @@ class Space(Protocol):
         ...
 
     def expired_count(self, now_ms: int) -> int:
-        """Return exactly how many keys have expired, but have not been removed."""
+        """Return how many keys have expired, but are not removed. Needs Engine.counts_at_once()."""
         ...
 
 
@@ -441,6 +451,24 @@ class Engine(Protocol):
         has_expired(keyspace, key): whether the key's only change is that it expired and was
         deleted. Such a change does not count.
         """
+        ...
+
+    def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
+        """Whether the keys that have not expired at now_ms can be counted without a long scan.
+
+        now_ms: 0 to count expired keys, too.
+        """
+        ...
+
+    def counting_step(self, snapshot: Any, keyspace: int, now_ms: int) -> CountingStep | None:
+        """Return work that brings counts_at_once() nearer; None if there is no such work.
+
+        snapshot: of the newest state. Keep it until the step has ended.
+        """
+        ...
+
+    def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
+        """Like Pin.scan(), for counting: a value that takes an extra read may be left empty."""
         ...
 
     def resume(self) -> list[str]:

@@ -8,9 +8,11 @@ Threading: under the store's lock.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterator
+from typing import Any, Final
 
 from marram.foundation.coding.batch import Batch
+from marram.storage.engines.contract import COUNTED_KEYS, CountingStep, Lock, Range, Rows
 
 GROWTH_BYTES: Final = 40 * 1024 * 1024
 """What an engine may allocate at once as it grows: a region of native/slabs.pxd, and some more."""
@@ -45,3 +47,16 @@ class EngineBase:
 
     def keep_expired(self, since_ms: int) -> None:
         """See contract.Engine; by default, an engine never drops expired rows by itself."""
+
+    def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
+        """See contract.Engine."""
+        return True
+
+    def counting_step(self, snapshot: Any, keyspace: int, now_ms: int) -> CountingStep | None:
+        """See contract.Engine."""
+        return None
+
+    def scan_keys(self, snapshot: Any, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
+        """See contract.Engine."""
+        found: Iterator[Rows] = snapshot.scan(*where, now_ms, chunk=COUNTED_KEYS, lock=lock)
+        return found

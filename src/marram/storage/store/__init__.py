@@ -16,6 +16,7 @@ A write:
 A read, and time:
 
     view.py            what command handlers read
+    counting.py        counts keys, without keeping writers waiting
     feed.py            the change feed
     clock.py           the clock that deadlines are measured by
     expiry.py          deletes expired keys

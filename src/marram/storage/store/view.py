@@ -256,6 +256,13 @@ class View:
             found += len(keys)
         return found
 
+    def is_empty(self) -> bool:
+        """Whether count() is 0. This is quick even where count() is not."""
+        self._note_all()
+        if self.served is not None:
+            return not self.count()
+        return not self._engine.spaces[self.keyspace].keys(b"", None, 1, False)
+
     def keys(
         self,
         start: bytes = b"",
@@ -284,16 +291,16 @@ class View:
         self._note_all()
         space = self._engine.spaces[self.keyspace]
         for attempt in range(100):
-            size = len(space)
+            size = space.estimate_count()  # an exact count may take long
             if size == 0:
                 return None
             try:
                 key = space.key_at((draw + attempt) % size)
-            except IndexError:  # the last keys have expired, and were just deleted
-                continue
+            except IndexError:  # the estimate was too high: the last keys are deleted
+                break
             if self._shown([key]) and not is_expired(space.get(key) or b"", self.now_ms):
                 return key
-        # A hundred expired keys in a row: search the whole keyspace for a live one.
+        # No luck, as with a hundred expired keys in a row: search the keyspace for a live one.
         start: bytes | None = b""
         while start is not None:
             found, start = self.keys(start)

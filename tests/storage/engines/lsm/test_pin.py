@@ -12,6 +12,7 @@ import pytest
 from marram.api.embedded.db import DB
 from marram.foundation.coding.batch import delete_range, put, swap
 from marram.storage.engines.contract import Range
+from marram.storage.engines.lsm.memtable import Memtable, Tree
 from marram.storage.engines.lsm.pin import LsmPin, count_rows
 from marram.storage.engines.lsm.sampling import pick_key
 from tests.simulated.disk import MemoryEnv
@@ -276,10 +277,8 @@ def test_rows_are_counted_as_they_are_seen() -> None:
     engine = engine_of(db)
     _, _, version = engine.tree
 
-    assert count_rows(engine.tables, engine.tree.memtables, version, 0) == (4, 1)
-    assert count_rows(engine.tables, engine.tree.memtables, version, 0, now_ms=49) == (4, 1)
-    assert count_rows(engine.tables, engine.tree.memtables, version, 0, now_ms=50) == (3, 0)
-    assert count_rows(engine.tables, (), version, 0) == (4, 0), "the tables alone"
+    assert count_rows(engine.tables, engine.tree, 0) == (4, 1)
+    assert count_rows(engine.tables, Tree(Memtable(0), (), version), 0) == (4, 0), "tables alone"
 
 
 def test_a_key_can_be_picked_from_any_source() -> None:

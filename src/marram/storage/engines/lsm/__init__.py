@@ -67,6 +67,7 @@ Large values
 
 Counts, statistics and checks
     counts.py         exact counts of keys, without a read for each write
+    census.py         makes an unknown count exact, in pieces
     sampling.py       random keys and size estimates, for eviction
     stats.py          the engine's part of stats()
     verify.py         checks the manifest, the tables and the blobs

@@ -409,6 +409,12 @@ class Compactor:
     def _block_reads(self) -> int:
         return self._engine.tables.block_reads()  # not bound once: a replacement may swap `tables`
 
+    def save_counts(self) -> None:
+        """Write the tables' counts to the manifest, if possible. Call it within editing()."""
+        if not self._closing:
+            with contextlib.suppress(StoreFull, StoreFailed):  # then they are counted again
+                self._install(VersionEdit(), (), 0)
+
     def _install(self, edit: VersionEdit, expired_keys: tuple[bytes, ...], expired_ms: int) -> None:
         newest = self._engine.editor.counted_keys(edit, expired_keys)
         if newest:

@@ -7,7 +7,8 @@ is `cleared` hides everything older.
 A write can't afford to look its key up in the tables. So a key that enters a memtable is counted as
 new, and is *unsure*. When the count is asked for, the unsure keys are looked up and the tallies are
 corrected. A flush looks them up too, if they are few or the count was asked for since the last
-flush. Otherwise the count becomes unknown, and the next request counts all keys, once.
+flush. Otherwise the count becomes unknown, and the next request counts all keys, once. resolve()
+does all of this at once, and census.py does it in pieces.
 
 `table_counts` and each tally have to be right by themselves, not only in their sum. A flush writes
 `table_counts` to the manifest, and recovery replays the log on top of that.
@@ -31,6 +32,39 @@ GetOlder = Callable[[int, bytes], Stored | None]
 CountFrom = Callable[[int], tuple[int, int]]
 """count_from(n): (keys, keys with a deadline) in memtable n and all that is older. If n is past
 the last memtable, in the tables alone."""
+
+
+class Drift:
+    """How flushes and compactions have changed the tables' count, even if that count is unknown.
+
+    After a change of unknown size, the editor replaces the object by a new one.
+    """
+
+    __slots__ = ("counts",)
+
+    def __init__(self) -> None:
+        self.counts: tuple[int, int] = (0, 0)
+
+    def add(self, keys: int, volatile: int) -> None:
+        """Note a change of the number of keys, and of those with a deadline."""
+        self.counts = (self.counts[0] + keys, self.counts[1] + volatile)
+
+    def after_flush(self, memtables: Sequence[Memtable], keyspace: int) -> Drift:
+        """Note that these memtables became tables; return the Drift to go on with."""
+        for memtable in memtables:
+            tally = memtable.tallies[keyspace]
+            if tally.cleared or tally.is_unknown or tally.unsure_count:
+                return Drift()
+            self.add(tally.keys, tally.volatile)
+        return self
+
+
+def visible(memtables: Sequence[Memtable], keyspace: int) -> Sequence[Memtable]:
+    """Return the memtables, newest first, up to the first that has cleared the keyspace."""
+    for number, memtable in enumerate(memtables):
+        if memtable.tallies[keyspace].cleared:
+            return memtables[: number + 1]
+    return memtables
 
 
 def provisional(
@@ -78,10 +112,9 @@ def resolve(
 
     Raises what get_older() and count_from() raise. The corrections made until then are kept.
     """
-    cleared = [n for n, memtable in enumerate(memtables) if memtable.tallies[keyspace].cleared]
-    deepest = cleared[0] if cleared else len(memtables) - 1
+    deepest = len(visible(memtables, keyspace)) - 1
     keys = volatile = 0
-    if not cleared:
+    if not memtables[deepest].tallies[keyspace].cleared:
         known = table_counts[keyspace]
         if known is None:
             known = table_counts[keyspace] = count_from(len(memtables))

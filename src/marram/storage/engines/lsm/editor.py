@@ -35,18 +35,25 @@ class TreeEditor:
 
     generation: the number of the current manifest. next_table: the next free number for a table or
     a blob. flushed_bytes: how much flushes have written since the store was opened.
+    drifts: by physical keyspace; guarded by the engine's lock `counting`.
     """
 
     def __init__(self, engine: LsmEngine, generation: int, loaded: LoadedManifest) -> None:
         self.generation: int = generation
         self.next_table: int = loaded.next_table
         self.flushed_bytes: int = 0
+        self.drifts: list[counts.Drift] = []
+        self.forget_drifts()
         self._engine = engine
         self._lock = threading.Lock()
         self._loaded: LoadedManifest | None = loaded  # until resume()
         self._manifest: Manifest | None = None  # from resume() on
         self._origin = loaded.origin  # as the manifest lists it
         self._spaces = loaded.spaces  # likewise
+
+    def forget_drifts(self) -> None:
+        """Note that the tables' counts have changed by an unknown number."""
+        self.drifts = [counts.Drift() for _ in range(KEYSPACES)]
 
     def resume(self) -> None:
         """Open the manifest for appending. Raises OSError."""
@@ -103,6 +110,7 @@ class TreeEditor:
                 engine.table_counts[physical] = counts.exact_or_none(
                     frozen, engine.table_counts, physical
                 )
+                self.drifts[physical] = self.drifts[physical].after_flush(frozen, physical)
             engine.tree = Tree(active, (), version)
         old = self._switch(number, new, listing)
         if old is not None:
@@ -112,8 +120,7 @@ class TreeEditor:
         """Go on in a generation of another store's rows; return the old manifest, to be closed.
 
         Call it within LsmEngine.hold_files(), under the store's lock. It must not raise, because
-        the file
-        `version` has been switched already.
+        the file `version` has been switched already.
         """
         engine = self._engine
         before = engine.tree.version
@@ -156,6 +163,7 @@ class TreeEditor:
             active, frozen, _ = engine.tree
             for row in counted:
                 counts.take_expired(engine.tree.memtables, engine.table_counts, row)
+                self.drifts[row[0]].add(-1, -1)
             engine.tree = Tree(active, frozen, version)
         engine.tables.retire(inputs - {table.number for table in added})
         engine.tables.retire(before.blobs.keys() - version.blobs.keys())

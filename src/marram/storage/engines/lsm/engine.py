@@ -58,9 +58,18 @@ from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, ed
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
-from marram.storage.engines.contract import Absent, EngineContext, Origin, Progress, Range
+from marram.storage.engines.contract import (
+    Absent,
+    CountingStep,
+    EngineContext,
+    Lock,
+    Origin,
+    Progress,
+    Range,
+    Rows,
+)
 from marram.storage.engines.engine import GROWTH_BYTES, LARGE_BYTES, EngineBase
-from marram.storage.engines.lsm import counts, manifest
+from marram.storage.engines.lsm import census, counts, manifest
 from marram.storage.engines.lsm.budget import Budget
 from marram.storage.engines.lsm.compactor import Compactor
 from marram.storage.engines.lsm.editor import TreeEditor
@@ -384,10 +393,26 @@ class LsmEngine(EngineBase):
                 self.table_counts,
                 physical,
                 lambda number, key: self.get_older(tree, number, physical, key, False),
-                lambda number: count_rows(
-                    self.tables, tree.memtables[number:], tree.version, physical
-                ),
+                lambda number: count_rows(self.tables, _from_memtable(tree, number), physical),
             )
+
+    def counts_at_once(self, keyspace: int, now_ms: int) -> bool:
+        """See contract.Engine."""
+        space = self.spaces[keyspace]
+        with self.counting:
+            found, unsure = counts.provisional(self.tree.memtables, self.table_counts, space.number)
+        return found is not None and unsure <= census.FEW_UNSURE and not space.has_expired(now_ms)
+
+    def counting_step(self, snapshot: LsmPin, keyspace: int, now_ms: int) -> CountingStep | None:
+        """See contract.Engine."""
+        space = self.spaces[keyspace]
+        if space.has_expired(now_ms):
+            return None  # only a scan can tell how many
+        return census.next_step(self, snapshot, space.number)
+
+    def scan_keys(self, snapshot: LsmPin, where: Range, now_ms: int, lock: Lock) -> Iterator[Rows]:
+        """See contract.Engine."""
+        return snapshot.scan_keys(*where, now_ms, lock)
 
     def counts_after_flush(self, frozen: Sequence[Memtable]) -> tuple[Counts, ...]:
         """Return the counts that the tables will have once these memtables are flushed."""
@@ -461,6 +486,7 @@ class LsmEngine(EngineBase):
         """Roll back: take the memtable of an engine that replayed less of the log."""
         with self.counting:
             self.table_counts[:] = earlier.table_counts
+            self.editor.forget_drifts()
             self.tree = Tree(earlier.tree.active, (), self.tree.version)
             self.spaces[:] = [LsmSpace(self, space.number) for space in earlier.spaces]
             self._numbers = ()
@@ -483,6 +509,7 @@ class LsmEngine(EngineBase):
         self.tables.add(version, (table for level in version.levels for table in level.tables))
         with self.counting:
             self.table_counts[:] = listing.counts
+            self.editor.forget_drifts()
             self.tree = Tree(Memtable(listing.origin.sequence), (), version)
             self.spaces[:] = [LsmSpace(self, physical) for physical in listing.spaces]
             self._numbers = ()
@@ -678,3 +705,9 @@ class LsmEngine(EngineBase):
             start = keys[-1] + b"\0"
         # The range also hides an unknown number of older keys.
         tally.is_unknown = tally.is_unknown or not tally.cleared
+
+
+def _from_memtable(tree: Tree, number: int) -> Tree:
+    """Return the part of a tree that begins with tree.memtables[number]; the tables, past them."""
+    memtables = tree.memtables[number:] or (Memtable(0),)
+    return Tree(memtables[0], memtables[1:], tree.version)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
 from marram.storage.engines.contract import EngineContext, Origin, Progress
-from marram.storage.engines.lsm import counts
+from marram.storage.engines.lsm.census import look_up_unsure
 from marram.storage.engines.lsm.flush import (
     TableFile,
     blob_policy,
@@ -38,8 +38,9 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("marram.lsm")
 
-_RESOLVE_KEYS = 64  # unsure keys looked up in one step; `counting` is held only to add them up
-_RESOLVE_ALWAYS = 10_000  # up to so many are looked up even if the count was not asked for
+_RESOLVE_ALWAYS = (
+    10_000  # up to so many unsure keys are looked up even if the count was not asked for
+)
 
 
 class LsmGeneration:
@@ -139,25 +140,14 @@ class LsmGeneration:
     def _resolve_unsure(self, check: Callable[[], None]) -> None:
         """Look up the unsure keys, if they are few or the count is in use (counts.py)."""
         engine = self._engine
-        tree = engine.tree
         unsure = sum(t.unsure_count for memtable in self._memtables for t in memtable.tallies)
-        if not (self._count_asked or unsure <= _RESOLVE_ALWAYS):
+        if not (self._count_asked or engine.count_asked or unsure <= _RESOLVE_ALWAYS):
             return
-        first = len(tree.frozen) - len(self._memtables)
+
+        def pause() -> None:
+            check()
+            self._context.env.pause()
+
         for keyspace in range(KEYSPACES):
-            for number, memtable in enumerate(self._memtables, first + 1):
-                tally = memtable.tallies[keyspace]
-                keys = sorted(tally.unsure())
-                for at in range(0, len(keys), _RESOLVE_KEYS):
-                    check()
-                    # Keep compactions out: one could remove a row that was just found.
-                    with engine.editor.editing():
-                        now = engine.tree
-                        some = keys[at : at + _RESOLVE_KEYS]
-                        entries = [
-                            engine.get_older(now, number, keyspace, key, False) for key in some
-                        ]
-                        with engine.counting:
-                            for key, value in zip(some, entries, strict=True):
-                                counts.resolve_key(memtable, keyspace, key, value)
-                    self._context.env.pause()
+            for memtable in self._memtables:
+                look_up_unsure(engine, memtable, keyspace, self._context.lock, pause)

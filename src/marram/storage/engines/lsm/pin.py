@@ -20,7 +20,8 @@ from operator import itemgetter
 
 from marram.errors import InvalidArgument
 from marram.foundation.coding.entry import Entry, Stored
-from marram.storage.engines.contract import SLICE_KEYS, Lock, Rows
+from marram.storage.engines.contract import COUNTED_KEYS, SLICE_KEYS, Lock, Rows
+from marram.storage.engines.lsm.blob import POINTER
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.memtable import (
@@ -160,7 +161,21 @@ class LsmPin:
         found = scan_rows(tables, tree, self, physical, start, stop, now_ms, lock, chunk, reverse)
         return _with_values(tables, tree.version, found, chunk) if tree.version.blobs else found
 
+    def scan_keys(
+        self, keyspace: int, start: bytes, stop: bytes | None, now_ms: int, lock: Lock
+    ) -> Iterator[Rows]:
+        """Like scan(), but don't read blobs: such a row gets an empty value."""
+        physical, tree = self.numbers[keyspace], self._tree
+        found = scan_rows(
+            self._tables, tree, self, physical, start, stop, now_ms, lock, COUNTED_KEYS, False
+        )
+        return map(_without_pointers, found) if tree.version.blobs else found
+
     # -- what was written since --------------------------------------------------------------------
+
+    def has_newest_ranges(self) -> bool:
+        """Whether its memtable has had no range deletion since."""
+        return self.memtable.ranges is self.ranges
 
     def key_changed(self, tree: Tree, keyspace: int, key: bytes) -> bool:
         """Whether a key was written after the pin. tree: the engine's current one."""
@@ -341,24 +356,24 @@ def scan_rows(
 
 def count_rows(
     tables: Tables,
-    memtables: Sequence[Memtable],
-    version: Version,
+    tree: Tree,
     physical: int,
-    now_ms: int = 0,
+    *,
+    pin: LsmPin | None = None,
+    lock: Lock = _NO_LOCK,
+    pause: Callable[[], None] = lambda: None,
 ) -> tuple[int, int]:
-    """Count (keys, keys with a deadline) in some memtables, newest first, on top of a version.
+    """Count (keys, keys with a deadline) by reading all rows. Expired keys count, too.
 
-    This reads all rows. now_ms: keys that have expired by then don't count; with 0, all do.
+    pin: as for scan_rows(). pause: called between two lists of rows.
     """
     keys = volatile = 0
-    newest = memtables[0] if memtables else Memtable(0)
-    first = space_rows(newest.spaces[physical], physical, b"", None, None, _NEWEST, _NO_LOCK)
-    for rows in _merge_rows(
-        tables, Tree(newest, tuple(memtables[1:]), version), physical, b"", None, now_ms, _NO_LOCK,
-        first=first, ranges=newest.ranges.deletions, reverse=False, short=False,
-    ):  # fmt: skip
+    for rows in scan_rows(tables, tree, pin, physical, b"", None, 0, lock, COUNTED_KEYS, False):
         keys += len(rows)
-        volatile += sum(map(bool, map(_DEADLINE, rows)))
+        for _, entry in rows:
+            if type(entry) is Entry and entry.deadline_ms:
+                volatile += 1
+        pause()
     return keys, volatile
 
 
@@ -406,6 +421,16 @@ def _with_values(
     """Replace the pointers in rows by their values; yield lists of 1 to `chunk`."""
     for rows in found:
         yield from tables.with_values(version, rows, chunk)
+
+
+def _without_pointers(rows: Rows) -> Rows:
+    """Replace the pointers in rows by empty values of their types."""
+    return [
+        (key, Entry(b"", entry.deadline_ms, entry.type & ~POINTER))
+        if type(entry) is Entry and entry.type & POINTER
+        else (key, entry)
+        for key, entry in rows
+    ]
 
 
 def bounds(physical: int, start: bytes, stop: bytes | None) -> tuple[bytes, bytes]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from marram.foundation.coding.entry import Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.memtable import DELETED
-from marram.storage.engines.lsm.pin import count_rows, fill_from_older, newest_rows
+from marram.storage.engines.lsm.pin import fill_from_older, newest_rows
 from marram.storage.engines.lsm.sampling import pick_key, sample, weigh
 
 if TYPE_CHECKING:
@@ -141,19 +141,19 @@ class LsmSpace:
         hashes = self._engine.hashes.get(self.number)
         return [] if hashes is None else hashes.due_fields(now_ms, limit)
 
-    def expired_count(self, now_ms: int) -> int:
-        """Count the expired keys that are still stored. If there can be any, this takes a scan."""
-        tree, tables = self._engine.tree, self._engine.tables
-        possible = any(
-            memtable.spaces[self.number].expired_count(now_ms) for memtable in tree.memtables
-        ) or any(
-            table.expired_rows(now_ms)
-            for level in tree.version.levels
-            if level.expirable_rows
-            for table in level.tables
+    def has_expired(self, now_ms: int) -> bool:
+        """Whether an expired key may still be stored. With now_ms 0, none has expired."""
+        tree = self._engine.tree
+        return now_ms > 0 and (
+            any(memtable.spaces[self.number].expired_count(now_ms) for memtable in tree.memtables)
+            or any(
+                table.expired_rows(now_ms)
+                for level in tree.version.levels
+                if level.expirable_rows
+                for table in level.tables
+            )
         )
-        if not possible:
-            return 0
-        total = count_rows(tables, tree.memtables, tree.version, self.number)[0]
-        live = count_rows(tables, tree.memtables, tree.version, self.number, now_ms)[0]
-        return total - live
+
+    def expired_count(self, now_ms: int) -> int:
+        """See contract.Space. Always 0, because counts_at_once() is false while there are any."""
+        return 0
