@@ -19,7 +19,6 @@ SOURCE = Path(__file__).parents[1] / "src" / "marram"
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
 NAMES = {
-    "count": "__len__",
     "__aenter__": "__enter__",
     "__aexit__": "__exit__",
     "__aiter__": "__iter__",

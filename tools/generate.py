@@ -49,7 +49,7 @@ EMBEDDED = "api/embedded/db.py"
 # -- a client's methods ----------------------------------------------------------------------------
 
 BY_CLIENTS = Face("block_on", "_db")
-NOT_FOR_THREADS = {"source", "contains", "again", "target", "pool", "timeout_s", "__iter__"}
+NOT_FOR_THREADS = {"source", "contains", "load", "again", "target", "pool", "timeout_s", "__iter__"}
 
 
 class Direct(ast.NodeTransformer):

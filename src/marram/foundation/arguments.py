@@ -9,6 +9,7 @@ Threading: pure functions.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from operator import index
 from typing import TYPE_CHECKING, Any
 
@@ -43,6 +44,17 @@ def check_value(value: object, max_bytes: int) -> bytes:
     if len(usable) > max_bytes:
         raise InvalidArgument(f"the value has {len(usable)} bytes; max_value_bytes is {max_bytes}")
     return usable
+
+
+def checked_columns(
+    pairs: Iterable[tuple[bytes, bytes]], max_key_bytes: int, max_value_bytes: int
+) -> tuple[list[bytes], list[bytes]]:
+    """Return the keys and the values of pairs, each checked as above."""
+    keys, values = [], []
+    for key, value in pairs:
+        keys.append(check_key(key, max_key_bytes))
+        values.append(check_value(value, max_value_bytes))
+    return keys, values
 
 
 def to_bytes(given: object, what: str) -> bytes:

@@ -308,6 +308,14 @@ class _Source(FollowingSource):
 
     __slots__ = ()
 
+    async def begin(self) -> None:
+        while self._is_open:
+            try:
+                await self._source.begin()
+                return
+            except Closed as error:
+                self._follow(error)
+
     async def more(self, wait_s: float | None) -> list[Event]:
         while self._is_open:
             try:

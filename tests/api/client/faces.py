@@ -21,6 +21,7 @@ from marram.api.client.foreign.aio import AsyncForeignDB
 from marram.api.client.foreign.url import ForeignTarget
 from marram.api.client.sync import RemoteDB, handle
 from marram.api.client.url import Target
+from marram.api.handles.aio_watch import AsyncWatch
 from marram.api.handles.element_methods import Keyed
 from marram.api.handles.opening import Keys, Rows
 from marram.foundation.env import posix_env
@@ -93,9 +94,6 @@ class Face:
     def contains(self, key: bytes) -> bool:
         return key in self._db
 
-    def count(self) -> int:
-        return len(self._db)
-
     def position(self) -> Any:
         return self._db.position
 
@@ -136,6 +134,8 @@ class Blocking:
         if inspect.iscoroutine(result):
             found = self._loop.run(result)
             return Blocking(self._loop, found) if isinstance(found, marram.AsyncJob) else found
+        if isinstance(result, AsyncWatch):
+            self._loop.run(awaited(result))
         if hasattr(result, "__anext__"):
             return self._iterated(result)
         if hasattr(result, "__aenter__") or isinstance(result, Keyed):

@@ -11,6 +11,7 @@ import pytest
 import marram
 from marram.api.client.pool import DedicatedSocket, Pool
 from marram.api.client.shared_connection import DedicatedStream, SharedConnection
+from marram.api.client.waiting import block_on
 from marram.storage.store.feed import Feed
 from marram.storage.store.wait_queue import ThreadListener
 from tests.api.client.faces import FACES, awaited, opened
@@ -83,7 +84,7 @@ def test_a_snapshot_and_what_comes_after_it_keep_a_copy_equal(db):
 def test_a_position_that_the_log_does_not_go_on_from_is_refused_or_a_snapshot_begins(db):
     db.put(b"a", b"1")
     with pytest.raises(marram.LogGone):
-        told(db, after="1-4000")
+        db.watch(after="1-4000")  # at the call, before a web server has sent its status
     assert told(db, after="1-4000", snapshot=True) == [
         ("delete_range", b"", None, 0), ("put", b"a", b"1", 0)
     ]  # fmt: skip
@@ -168,8 +169,9 @@ def test_what_is_interrupted_while_it_asks_is_asked_again(face, where, tmp_path,
     with opened(face, tmp_path) as db:
         position = db.position()
         db.put(b"k", b"v")
-        if face == "RemoteDB":
-            step = db.watch(after=position).__next__
+        if face == "RemoteDB":  # below watch(), which asks at once
+            source = db._db._db.source(b"", position, copies=False)
+            step = lambda: block_on(source.more(None))[0]  # noqa: E731
         else:
             watch = db._thing.watch(after=position)
             step = lambda: db._loop.run(awaited(watch.__anext__()))  # noqa: E731

@@ -37,6 +37,7 @@ from marram.api.client.views import (
     AsyncRemoteSnapshot,
     AsyncRemoteTransaction,
     ScannedChunks,
+    count_range,
     snapshot_of,
 )
 from marram.api.client.watch import AsyncRemoteSource
@@ -44,9 +45,10 @@ from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, 
 from marram.api.handles.opening import Opening, ScanArguments
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound
-from marram.foundation.arguments import check_keyspace, to_bytes
+from marram.foundation.arguments import check_keyspace, scan_bounds, to_bytes
 from marram.foundation.coding.position import Position, Positions
 from marram.foundation.protocol.replies import Reply
+from marram.storage.store.counting import type_number
 from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
@@ -227,9 +229,22 @@ class AsyncRemoteDB(
         await self._router.by_shard(wanted, self._home, get)
         return found
 
-    async def count(self) -> int:
-        """Return the number of keys."""
-        return sum(await self._router.everywhere(calls.count(), self._home))
+    async def count(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
+        type: str | None = None,
+    ) -> int:  # fmt: skip
+        """Return the number of keys with start <= key < stop and the prefix; by default, of all.
+
+        type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+
+        The keys are counted where the data is, at one point in time. Writers are not blocked.
+        """
+        low, high = scan_bounds(prefix, start, stop)
+        if type_number(type) is None and not low and high is None:
+            return sum(await self._router.everywhere(calls.count(), self._home))
+        if high is not None and low >= high:  # on the wire an empty bound means none
+            return 0
+        return await count_range(partial(self._open_snapshots, None), low, high, type)
 
     async def clear(self) -> None:
         """Delete every key of this keyspace, atomically; in a cluster, shard by shard."""

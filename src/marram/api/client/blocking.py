@@ -148,9 +148,21 @@ class RemoteMethods(ABC):
         """
         return block_on(self._db.get_many(keys, at_least=at_least))
 
-    def __len__(self) -> int:
-        """Return the number of keys."""
-        return block_on(self._db.count())
+    def count(
+        self,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        *,
+        type: str | None = None,
+    ) -> int:
+        """Return the number of keys with start <= key < stop and the prefix; by default, of all.
+
+        type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+
+        The keys are counted where the data is, at one point in time. Writers are not blocked.
+        """
+        return block_on(self._db.count(prefix, start, stop, type=type))
 
     def clear(self) -> None:
         """Delete every key of this keyspace, atomically; in a cluster, shard by shard."""

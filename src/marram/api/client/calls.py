@@ -369,11 +369,26 @@ def snapshot_scan(
 
     def read(replies: list[Reply]) -> Slice:
         onward, flat = _fields(replies[0], 2)
-        items = [_bytes(item) for item in _list(flat)]
+        items = _strings(flat)
         if len(items) % 2:
             raise ProtocolError("a slice ends with a key that has no value")
         rows = list(zip(items[::2], items[1::2], strict=True))
         return Slice(optional_bytes(onward), rows)
+
+    return Call([command], read)
+
+
+def snapshot_count(
+    snapshot: Opened, start: bytes, stop: bytes | None, type_: str | None
+) -> Call[tuple[bytes | None, int]]:
+    """SNAPSHOT COUNT: where to go on, or None at the end; and the number of keys before that."""
+    command = [b"SNAPSHOT", b"COUNT", snapshot.id, start, stop or b""]
+    if type_ is not None:
+        command += (b"TYPE", type_.encode())
+
+    def read(replies: list[Reply]) -> tuple[bytes | None, int]:
+        onward, number = _fields(replies[0], 2)
+        return optional_bytes(onward), _int(number)
 
     return Call([command], read)
 
@@ -604,6 +619,12 @@ def _list(reply: Reply) -> list[Any]:
     if isinstance(reply, list):
         return reply
     raise _unexpected(reply, "a list")
+
+
+def _strings(reply: Reply) -> list[bytes]:
+    items = _list(reply)
+    # HOT: scans. One pass in C is enough if all are strings.
+    return items if {*map(type, items)} <= {bytes} else [_bytes(item) for item in items]
 
 
 def _fields(reply: Reply, count: int) -> list[Any]:

@@ -30,6 +30,7 @@ from marram.api.client.waiting import block_on
 from marram.api.client.watch import BlockingSource
 from marram.api.handles.element_methods import Run
 from marram.api.handles.elements import Elements
+from marram.api.handles.loading import Portion
 from marram.api.handles.mapping import WholeStore
 from marram.api.handles.watch import Watch
 from marram.api.recipes.blocking import Recipes
@@ -106,10 +107,13 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
         The arguments are those of DB.watch(). The feed resumes by itself after a broken connection
-        or a change of leader. Iterating raises LogGone, or ConnectionLost if no server answers
-        within the handle's timeout.
+        or a change of leader. This call and the iteration raise LogGone, or ConnectionLost if no
+        server answers within the handle's timeout.
         """
         return Watch(BlockingSource(self._db.source(prefix, after, copies=snapshot)), timeout_s)
+
+    def __len__(self) -> int:
+        return self.count()
 
     def keyspace(self, number: int) -> RemoteDB:
         """Return a handle on another keyspace, 0 to 15. Closing either handle closes both."""
@@ -138,6 +142,10 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
     def everywhere(self, call: Call[T]) -> list[T]:
         """Run a call at every shard, and return their values."""
         return block_on(self._own().everywhere(call))
+
+    @property
+    def _portion(self) -> Portion:
+        return self._db._portion
 
     def _own(self) -> AsyncRemoteDB:
         """Return the asynchronous handle. Raises Unsupported if it is on a foreign engine."""

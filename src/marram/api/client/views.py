@@ -49,6 +49,40 @@ async def snapshot_of(transport: Transport) -> SnapshotConnection:
     return await transport.open_snapshot()
 
 
+async def count_range(
+    open_: Callable[[], Awaitable[list[SnapshotConnection]]],
+    start: bytes, stop: bytes | None, type_: str | None,
+) -> int:  # fmt: skip
+    """Count the keys of a range in all shards; start again if a server is lost.
+
+    open_: opens a snapshot of each shard.
+    """
+
+    async def attempt() -> int:
+        snapshots, total = await open_(), 0
+        try:
+            for snapshot in snapshots:
+                at: bytes | None = start
+                while at is not None:
+                    call = calls.snapshot_count(snapshot.opened, at, stop, type_)
+                    at, found = await _of_snapshot(snapshot.run(call))
+                    total += found
+        finally:
+            await _close_all(snapshots)
+        return total
+
+    for _ in range(_TRIES - 1):
+        with suppress(*LOST):
+            return await attempt()
+    return await attempt()
+
+
+async def _close_all(snapshots: list[SnapshotConnection]) -> None:
+    for snapshot in snapshots:
+        with suppress(*LOST):
+            await snapshot.close()
+
+
 class ScannedChunks:
     """The chunks of a scan over all shards, at snapshots that last as long as the scan."""
 
@@ -88,7 +122,7 @@ class ScannedChunks:
             try:
                 await self._add(merge)
             except LOST:
-                await self._close()
+                await _close_all(self._snapshots)
                 if not left:
                     raise
             else:
@@ -103,11 +137,6 @@ class ScannedChunks:
             if slices.done:  # don't keep it open while the caller works on the last rows
                 with suppress(*LOST):
                     await snapshot.close()
-
-    async def _close(self) -> None:
-        for snapshot in self._snapshots:
-            with suppress(*LOST):
-                await snapshot.close()
 
 
 class RemoteChunks:

@@ -29,6 +29,7 @@ class AsyncRemoteSource:
         self._router = router
         self._home = home
         self._is_now = after is None and not copies
+        self._is_unchecked = after is not None and not copies
         self._feeds = Feeds(
             router.shards, home.keyspace, prefix, after, copies=copies, timeout_s=home.timeout_s
         )
@@ -44,15 +45,19 @@ class AsyncRemoteSource:
         return self._feeds.position
 
     async def begin(self) -> None:
-        """Start at the current position, unless `after` or an initial copy was requested."""
-        while self._is_now and not self._feeds.has_begun:
+        """Start at the current position, or check that every shard can resume. Raises LogGone."""
+        while self._is_now and self._is_open and not self._feeds.has_begun:
             await self._poll(0)
+        while self._is_unchecked and self._is_open and not self._feeds.is_quiet:
+            await self._poll(0)
+        self._is_unchecked = False
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """Return the next events; [] if none came in time. Raises LogGone, ConnectionLost."""
         feeds, timeouts = self._feeds, self._timeouts
         until_ns = timeouts.end_of(wait_s)
         feeds.hurry()
+        self._is_unchecked = False
         while self._is_open:
             events = feeds.take()
             if events or (feeds.is_quiet and timeouts.is_over(until_ns)):
@@ -127,25 +132,25 @@ class AsyncRemoteSource:
             connection.close()
 
 
-class StartableSource(AsyncSource, Protocol):
-    """A source whose starting position can be fixed before the first read."""
+class PositionedSource(AsyncSource, Protocol):
+    """A source that knows its position."""
 
     @property
     def position(self) -> str:
         """The position after the events that were delivered."""
         ...
 
-    async def begin(self) -> None:
-        """Start at the current position, unless `after` or an initial copy was requested."""
-        ...
-
 
 class BlockingSource:
     """Adapts an asynchronous source for a thread; see Source in handles/watch.py."""
 
-    def __init__(self, source: StartableSource) -> None:
+    def __init__(self, source: PositionedSource) -> None:
         self._source = source
-        block_on(source.begin())
+        try:
+            block_on(source.begin())
+        except BaseException:
+            source.close()
+            raise
 
     @property
     def position(self) -> str:

@@ -36,13 +36,14 @@ from marram.api.handles.watch import parse_after
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Error
-from marram.foundation.arguments import to_bytes
+from marram.foundation.arguments import scan_bounds, to_bytes
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Scope
 from marram.foundation.coding.position import Position
 from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Progress
+from marram.storage.store.counting import Counted, type_number
 from marram.storage.store.store import Store
 from marram.storage.tools.verify import Report
 
@@ -239,9 +240,21 @@ class AsyncDB(
         """Return the values of `keys` in order; None for a key that is missing or not a string."""
         return await self._run(self._db.get_many, keys, at_least=at_least)
 
-    async def count(self) -> int:
-        """Return the number of keys."""
-        return await self._run(self._db.__len__)
+    async def count(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
+        type: str | None = None,
+    ) -> int:  # fmt: skip
+        """Return the number of keys with start <= key < stop and the prefix; by default, of all.
+
+        type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+
+        The keys are counted where the data is, at one point in time. Writers are not blocked.
+        """
+        counted = Counted(self._db.number, *scan_bounds(prefix, start, stop), type_number(type))
+        found = await self._run(self._db._count_at_once, counted)
+        if found is None:
+            return await self._in_thread(lambda: self._blocking._count_slowly(counted))
+        return found
 
     async def clear(self) -> None:
         """Delete every key of this keyspace, atomically."""

@@ -36,6 +36,10 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
 
     __slots__ = ()
 
+    async def begin(self) -> None:
+        """See AsyncSource in handles/aio_watch.py."""
+        self.check()
+
     async def more(self, wait_s: float | None) -> list[Event]:
         """See Source in handles/watch.py."""
         self._listener.loop = loop = asyncio.get_running_loop()
@@ -44,7 +48,7 @@ class AsyncLocalSource(LocalFeed[LoopListener]):
             self._listener.event.clear()
             if self._is_time_to_expire():
                 await asyncio.to_thread(self._expire)
-            events = self._feed.read(AT_ONCE)
+            events, self._ready = self._ready or self._feed.read(AT_ONCE), []
             if events:
                 return events
             left_s = None if until_s is None else max(0, until_s - loop.time())

@@ -47,10 +47,12 @@ from marram.foundation.arguments import (
     check_keyspace,
     check_seconds,
     check_value,
+    checked_columns,
     checked_count,
+    scan_bounds,
     to_bytes,
 )
-from marram.foundation.coding.batch import Batch, Change, delete, delete_range, expire, put
+from marram.foundation.coding.batch import Batch, Change, delete, delete_range, expire, put, puts_of
 from marram.foundation.coding.entry import Stored, deadline_of, is_string, string_of
 from marram.foundation.coding.event import Scope
 from marram.foundation.coding.live import is_gone
@@ -60,14 +62,13 @@ from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import options_from
 from marram.storage.engines.contract import Progress
+from marram.storage.store.counting import Counted, count, count_at_once, type_number
 from marram.storage.store.store import Store
 from marram.storage.store.wait_queue import ThreadListener
 from marram.storage.tools.backup import backup as backup_store
 from marram.storage.tools.verify import Report, verify_store
 
 _logger = logging.getLogger("marram.store")
-
-_ALL = 1 << 30  # as a limit on the number of fields: no limit
 
 # The types of entries that need no unwrapping: a plain value, or None for a missing key.
 _STRINGS = frozenset((bytes, type(None)))
@@ -222,16 +223,12 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
             raise no_replicas_error()
         pairs = items.items() if isinstance(items, Mapping) else items
         deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
-        changes = [
-            put(
-                self._keyspace,
-                check_key(key, self._max_key),
-                check_value(value, self._max_value),
-                deadline_ms,
-            )
-            for key, value in pairs
-        ]
-        self.commit(changes)
+        keys, values = checked_columns(pairs, self._max_key, self._max_value)
+        if deadline_ms:
+            rows = zip(keys, values, strict=True)
+            self.commit([put(self._keyspace, key, value, deadline_ms) for key, value in rows])
+        elif keys:
+            self._write(puts_of(None, self._keyspace, keys, values))
 
     @shielded_if_plain
     def get_many(
@@ -263,6 +260,20 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
             self._unwrap(key, entry, None) if entry is not None and is_string(entry) else None
             for key, entry in zip(wanted, found, strict=True)
         ]
+
+    def count(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
+        type: str | None = None,
+    ) -> int:  # fmt: skip
+        """Return the number of keys with start <= key < stop and the prefix; by default, of all.
+
+        type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+
+        The keys are counted where the data is, at one point in time. Writers are not blocked.
+        """
+        counted = Counted(self._keyspace, *scan_bounds(prefix, start, stop), type_number(type))
+        found = self._count_at_once(counted)
+        return self._count_slowly(counted) if found is None else found
 
     def batch(self, *, acks: int = 0) -> WriteBatch:
         """`with db.batch() as b`: collect puts and deletes, and commit them atomically.
@@ -339,13 +350,14 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         "delete_range" event comes before the copy.
         timeout_s: end the iteration if no event arrives for so many seconds; None waits for ever.
 
-        Iterating raises LogGone if the changes after `after` are no longer kept; the option
-        replica_log_bytes sets how much is.
+        Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
+        sets how much is. Iterating raises it, too, if the reader falls that far behind.
         """
         scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
         source = LocalSource(
             self._store, scope, parse_after(after), ThreadListener(), copies=snapshot
         )
+        source.check()
         return Watch(source, timeout_s)
 
     def transaction(self, *, acks: int = 0) -> Transaction:
@@ -364,19 +376,8 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
 
     # -- mapping -----------------------------------------------------------------------------------
 
-    @signal_safe
     def __len__(self) -> int:
-        store = self._store
-        with store.lock:
-            store.check_open()
-            space = store.engine.spaces[self._keyspace]
-            now_ms = store.now_ms()
-            size = len(space) - (space.expired_count(now_ms) if space.volatile else 0)
-            due = space.due_fields(now_ms, _ALL)
-            size -= sum(found.gone > 0 and not found.fields for found in due)
-            last = store.last
-        self._wait(last)
-        return size
+        return self.count()
 
     def clear(self) -> None:
         """Delete every key of this keyspace, atomically."""
@@ -441,12 +442,10 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         """The store behind this handle, for the node and the tools."""
         return self._store
 
-    @shielded_if_plain
     def commit(self, changes: list[Change]) -> None:
         """Commit changes (coding/batch.py) as one batch, as durable as the options ask."""
         if changes:
-            self._store.group_commit.check_outermost()
-            self._wait(self._store.write(Batch(None, changes)))
+            self._write(Batch(None, changes))
 
     @shielded
     def checkpoint(self, progress: Progress | None = None) -> None:
@@ -520,6 +519,27 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         raise Error("a DB owns its directory and cannot be pickled; pass the path and open it")
 
     # -- private -----------------------------------------------------------------------------------
+
+    @shielded_if_plain
+    def _write(self, batch: Batch) -> None:
+        self._store.group_commit.check_outermost()
+        self._wait(self._store.write(batch))
+
+    @signal_safe
+    def _count_at_once(self, counted: Counted) -> int | None:
+        store = self._store
+        with store.lock:
+            store.check_open()
+            found, sequence = count_at_once(store, counted), store.last
+        if found is not None:
+            self._wait(sequence)
+        return found
+
+    @shielded
+    def _count_slowly(self, counted: Counted) -> int:
+        found, sequence = count(self._store, counted)
+        self._wait(sequence)
+        return found
 
     @signal_safe
     def _modify(self, key: bytes, change: Callable[[Stored | None], list[Change] | None]) -> bool:

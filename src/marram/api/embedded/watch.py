@@ -18,7 +18,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, Generic, TypeVar
 
-from marram.errors import Moved, StoreFull
+from marram.errors import Error, LogGone, Moved, StoreFull
 from marram.foundation.coding.event import Event, FeedPosition, Scope
 from marram.storage.store.feed import Feed
 from marram.storage.store.store import Store
@@ -37,7 +37,7 @@ B = TypeVar("B", bound=CommitListener)
 class LocalFeed(Generic[B]):
     """A store's change feed, and the listener that commits notify. Base of both sources."""
 
-    __slots__ = ("_checked_ns", "_feed", "_is_open", "_listener", "_store")
+    __slots__ = ("_checked_ns", "_feed", "_is_open", "_listener", "_ready", "_resumes", "_store")
 
     def __init__(
         self, store: Store, scope: Scope, after: FeedPosition | None, listener: B, *, copies: bool
@@ -49,6 +49,8 @@ class LocalFeed(Generic[B]):
         self._is_open = True
         self._checked_ns = _NEVER_NS
         self._feed = Feed(store, scope, after, may_copy=copies, holds=True)
+        self._resumes = after is not None and not copies
+        self._ready: list[Event] = []  # read, but not handed out yet
         self._listener = listener
         store.group_commit.wait_queue.listeners[listener] = None
 
@@ -56,6 +58,21 @@ class LocalFeed(Generic[B]):
     def position(self) -> str:
         """Where a watch continues after the events read so far; "" during an initial copy."""
         return self._feed.position
+
+    def check(self) -> None:
+        """Raise LogGone if the feed can't resume where it was asked to."""
+        if self._resumes:
+            self._resumes = False
+            try:
+                self._store.env.uninterrupted(self._read_first)
+            except LogGone:
+                self.close()
+                raise
+            except Error:
+                pass  # the first more() raises it again
+
+    def _read_first(self) -> None:
+        self._ready += self._feed.read(1)
 
     def close(self) -> None:
         """Stop listening, and wake the reader. The feed itself is released with this object."""
@@ -106,20 +123,7 @@ class LocalSource(LocalFeed[ThreadListener]):
     Events that were read when a signal handler raised are kept for later.
     """
 
-    __slots__ = ("_ready",)
-
-    def __init__(
-        self,
-        store: Store,
-        scope: Scope,
-        after: FeedPosition | None,
-        listener: ThreadListener,
-        *,
-        copies: bool,
-    ) -> None:
-        """See LocalFeed."""
-        super().__init__(store, scope, after, listener, copies=copies)
-        self._ready: list[Event] = []
+    __slots__ = ()
 
     def _read(self) -> None:
         if self._is_time_to_expire():

@@ -10,21 +10,46 @@ Threading: each object by one task or thread at a time.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
-from typing import Any, Protocol, Self, TypeVar, overload
+from collections.abc import AsyncIterable, Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
+from marram.api.handles.loading import PORTION, Items, Pair, Portion, async_batches
 from marram.api.handles.opening import CHUNK_ROWS, Chunks, Keys, Lists, Rows, ScanArguments
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
+
+if TYPE_CHECKING:
+    from marram.foundation.arguments import Duration
 
 T = TypeVar("T")
 
 
 class AsyncScans(ABC):
-    """The methods of a handle that iterate: over its keys, and over their changes."""
+    """The methods of a handle that iterate: over its keys, their changes, or pairs to store."""
 
     __slots__ = ()
+
+    _portion: ClassVar[Portion] = PORTION
+
+    async def load(
+        self, items: Items | AsyncIterable[Pair], ttl: Duration | None = None, *, acks: Any = 0
+    ) -> int:
+        """Store any number of pairs, as fast as possible and in bounded memory; return how many.
+
+        ttl, acks: as for put_many().
+
+        This is not atomic. The pairs are written in order, in batches of about 1 MiB, so an error
+        or a crash leaves some of them stored. Loading the same pairs again is harmless.
+        """
+        from asyncio import sleep
+
+        count = 0
+        async for batch in async_batches(items, self._portion):
+            await self.put_many(batch, ttl, acks=acks)
+            count += len(batch)
+            await sleep(0)  # a write that needs no sync doesn't let other tasks run
+        return count
 
     def scan(
         self,
@@ -81,10 +106,14 @@ class AsyncScans(ABC):
     ) -> AsyncWatch:
         """`async for event in db.watch()`: iterate over changes as they are committed.
 
-        The arguments are those of DB.watch(). On a server, without `after` and `snapshot`, the feed
-        starts when the first event is awaited, and not when this method is called.
+        The arguments are those of DB.watch(). The feed starts when the watch is awaited, entered
+        with `async with`, or asked for its first event; LogGone is raised then.
         """
         return AsyncWatch(self.source(prefix, after, copies=snapshot), timeout_s)
+
+    @abstractmethod
+    async def put_many(self, items: Items, ttl: Any = None, *, acks: Any = 0) -> None:
+        """Set many keys in one atomic batch."""
 
     @abstractmethod
     def source(self, prefix: bytes, after: str | Position | None, *, copies: bool) -> AsyncSource:

@@ -5,7 +5,8 @@ Threading: everything on its event loop.
 
 from __future__ import annotations
 
-from typing import Protocol, Self
+from collections.abc import Generator
+from typing import Any, Protocol, Self
 
 from marram.api.handles.watch import BufferedWatch, Closable
 from marram.foundation.coding.event import Event
@@ -14,13 +15,17 @@ from marram.foundation.coding.event import Event
 class AsyncSource(Closable, Protocol):
     """Where an AsyncWatch gets its events."""
 
+    async def begin(self) -> None:
+        """Fix the position at which the feed starts; idempotent. Raises LogGone."""
+        ...
+
     async def more(self, wait_s: float | None) -> list[Event]:
         """Return the next events; [] if none came within wait_s, or the source was closed."""
         ...
 
 
 class AsyncWatch(BufferedWatch[AsyncSource]):
-    """Like Watch, for `async for`."""
+    """Like Watch, for `async for`. `await` and `async with` start it, and raise LogGone."""
 
     __slots__ = ()
 
@@ -34,7 +39,15 @@ class AsyncWatch(BufferedWatch[AsyncSource]):
             raise StopAsyncIteration
         return self._events.popleft()
 
+    def __await__(self) -> Generator[Any, Any, Self]:
+        return self.__aenter__().__await__()
+
     async def __aenter__(self) -> Self:
+        try:
+            await self._source.begin()
+        except BaseException:
+            self.close()
+            raise
         return self
 
     async def __aexit__(self, *exc: object) -> None:

@@ -8,13 +8,17 @@ Threading: as the class that they are mixed into.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from typing import Any, Protocol
+from collections.abc import Iterator, MutableMapping
+from typing import TYPE_CHECKING, Any, Protocol
 
+from marram.api.handles.loading import PORTION, Items, Portion, batches
 from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.errors import InvalidArgument, NotFound
 from marram.foundation.arguments import to_bytes
 from marram.foundation.coding.entry import WrongType
+
+if TYPE_CHECKING:
+    from marram.foundation.arguments import Duration
 
 Pair = tuple[bytes, bytes]
 
@@ -36,7 +40,10 @@ class _Writes(_Reads, Protocol):
 
 
 class _PutsMany(Protocol):
-    def put_many(self, items: Mapping[bytes, bytes] | Iterable[Pair]) -> None: ...
+    @property
+    def _portion(self) -> Portion: ...
+
+    def put_many(self, items: Items, ttl: Any = None, *, acks: Any = 0) -> None: ...
 
 
 class Readable:
@@ -103,6 +110,24 @@ class WholeStore(Ordered, MutableMapping[bytes, bytes]):
     def values(self) -> ScannedValues[bytes]:
         """Return a view of the values in key order. Each iteration is point-in-time consistent."""
         return ScannedValues(self)
+
+    def load(self: _PutsMany, items: Items, ttl: Duration | None = None, *, acks: Any = 0) -> int:
+        """Store any number of pairs, as fast as possible and in bounded memory; return how many.
+
+        ttl, acks: as for put_many().
+
+        This is not atomic. The pairs are written in order, in batches of about 1 MiB, so an error
+        or a crash leaves some of them stored. Loading the same pairs again is harmless.
+        """
+        count = 0
+        for batch in batches(items, self._portion):
+            self.put_many(batch, ttl, acks=acks)
+            count += len(batch)
+        return count
+
+    @property
+    def _portion(self) -> Portion:
+        return PORTION
 
     def __bool__(self) -> bool:
         return True

@@ -30,7 +30,7 @@ from marram.api.client.calls import (
 )
 from marram.api.client.foreign import ENGINES
 from marram.api.client.foreign.engine import Commit, Engine, Row
-from marram.api.client.foreign.keys import Changes, Keys, Pages, View, value_of
+from marram.api.client.foreign.keys import Changes, Keys, Pages, View, has_room, value_of
 from marram.api.client.foreign.url import ForeignTarget, parse_foreign_url
 from marram.api.client.foreign.views import (
     AsyncForeignBatch,
@@ -41,13 +41,16 @@ from marram.api.client.foreign.watch import AsyncForeignSource
 from marram.api.client.key_methods import AsyncKeyMethods
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
+from marram.api.handles.loading import Portion
 from marram.api.handles.opening import Opening, ScanArguments
 from marram.api.handles.watch import parse_after
 from marram.api.recipes.counting import added
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, Conflict, Error, InvalidArgument, NotFound, Unsupported
-from marram.foundation.arguments import check_keyspace, check_seconds, to_bytes
+from marram.foundation.arguments import check_keyspace, check_seconds, scan_bounds, to_bytes
+from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.position import Position
+from marram.storage.store.counting import type_number
 
 T = TypeVar("T")
 K = TypeVar("K", bound=AsyncKeyMethods)
@@ -116,6 +119,8 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     """A handle on the keys below a prefix of a foreign engine, for asyncio."""
 
     __slots__ = ("_keys", "target", "timeout_s")
+
+    _portion = Portion(128, 512 << 10)  # etcd takes 128 writes and 1.5 MiB in one commit
 
     def __init__(self, target: ForeignTarget, engine: Engine, timeout_s: float | None) -> None:
         """Use marram.connect_async()."""
@@ -281,9 +286,20 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         _check_reached(found.at, at_least)
         return [value_of(row) for row in found.rows]
 
-    async def count(self) -> int:
-        """Return the number of keys."""
-        return (await self._keys.count()).keys
+    async def count(
+        self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,
+        type: str | None = None,
+    ) -> int:  # fmt: skip
+        """Return the number of keys with start <= key < stop and the prefix; by default, of all.
+
+        type: count only keys of this type: "string", "hash", "list", "set", "zset" or "stream".
+
+        The keys are counted where the data is, at one point in time. Writers are not blocked.
+        """
+        within = self._keys.within(*scan_bounds(prefix, start, stop))
+        if type_number(type) not in (None, TYPE_STRING) or not has_room(within):
+            return 0
+        return (await self._keys.engine.count(within)).keys
 
     async def clear(self) -> None:
         """Delete every key below the prefix, atomically."""

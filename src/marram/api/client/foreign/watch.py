@@ -45,6 +45,7 @@ class AsyncForeignSource:
         self._copies = copies
         self._timeouts = Timeouts(timeout_s)
         self._is_open = True
+        self._has_begun = False
         self._feed: Feed | None = None
         self._copy: _Copy | None = None
         self._equal_at = 0  # the range is known to be unchanged from `after` up to this sequence
@@ -55,9 +56,16 @@ class AsyncForeignSource:
         return "" if self._after is None else str(self._after)
 
     async def begin(self) -> None:
-        """Start at the current position, unless `after` or an initial copy was requested."""
-        if self._after is None and not self._copies:
+        """Start at the current position, or check that the feed can resume. Raises LogGone."""
+        if self._copies or self._has_begun:
+            return
+        if self._after is None:
             self._after = FeedPosition(*await self._keys.position())
+        else:
+            newest = await self._check_known(self._after)
+            first = min(_last_complete(self._after) + 1, newest)
+            await self._keys.read([b"\0"], first)  # raises if that revision was compacted
+        self._has_begun = True
 
     async def more(self, wait_s: float | None) -> list[Event]:
         """Return the next events; [] if none came in time. Raises LogGone, ConnectionLost."""
@@ -115,10 +123,15 @@ class AsyncForeignSource:
 
     async def _follow(self, after: FeedPosition) -> Feed:
         """Open the engine's feed after a position. Raises LogGone."""
+        await self._check_known(after)
+        return await self._keys.engine.watch(self._within, _last_complete(after))
+
+    async def _check_known(self, after: FeedPosition) -> int:
+        """Return the newest sequence. Raises LogGone: `after` is later, or of another store."""
         newest = await self._keys.position()
         if after.epoch != newest.epoch or after.sequence > newest.sequence:
             raise LogGone(f"{after} is not here, the newest position is {newest}")
-        return await self._keys.engine.watch(self._within, _last_complete(after))
+        return newest.sequence
 
     async def _is_behind(self, after: FeedPosition) -> bool:
         """Return whether the store has changes that the feed has not delivered yet."""

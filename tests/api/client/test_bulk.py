@@ -1,0 +1,118 @@
+"""load() and count() on every kind of handle."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+
+import pytest
+
+import marram
+from marram.api.handles import loading
+from marram.server.commands import snapshots
+from tests.api.client.faces import APART, FACES, FOREIGN, SHARED, opened
+
+ROWS = 5000  # more than one batch
+
+
+@pytest.fixture(scope="module", params=[*FACES, *SHARED[1::2], *FOREIGN, APART, "DB-lsm"])
+def face(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def store(face, tmp_path_factory):
+    options = {"engine": "lsm", "blob_bytes": 64} if face == "DB-lsm" else {}
+    with opened(face.removesuffix("-lsm"), tmp_path_factory.mktemp("store"), **options) as db:
+        yield db
+
+
+@pytest.fixture
+def db(store):
+    store.clear()
+    return store
+
+
+def test_load_stores_what_a_generator_yields_and_count_finds_any_range(db, face, monkeypatch):
+    monkeypatch.setattr(snapshots, "_COUNTED_KEYS", 1)
+    rows = 300 if face in FOREIGN else ROWS
+
+    assert db.load((b"%04d" % n, b"v%d" % n) for n in range(rows)) == rows
+
+    assert db.get(b"%04d" % (rows - 1)) == b"v%d" % (rows - 1)
+    assert db.count() == db.count(start=b"0") == rows
+    assert db.count(b"01") == db.count(b"01", type="string") == 100
+    assert db.count(start=b"0010", stop=b"0020") == 10
+    assert db.count(b"01", stop=b"0150") == 50
+    assert db.count(b"x") == db.count(stop=b"") == db.count(start=b"1", stop=b"0") == 0
+
+
+def test_load_takes_a_mapping_a_ttl_and_buffers_that_are_reused(db):
+    def reused():
+        buffer = bytearray(1)
+        for buffer[0] in b"ab":
+            yield buffer, buffer
+
+    assert db.load({}) == 0
+    assert db.load({b"k": b"v"}, ttl=60) == 1
+    assert db.load(reused()) == 2
+
+    assert dict(db.scan()) == {b"a": b"a", b"b": b"b", b"k": b"v"}
+    assert 0 < db.ttl(b"k") <= 61
+    with pytest.raises(marram.InvalidType, match="encode"):
+        db.load([("text", b"v")])
+
+
+def test_count_tells_the_types_apart(db, face):
+    db.put(b"k1", b"v" * 100)
+    if face not in FOREIGN:
+        db.set(b"k2").add(b"m" * 100)
+    if face == "DB-lsm":
+        db.checkpoint()  # both values are in a blob now
+    sets = int(face not in FOREIGN)
+
+    assert [db.count(b"k", type=name) for name in (None, "string", "set", "hash")] == [
+        1 + sets, 1, sets, 0,
+    ]  # fmt: skip
+    with pytest.raises(marram.InvalidArgument, match="choose from: string"):
+        db.count(type="text")
+
+
+def test_a_batch_of_load_is_bounded_in_rows_and_in_bytes():
+    pairs = [(b"k", b"")] * 5 + [(b"k", b"v" * 6)] * 3
+
+    sizes = [len(batch) for batch in loading.batches(pairs, loading.Portion(4, 10))]
+
+    assert sizes == [4, 3, 1]
+
+
+def test_load_keeps_no_pair_that_it_has_written(tmp_path):
+    class Value(bytearray):
+        pass
+
+    alive = weakref.WeakValueDictionary()
+
+    def pairs(db):
+        for number in range(3 * ROWS):
+            assert number - len(db) <= loading.PORTION.rows
+            assert len(alive) < 3
+            alive[number] = value = Value(b"v")
+            yield b"%d" % number, value
+
+    with marram.open(tmp_path, durability="none") as db:
+        assert db.load(pairs(db)) == len(db) == 3 * ROWS
+
+
+def test_an_asynchronous_load_reads_an_asynchronous_iterable_and_lets_other_tasks_run(tmp_path):
+    async def pairs():
+        for number in range(2 * ROWS):
+            yield b"%d" % number, b"v"
+
+    async def main():
+        async with marram.open_async(tmp_path, durability="none") as db:
+            loader = asyncio.create_task(db.load(pairs()))
+            await asyncio.sleep(0)
+            assert 0 < await db.count() < 2 * ROWS
+            assert await loader == await db.count() == 2 * ROWS
+
+    asyncio.run(main())
