@@ -14,7 +14,7 @@ import re
 import shutil
 import signal
 import sys
-from argparse import ArgumentParser, RawDescriptionHelpFormatter
+from argparse import SUPPRESS, ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -33,7 +33,9 @@ _VARIABLES: Final[dict[str, Form]] = {
 }
 _REDIS_URL: Final = re.compile(r"(redis|valkey|unix|sentinel)[\w+]*://")
 
-_ABOUT: Final = """Run a program with a directory as its Redis.
+_ABOUT: Final = """Usage: marram run [OPTIONS] DIR -- PROGRAM [ARGUMENT ...]
+
+Run a program with a directory as its Redis.
 
 The program gets the directory's URL in these variables. One that is set, but not to a Redis URL,
 keeps its value; only REDIS_URL is always replaced.
@@ -91,8 +93,8 @@ def _environment(given: Mapping[str, str], path: str, db: int) -> dict[str, str]
 
 def _parser() -> ArgumentParser:
     parser = ArgumentParser(
-        prog="marram run", usage="marram run [OPTIONS] DIR -- PROGRAM [ARGUMENT ...]",
-        description=_ABOUT, formatter_class=RawDescriptionHelpFormatter, allow_abbrev=False,
+        prog="marram run", usage=SUPPRESS, description=_ABOUT, allow_abbrev=False,
+        formatter_class=RawDescriptionHelpFormatter,
     )  # fmt: skip
     parser.add_argument("directory", metavar="DIR", help="the store; created if it is missing")
     parser.add_argument("--db", type=int, default=0, help="the number of the database (0)")
