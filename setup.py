@@ -8,19 +8,24 @@ Everything else about the package is in pyproject.toml. Environment:
     CC, CFLAGS, ...             the compiler and its flags, as for any package
 
 In a checkout, `python setup.py build_ext --inplace` builds what has changed (`make build`).
+The sdist carries the C that Cython makes, so that a build from it only runs the C compiler.
 """
 
 import ast
+import hashlib
+import math
 import os
 import shutil
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
+from setuptools.command.sdist import sdist
 
 
 def _constant(name: str) -> Any:
@@ -34,6 +39,12 @@ def _constant(name: str) -> Any:
 
 _C_FILES = Path("build/cython")
 _MADE_BY = _C_FILES / "made-by"  # what the files there were made with; if that changes, all are
+_SHIPPED_C = Path("c")  # only in an sdist
+_MADE_FROM = _SHIPPED_C / "made-from"  # a digest of the sources; patched ones need new C
+
+# Processor time for all modules, on a cloud machine of 2025.
+_CYTHON_S = 160
+_COMPILER_S = 240
 
 _DIRECTIVES = {
     "language_level": 3,
@@ -62,17 +73,34 @@ _OTHER_FLAGS = [
 ]  # fmt: skip
 
 
-def _source_of(module: str) -> str:
-    """What is compiled: the .pyx beside the plain form where there is one
-    (marram.foundation.native).
-    """
-    path = Path("src", *module.split("."))
-    compiled = path.with_suffix(".pyx")
-    return str(compiled if compiled.exists() else path.with_suffix(".py"))
+def _sources() -> dict[str, Path]:
+    """What each module is compiled from: its .pyx if it has one, else its .py."""
+    sources = {}
+    for module in _constant("MODULES"):
+        pyx = Path("src", *module.split(".")).with_suffix(".pyx")
+        sources[module] = pyx if pyx.exists() else pyx.with_suffix(".py")
+    shared = _constant("SHARED")
+    sources[shared] = Path("src", *shared.split(".")).with_suffix(".c")  # which Cython makes
+    return sources
+
+
+def _digest() -> str:
+    """A digest of everything that the C is made from."""
+    written = [path for path in _sources().values() if path.suffix != ".c"]
+    paths = sorted([*written, *Path("src").rglob("*.pxd")])
+    return hashlib.sha256(b"".join(path.read_bytes() for path in paths)).hexdigest()
 
 
 def _switch(name: str) -> bool:
     return os.environ.get(name, "") not in ("", "0")
+
+
+def _say(text: str) -> None:
+    """Tell the user. pip and uv hide a build's output, so it goes to the terminal as well."""
+    print(f"marram: {text}", file=sys.stderr, flush=True)
+    if not sys.stderr.isatty():
+        with suppress(OSError), open("/dev/tty", "w") as terminal:
+            print(f"\nmarram: {text}", file=terminal)
 
 
 def _extensions() -> list[Extension]:
@@ -80,16 +108,36 @@ def _extensions() -> list[Extension]:
     # The C of marram.foundation.native includes headers that only Linux has.
     if _switch("MARRAM_PURE") or not (must_compile or sys.platform.startswith("linux")):
         return []
-    sources = {module: _source_of(module) for module in _constant("MODULES")}
-    shared = _constant("SHARED")
-    sources[shared] = f"src/{shared.replace('.', '/')}.c"  # which Cython makes, below _C_FILES
     return [
-        Extension(name, [source], optional=not must_compile) for name, source in sources.items()
+        Extension(name, [str(source)], optional=not must_compile)
+        for name, source in _sources().items()
     ]
 
 
 class _Impossible(Exception):
     """Nothing can be compiled here, and why."""
+
+
+def _make_c(flags: list[str]) -> None:
+    """Have Cython bring the C below _C_FILES up to date. Raises _Impossible."""
+    try:
+        from Cython import __version__ as version
+        from Cython.Build import cythonize
+    except ImportError:
+        raise _Impossible("Cython is missing") from None
+    made_by = repr((version, _DIRECTIVES, flags))
+    if _MADE_BY.exists() and _MADE_BY.read_text() != made_by:
+        shutil.rmtree(_C_FILES)
+    _C_FILES.mkdir(parents=True, exist_ok=True)
+    _MADE_BY.write_text(made_by)
+    cythonize(
+        [Extension(name, [str(source)]) for name, source in _sources().items()],
+        build_dir=str(_C_FILES),
+        shared_utility_qualified_name=_constant("SHARED"),
+        compiler_directives=_DIRECTIVES,
+        nthreads=os.cpu_count() or 1,
+        quiet=True,
+    )
 
 
 class _Build(build_ext):
@@ -101,11 +149,11 @@ class _Build(build_ext):
 
     def build_extensions(self) -> None:
         try:
-            self._make_c(self._working_flags())
+            self._prepare(self._working_flags())
         except _Impossible as error:
             if _switch("MARRAM_REQUIRE_COMPILED"):
                 raise SystemExit(f"marram: MARRAM_REQUIRE_COMPILED is set, but {error}") from None
-            print(f"marram: {error}; going on in plain Python, which is slower", file=sys.stderr)
+            _say(f"{error}; going on in plain Python, which is slower")
             self.extensions = []
         super().build_extensions()
 
@@ -127,32 +175,44 @@ class _Build(build_ext):
         errors = [line for line in done.stderr.splitlines() if "error" in line]
         raise _Impossible(f"{command[0]} fails: {(errors or [done.stderr])[0].strip()}")
 
-    def _make_c(self, flags: list[str]) -> None:
-        """Have Cython make the C of all extensions. Raises _Impossible."""
-        try:
-            from Cython import __version__ as version
-            from Cython.Build import cythonize
-        except ImportError:
-            raise _Impossible("Cython is missing") from None
-        made_by = repr((version, _DIRECTIVES, flags))
-        if _MADE_BY.exists() and _MADE_BY.read_text() != made_by:
-            shutil.rmtree(_C_FILES)
-        _C_FILES.mkdir(parents=True, exist_ok=True)
-        _MADE_BY.write_text(made_by)
-        made = cythonize(
-            [Extension(extension.name, extension.sources) for extension in self.extensions],
-            build_dir=str(_C_FILES),
-            shared_utility_qualified_name=_constant("SHARED"),
-            compiler_directives=_DIRECTIVES,
-            nthreads=self.parallel,
-            quiet=True,
-        )
-        sources = {extension.name: extension.sources for extension in made}
+    def _prepare(self, flags: list[str]) -> None:
+        """Give each extension its C and its flags. Raises _Impossible."""
+        shipped = _MADE_FROM.exists() and _MADE_FROM.read_text() == _digest()
+        if not Path(self.build_temp).exists():  # otherwise only what has changed is compiled
+            self._announce(_COMPILER_S + (0 if shipped else _CYTHON_S))
+        if not shipped:
+            _make_c(flags)
         for extension in self.extensions:
-            extension.sources, extension.extra_compile_args = sources[extension.name], flags
+            c_file = (_SHIPPED_C if shipped else _C_FILES) / extension.sources[0]
+            extension.sources, extension.extra_compile_args = [str(c_file.with_suffix(".c"))], flags
         # The longest first, so that no processor is alone with one in the end.
         self.extensions.sort(key=lambda extension: -Path(extension.sources[0]).stat().st_size)
 
+    def _announce(self, processor_s: int) -> None:
+        minutes = math.ceil(processor_s / self.parallel / 60)
+        _say(
+            f"compiling {len(self.extensions)} modules, which takes about {minutes} min on this "
+            "machine. With MARRAM_PURE=1 marram installs in seconds, and runs interpreted."
+        )
+
+
+class _Sdist(sdist):
+    """sdist, with the C. It is the same for every Python and every processor."""
+
+    def make_release_tree(self, base_dir: str, files: list[str]) -> None:
+        super().make_release_tree(base_dir, files)
+        if _switch("MARRAM_PURE"):
+            return
+        try:
+            _make_c(_GCC_FLAGS)
+        except _Impossible as error:
+            raise SystemExit(f"marram: the sdist needs its C, but {error}") from None
+        for source in _sources().values():
+            shipped = base_dir / _SHIPPED_C / source.with_suffix(".c")
+            shipped.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(_C_FILES / source.with_suffix(".c"), shipped)
+        (base_dir / _MADE_FROM).write_text(_digest())
+
 
 if __name__ == "__main__":
-    setup(ext_modules=_extensions(), cmdclass={"build_ext": _Build})
+    setup(ext_modules=_extensions(), cmdclass={"build_ext": _Build, "sdist": _Sdist})
