@@ -9,8 +9,8 @@ OUTER := $(PYTHON) -m pip --python $(BIN)/python
 PIP    = $(if $(shell $(PYTHON) -m pip --version 2>/dev/null),$(OUTER),$(BIN)/python -m pip) \
 	 install --quiet --disable-pip-version-check --no-compile
 
-.PHONY: serve test test-adapters test-benchmarks test-upgrade test-interpreted lint install build \
-	check-c bench peers wheels pages docs clean
+.PHONY: serve test test-adapters test-benchmarks test-upgrade test-interpreted test-macos lint install \
+	build check-c bench peers wheels pages docs clean
 .DEFAULT_GOAL := install
 
 install: build $(VENV)/.has-test
@@ -60,8 +60,8 @@ serve: $(VENV)/.has-server,scripts
 
 # Tests start hundreds of processes, which must not compile Python's modules anew each time, also if
 # the environment forbids Python to keep them.
-test test-benchmarks test-interpreted test-upgrade: export PYTHONDONTWRITEBYTECODE =
-test test-benchmarks test-interpreted test-upgrade: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
+test test-benchmarks test-interpreted test-macos test-upgrade: export PYTHONDONTWRITEBYTECODE =
+test test-benchmarks test-interpreted test-macos test-upgrade: export PYTHONPYCACHEPREFIX = $(abspath $(VENV))/pycache
 
 # One test more runs at a time than there are processors, for tests wait for disks and processes.
 SPREAD := -n $(shell expr $$(nproc 2>/dev/null || echo 2) + 1) --dist worksteal
@@ -99,6 +99,12 @@ test-interpreted: $(VENV)/.has-test
 	MARRAM_PURE=1 TEST_DEPTH=$${TEST_DEPTH-0.1} TEST_SEED=$${TEST_SEED-2} \
 	    $(BIN)/python -m pytest $(SPREAD) $(or $(ARGS),$(PLAIN:%=tests/%))
 
+# The library on a simulated macOS; on a Mac, on the real one.
+ON_MACOS := api/embedded foundation/env shared storage/engines storage/store
+test-macos: $(VENV)/.has-test
+	PYTHONPATH=$(if $(filter Linux,$(shell uname)),$(abspath tests/simulated/macos)) \
+	    TEST_DEPTH=$${TEST_DEPTH-0.1} $(BIN)/python -m pytest $(SPREAD) -rs $(or $(ARGS),$(ON_MACOS:%=tests/%))
+
 lint: $(VENV)/.has-dev
 	$(BIN)/ruff check src tests examples benchmarks tools docs/site
 	$(BIN)/ruff format --check src tests examples benchmarks tools docs/site
@@ -123,15 +129,9 @@ $(VENV)/valkey-server/bin/valkey-server $(VENV)/gcc/bin/gcc: | $(VENV)/.made
 	done; \
 	echo '$(@F) is left out: conda-forge has it, which needs micromamba, mamba or conda' >&2
 
-# Compiled wheels in dist/, one for each interpreter of $(PYTHONS) that is there.
-PYTHONS ?= python3.11 python3.12 python3.13 python3.14
+# The sdist and the wheels in dist/, each wheel tried. TARGETS: only these; see tools/wheels.py.
 wheels: $(VENV)/.has-wheels
-	rm -rf build/wheels
-	for python in $(PYTHONS); do \
-	    $$python -c 'import sys' 2>/dev/null || { echo "$$python is not here: no wheel for it"; continue; }; \
-	    MARRAM_REQUIRE_COMPILED=1 $$python -m pip wheel --quiet --no-deps --wheel-dir build/wheels . || exit 1; \
-	done
-	PATH=$(abspath $(BIN)):$$PATH $(BIN)/auditwheel repair --strip --wheel-dir dist build/wheels/*.whl
+	$(BIN)/python tools/wheels.py $(TARGETS)
 
 # Rewrites what is generated in README.md and docs/. Without the variable, the same tests check it.
 pages: $(VENV)/.has-test

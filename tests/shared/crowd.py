@@ -13,6 +13,7 @@ import json
 import os
 import random
 import signal
+import subprocess
 import sys
 import time
 from collections import Counter
@@ -62,13 +63,17 @@ def work(directory, options, notes, number, rng):
 
 def owners(directory):
     """The pids of the background owners of this directory, from their start on."""
-    found = []
+    wanted = b"marram.shared.owner", json.dumps(directory).encode()
+    return [pid for pid, text in command_lines() if all(part in text for part in wanted)]
+
+
+def command_lines():
+    if sys.platform != "linux":
+        for line in subprocess.check_output(["ps", "-A", "-ww", "-o", "pid=,args="]).splitlines():
+            yield int(line.split()[0]), line
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
-            text = path.read_bytes()
-            if b"marram.shared.owner" in text and json.dumps(directory).encode() in text:
-                found.append(int(path.parent.name))
-    return found
+            yield int(path.parent.name), path.read_bytes()
 
 
 def wait_for_owners(directory):

@@ -22,6 +22,7 @@ from marram.shared.place import decode_error, encode_error
 from tests.api.client.faces import open_shared, wait_ended
 from tests.server.serving import config_for, serving
 from tests.shared.test_processes import owner_of
+from tests.system import state_of
 
 
 def shared(directory: Path, **options: Any) -> marram.RemoteDB:
@@ -43,16 +44,12 @@ def test_a_directory_that_is_in_use_names_the_way_out(tmp_path: Path) -> None:
         shared(tmp_path)
 
 
-def _state(pid: int) -> str:
-    return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
-
-
 def test_a_stopped_owner_is_named_at_once(tmp_path: Path) -> None:
     with open_shared(tmp_path):
         pid = owner_of(tmp_path / "data")
         os.kill(pid, signal.SIGSTOP)
         try:
-            while _state(pid) != "T":  # kill() returns before the process has stopped
+            while state_of(pid) != "T":  # kill() returns before the process has stopped
                 time.sleep(0.001)
             for is_shared in (True, False):
                 with pytest.raises(marram.Locked, match=f"stopped: .*`kill -CONT {pid}`"):

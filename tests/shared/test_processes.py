@@ -22,6 +22,7 @@ from marram.shared import place
 from tests.api.client.faces import LINGER_S, open_shared, wait_ended
 from tests.server.serving import DEADLINE_S
 from tests.shared.crew import METHODS
+from tests.system import is_alive
 
 CREW = Path(__file__).with_name("crew.py")
 KILLS = 4
@@ -49,14 +50,6 @@ def kill(pid: int, number: int = signal.SIGKILL) -> None:
     assert pid not in (0, os.getpid())
     os.kill(pid, number)
     until(lambda: not is_alive(pid))
-
-
-def is_alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 def test_p1_nothing_acknowledged_is_lost_nor_read_too_old_whichever_is_killed(

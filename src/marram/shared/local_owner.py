@@ -227,9 +227,12 @@ class LocalOwner:
         """Send an error reply to every connection in the socket's queue, and close it."""
         _logger.warning("%s cannot be shared with another process: %s", self._directory, reason)
         reply = b"-%s %s\r\n" % (CANNOT_SHARE, " ".join(reason.split()).encode(errors="replace"))
+        visitors = []  # all are taken first, so that one which comes back gets a new attempt
         with socket.socket(fileno=os.dup(self._listener.fd)) as listener:
             listener.setblocking(False)
             with suppress(OSError):  # the queue is empty, or there are no descriptors left
                 while True:
-                    with listener.accept()[0] as visitor, suppress(ConnectionError):
-                        visitor.sendall(reply)
+                    visitors.append(listener.accept()[0])
+        for visitor in visitors:
+            with visitor, suppress(OSError):
+                visitor.sendall(reply)

@@ -13,6 +13,7 @@ import pytest
 from marram.foundation.env.file import NO_FD
 from marram.foundation.env.kernel import FileWatch, mark_thread_end
 from marram.foundation.env.key_versions import KeyVersions, KeyVersionWriter
+from tests.system import linux_only
 
 OWNER = """
 import sys
@@ -57,6 +58,7 @@ def test_an_owner_that_ends_touches_all_keys(
     assert counts == [counts[0], counts[0] + 1, counts[0] + 2]
 
 
+@linux_only("inotify")
 def test_a_watch_wakes_for_a_file_and_the_directories_above_it(tmp_path: Path) -> None:
     above, path = tmp_path / "above", tmp_path / "above" / "data" / "file"
     path.parent.mkdir(parents=True)

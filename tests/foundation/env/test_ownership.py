@@ -20,6 +20,7 @@ from marram.server.app import Server
 from marram.shared.place import OwnerConnector
 from tests.api.client.faces import open_shared
 from tests.server.serving import DEADLINE_S, config_for
+from tests.system import linux_only
 
 SITE = 65534
 
@@ -56,6 +57,7 @@ def roots(directory: Path) -> list[str]:
     return [str(path) for path, at in found.items() if (at.st_uid, at.st_gid) != (SITE, SITE)]
 
 
+@linux_only("root can give a socket away safely")
 def test_every_file_of_a_store_belongs_to_the_directory_s_owner(site: Path) -> None:
     for engine in ("memory", "lsm"):
         with marram.open(site / engine, engine=engine, checkpoint_log_bytes=1 << 20) as db:
@@ -101,6 +103,7 @@ def test_files_of_another_user_say_what_to_do(site: Path) -> None:
         OwnerConnector(str(site), {}, 1.0, 0).connect()
 
 
+@linux_only("root can give a socket away safely")
 def test_root_s_server_makes_room_for_the_directory_s_owner(site: Path) -> None:
     async def come() -> None:
         own = processes.listen(str(site), "s")

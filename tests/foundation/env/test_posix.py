@@ -31,6 +31,7 @@ import marram
 from marram.foundation.env import PosixEnv, posix_env
 from marram.foundation.env import file as file_module
 from marram.foundation.env.api import Child, DirectoryBusy
+from tests.system import IS_LINUX, linux_only, open_files, state_of
 
 ENV = PosixEnv()
 
@@ -142,6 +143,7 @@ def test_allocate_reserves_blocks(tmp_path: Path) -> None:
     assert os.stat(file.path).st_blocks * 512 >= 1 << 20
 
 
+@linux_only("it has posix_fallocate()")
 @pytest.mark.parametrize("code", [errno.EOPNOTSUPP, errno.EINVAL])
 def test_allocate_writes_zeros_where_the_file_system_cannot_reserve(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
@@ -156,6 +158,7 @@ def test_allocate_writes_zeros_where_the_file_system_cannot_reserve(
     assert file.size() == 200_000
 
 
+@linux_only("it has posix_fallocate()")
 def test_allocate_on_a_full_disk_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -182,7 +185,7 @@ def test_allocate_by_zeros_on_a_full_disk_changes_nothing(
     def pwrite(fd: int, data: bytes, offset: int) -> int:
         return raising(errno.ENOSPC)() if offset > 3_000_000 else real(fd, data, offset)
 
-    monkeypatch.setattr(os, "posix_fallocate", raising(errno.EOPNOTSUPP))
+    monkeypatch.setattr(os, "posix_fallocate", raising(errno.EOPNOTSUPP), raising=False)
     monkeypatch.setattr(os, "pwrite", pwrite)
     with pytest.raises(OSError) as caught:
         file.allocate(0, 5_000_000)
@@ -250,6 +253,7 @@ def raising(code: int):  # type: ignore[no-untyped-def]
 # -- durable calls and descriptors ---------------------------------------------------------------
 
 
+@linux_only("it replaces fdatasync(); test_macos.py has F_FULLFSYNC")
 def test_each_durable_call_reaches_the_kernel(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -267,6 +271,7 @@ def kind(fd: int) -> str:
     return "directory" if stat.S_ISDIR(os.fstat(fd).st_mode) else "file"
 
 
+@linux_only("it replaces fdatasync(); test_macos.py has F_FULLFSYNC")
 def test_what_is_written_back_is_synced_piece_by_piece(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -286,6 +291,7 @@ def test_what_is_written_back_is_synced_piece_by_piece(
     assert synced == [1, 41]  # at first after 1 MiB; then three times as long as it took later
 
 
+@linux_only("it replaces fdatasync(); test_macos.py has F_FULLFSYNC")
 def test_a_failed_sync_is_raised_and_not_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -325,8 +331,7 @@ def test_a_refused_open_or_lock_leaves_no_descriptor(tmp_path: Path) -> None:
 
 def open_descriptors() -> set[int]:
     gc.collect()  # what an earlier test left in a cycle would be closed, and its number used again
-    names = os.listdir("/proc/self/fd")  # listing it takes a descriptor, gone by the next line
-    return {int(name) for name in names if os.path.exists(f"/proc/self/fd/{name}")}
+    return set(open_files())
 
 
 # -- files, links, modes -------------------------------------------------------------------------
@@ -548,6 +553,7 @@ def test_release_frees_the_lock_under_a_copied_descriptor(tmp_path: Path) -> Non
     again.release()
 
 
+@linux_only("its kernel names the holder of a lock")
 def test_a_refusal_names_the_process_before_it_wrote_anything(tmp_path: Path) -> None:
     path = f"{tmp_path}/LOCK"
     with script(TRY_LOCK, path) as process:
@@ -587,7 +593,7 @@ def test_a_held_directory_that_was_removed_is_not_made_anew(tmp_path: Path) -> N
 
 def test_clocks_are_the_machines() -> None:
     assert abs(ENV.wall_ms() - time.time() * 1000) < 10_000
-    boot_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    boot_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME if IS_LINUX else time.CLOCK_MONOTONIC)
     assert 0 <= ENV.monotonic_ns() - boot_ns < 10_000_000_000
     assert ENV.pid() == os.getpid()
     assert ENV.hostname() == os.uname().nodename
@@ -609,6 +615,7 @@ task = posix_env().start("endless", threading.Event().wait)
     assert process.returncode == 0
 
 
+@linux_only("the simulation of macOS imports these")
 def test_importing_env_stays_light() -> None:
     source = """
 import sys
@@ -644,7 +651,7 @@ def main():
             import marram
             print("to stderr, or it would be taken for an answer", flush=True)
             facts = {
-                "fds": descriptors(),
+                "fds": descriptors() if sys.platform == "linux" else [],
                 "nice": os.nice(0), "sid": os.getsid(0), "pid": os.getpid(),
                 "marram": marram.__file__, "isolated": sys.flags.isolated,
             }
@@ -689,6 +696,7 @@ def test_a_child_sends_and_receives(helper: Child) -> None:
     assert helper.receive(len(data)) == data
 
 
+@linux_only("pipes have names there")
 def test_p1_a_child_inherits_stderr_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "posix_helper.py").write_text(HELPER)
     monkeypatch.setattr(sys, "path", [*sys.path, str(tmp_path)])
@@ -742,7 +750,7 @@ def test_a_stopped_child_does_not_hold_up_whoever_asks_it(helper: Child) -> None
     with pytest.raises(InterruptedError):
         helper.send(b"e" + bytes(3_000_000), give_up)
     helper.kill()
-    assert not Path(f"/proc/{helper.pid}").exists()
+    assert not state_of(helper.pid)
 
 
 def test_a_child_is_nice_isolated_and_out_of_the_terminals_reach(helper: Child) -> None:
@@ -784,7 +792,7 @@ def test_p3_a_killed_child_leaves_no_zombie_and_ends_whoever_waits(helper: Child
     helper.kill()
     thread.join(10)
     assert len(raised) == 1
-    assert not Path(f"/proc/{helper.pid}").exists()
+    assert not state_of(helper.pid)
     assert len(before) - len(open_descriptors()) == 2
     helper.kill()
     for call in (lambda: helper.send(b"x"), lambda: helper.receive(1)):
@@ -798,7 +806,7 @@ def test_p3_a_child_that_nobody_keeps_ends() -> None:
     pid = child.pid
     del child
     gc.collect()
-    assert not Path(f"/proc/{pid}").exists()
+    assert not state_of(pid)
 
 
 def test_a_forked_copy_cannot_kill_the_child(helper: Child) -> None:

@@ -28,6 +28,7 @@ from marram.errors import Closed, Conflict, InvalidArgument, Moved, Reentered
 from marram.foundation.coding.event import Scope
 from marram.foundation.options import ENGINES
 from marram.storage.store.wait_queue import ThreadListener
+from tests.system import open_files
 
 PATIENCE_S = 30
 ROWS = {b"k%04d" % n: b"%d." % n * (60 if n % 5 == 0 else 2) for n in range(600)}
@@ -83,8 +84,7 @@ def filled(open_db: Open) -> marram.DB:
 
 
 def descriptors_in(path: pathlib.Path) -> list[str]:
-    links = [os.path.realpath(f"/proc/self/fd/{fd}") for fd in os.listdir("/proc/self/fd")]
-    return [link for link in links if link.startswith(str(path))]
+    return [link for link in open_files().values() if link.startswith(str(path))]
 
 
 def contents(path: pathlib.Path) -> dict[pathlib.Path, bytes]:
@@ -335,7 +335,7 @@ def test_a_snapshot_says_so_if_its_files_could_not_be_kept(open_db: Open) -> Non
     db = filled(open_db)
     snapshot = db.snapshot()
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/proc/self/fd")) + 4, limits[1]))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (len(os.listdir("/dev/fd")) + 4, limits[1]))
     try:
         db.store.hand_over()
     finally:

@@ -32,6 +32,7 @@ from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.store.store import Store
 from tests.simulated.disk import MemoryEnv
 from tests.simulated.faulty import Fault, FaultyEnv
+from tests.system import linux_only
 
 DIRECTORY = "/data/db"
 
@@ -789,6 +790,7 @@ def test_what_had_expired_before_a_transaction_is_no_conflict_once_it_is_deleted
     assert db.get(b"c") == b"1"
 
 
+@linux_only("macOS does not enforce RLIMIT_AS")
 @pytest.mark.parametrize("engine", ["memory", "lsm"])
 def test_a_write_that_finds_no_memory_is_refused_and_the_store_goes_on(
     tmp_path: pathlib.Path, engine: str

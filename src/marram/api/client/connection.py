@@ -30,7 +30,7 @@ from marram.api.client.tls import connected, reason
 from marram.api.client.url import Target
 from marram.errors import ConnectionLost, ProtocolError
 from marram.foundation.env import posix_env
-from marram.foundation.protocol.replies import ErrorReply, Push, Reply
+from marram.foundation.protocol.replies import CLOSING_PUSH, ErrorReply, Push, Reply
 from marram.foundation.protocol.resp_client import ReplyParser, encode_command
 from marram.version import __version__
 
@@ -80,7 +80,7 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
 
 
 class Unsent(ConnectionLost):
-    """The connection was already closed and no part of the request was sent, so a retry is safe."""
+    """The connection closed before the server took the request, so a retry is safe."""
 
 
 class Connection:
@@ -88,6 +88,7 @@ class Connection:
 
     __slots__ = (
         "__weakref__",
+        "_is_closing",
         "_parser",
         "_poll",
         "_socket",
@@ -119,6 +120,7 @@ class Connection:
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
         self._parser = ReplyParser()
+        self._is_closing = False  # the server has sent CLOSING_PUSH
         greeting, count = handshake(target)
         try:
             self.view: ClusterView | None = read_handshake(
@@ -157,8 +159,8 @@ class Connection:
                 self._read(replies)
         except OSError as error:
             self.close()
-            is_unsent = self._target.connector is not None and isinstance(error, BrokenPipeError)
-            lost = Unsent if is_unsent else ConnectionLost
+            has_not_run = isinstance(error, BrokenPipeError) or (self._is_closing and not replies)
+            lost = Unsent if has_not_run and self._target.connector is not None else ConnectionLost
             raise lost(f"the connection to {self.address} broke: {reason(error)}") from error
         except BaseException:
             self.close()
@@ -232,7 +234,11 @@ class Connection:
         found = self._parser.feed(data)
         if self._parser.error is not None:
             raise self._parser.error
-        replies += [reply for reply in found if not isinstance(reply, Push)]
+        for reply in found:
+            if not isinstance(reply, Push):
+                replies.append(reply)
+            elif reply == CLOSING_PUSH:
+                self._is_closing = True
 
 
 def _connected(target: Target, timeout_s: float | None) -> socket.socket:

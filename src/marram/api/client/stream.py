@@ -22,7 +22,7 @@ from marram.api.client.route import ClusterView
 from marram.api.client.tls import arguments, reason
 from marram.api.client.url import Connector, Target
 from marram.errors import ConnectionLost, ProtocolError
-from marram.foundation.protocol.replies import Push, Reply
+from marram.foundation.protocol.replies import CLOSING_PUSH, Push, Reply
 from marram.foundation.protocol.resp_client import ReplyParser
 
 
@@ -144,6 +144,9 @@ class Stream(asyncio.Protocol):
             return
         for reply in replies:
             if isinstance(reply, Push):
+                if reply == CLOSING_PUSH:
+                    begun = sum(bool(each.replies) for each in self._waiting)
+                    self._fail(ConnectionLost(f"{self.address} closed the connection"), begun)
                 continue
             if not self._waiting:
                 self._fail(ProtocolError(f"{self.address} sent a reply to no command"))
@@ -214,8 +217,11 @@ class Stream(asyncio.Protocol):
             error.__cause__ = TimeoutError()
             self._fail(error)
 
-    def _fail(self, error: Exception) -> None:
-        """Close the connection, and fail every request: with Unsent if it was not sent yet."""
+    def _fail(self, error: Exception, taken: int | None = None) -> None:
+        """Close the connection, and fail every request: with Unsent if it cannot have run.
+
+        taken: how many of the requests the server may have run; by default, all that were sent.
+        """
         if self.closed:
             return
         self.closed = True
@@ -225,7 +231,7 @@ class Stream(asyncio.Protocol):
             self._timer.cancel()
         self.resume_writing()
         waiting, self._waiting = self._waiting, deque()
-        sent = len(waiting) - len(self._unsent)
+        sent = len(waiting) - len(self._unsent) if taken is None else taken
         self._unsent = []
         for number, each in enumerate(waiting):
             if not each.future.done():

@@ -1,4 +1,6 @@
-"""Describes the hardware and software that a benchmark ran on. Linux only: it reads /proc.
+"""Describes the hardware and software that a benchmark ran on.
+
+Without /proc, as on macOS, the processor's model and the file system are unknown.
 
 Threading: functions without state.
 """
@@ -23,11 +25,11 @@ def hardware(directory: str, command: str = "") -> dict[str, Any]:
 
     command: what was run; this process's own command line where it is left out.
     """
-    info = Path("/proc/cpuinfo").read_text().splitlines()
+    info = _lines("/proc/cpuinfo")
     models = [line.partition(":")[2].strip() for line in info if line.startswith("model name")]
     return {
         "cpu": models[0] if models else platform.machine(),
-        "cpus": len(os.sched_getaffinity(0)),
+        "cpus": len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count(),
         "memory_bytes": memory_bytes(),
         "load_average": round(os.getloadavg()[0], 2),  # before the run, so this is other work
         "file_system": file_system(directory),
@@ -48,12 +50,16 @@ def marram_version() -> str:
 def file_system(directory: str) -> str:
     """Type and device of the mount that holds `directory`, as in "ext4 on /dev/sda1"."""
     path, found = os.path.realpath(directory), ("", "", "")
-    for line in Path("/proc/mounts").read_text().splitlines():
+    for line in _lines("/proc/mounts"):
         device, mount, kind = line.split()[:3]
         inside = path == mount or path.startswith(mount.rstrip("/") + "/")
         if inside and len(mount) >= len(found[0]):
             found = (mount, kind, device)
-    return f"{found[1]} on {found[2]}"
+    return f"{found[1]} on {found[2]}" if found[0] else "an unknown file system"
+
+
+def _lines(path: str) -> list[str]:
+    return Path(path).read_text().splitlines() if os.path.exists(path) else []
 
 
 def commit() -> str:

@@ -10,7 +10,6 @@ Threading: the main thread.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
 import socket
@@ -28,6 +27,7 @@ from marram.cli.cluster.rebalance import ask_status, spread
 from marram.errors import Error
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import VERSION
+from marram.foundation.env.processes import pipe
 
 PORTS_APART: Final = 10  # servers' ports: 7379, 7389, ...
 _LISTENERS: Final = ("resp", "http", "frame", "grpc")
@@ -35,7 +35,6 @@ _LISTENERS: Final = ("resp", "http", "frame", "grpc")
 _NEEDS: Final = {"http": "httptools", "grpc": "grpc"}
 _READY_S: Final = 60.0
 _POLL_S: Final = 0.05
-_PR_SET_PDEATHSIG: Final = 1
 
 
 class LocalCluster:
@@ -81,15 +80,16 @@ class LocalCluster:
         """Start the servers, and stop them on exit. Each logs to a file next to its directory."""
         self._directory.mkdir(parents=True, exist_ok=True)
         signal.signal(signal.SIGTERM, _interrupt)
-        try:
-            for number in range(len(self.addresses)):
-                self._start(number)
-            yield
-        finally:
-            signal.signal(signal.SIGINT, signal.SIG_IGN)  # wait for them
-            self.send_signal(signal.SIGTERM)
-            for process in self._processes:
-                process.wait()
+        with pipe() as (self._lifeline, _):  # the servers' stdin: see local_server.py
+            try:
+                for number in range(len(self.addresses)):
+                    self._start(number)
+                yield
+            finally:
+                signal.signal(signal.SIGINT, signal.SIG_IGN)  # wait for them
+                self.send_signal(signal.SIGTERM)
+                for process in self._processes:
+                    process.wait()
 
     @property
     def pids(self) -> list[int]:
@@ -120,9 +120,7 @@ class LocalCluster:
         """Block until a server exits, and return a message naming it; "" on Ctrl-C or SIGTERM."""
         with suppress(KeyboardInterrupt):
             while not self._ended():
-                found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
-                if found is not None and found.si_pid not in self.pids:
-                    os.waitpid(found.si_pid, 0)  # reap an orphan that this process inherited
+                os.wait()  # a server, or an orphan that this process inherited
         return self._ended()
 
     def _ended(self) -> str:
@@ -176,7 +174,7 @@ class LocalCluster:
         founder = group * self._nodes * PORTS_APART if member else 0
         joins = f"{self._host}:{self._port + founder + _LISTENERS.index('frame')}"
         command = [
-            sys.executable, "-m", "marram.cli.main", "serve", *self._options,
+            sys.executable, "-m", "marram.cli.cluster.local_server", "serve", *self._options,
             "--dir", str(self._directory / f"node{number + 1}"),
             "--cluster", joins if number else "new",
         ]  # fmt: skip
@@ -192,9 +190,13 @@ class LocalCluster:
         environ = {name: text for name, text in os.environ.items() if name != "NOTIFY_SOCKET"}
         with (self._directory / f"node{number + 1}.log").open("ab") as log:
             started = subprocess.Popen(
-                command, stdout=log, stderr=log, env=environ, process_group=0,
-                preexec_fn=_end_with_parent,  # noqa: PLW1509 (no threads run here)
-            )  # fmt: skip
+                command,
+                stdin=self._lifeline.fd,
+                stdout=log,
+                stderr=log,
+                env=environ,
+                process_group=0,
+            )
             self._processes.append(started)
 
     def _is_whole(self, found: dict[str, Any]) -> bool:
@@ -208,11 +210,6 @@ class LocalCluster:
             and sum(member["role"] != "learner" for member in group["members"]) >= voting
             for group in found["groups"]
         )  # fmt: skip
-
-
-def _end_with_parent() -> None:
-    """Run in the child: ask the kernel for SIGTERM when the parent exits, however it exits."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
 def _interrupt(*_: object) -> None:

@@ -1,7 +1,7 @@
 """PosixFile: the real implementation of api.File, as system calls on one descriptor.
 
 Compiled, a call here is C from beginning to end, so no signal handler runs in the middle of a write
-(see uninterrupted.py).
+(see uninterrupted.py). The calls are Linux's; macos.py replaces those that macOS lacks.
 
 Threading: calls may overlap, with two exceptions. close() must not race with any other call,
 because the kernel may reuse the descriptor for the next file opened. allocate() must not race with
@@ -102,11 +102,7 @@ class PosixFile:
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), self.path)
         before = self.size()
         try:
-            try:
-                os.posix_fallocate(self.fd, offset, size)
-            except OSError as error:
-                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
-                    raise
+            if not self._reserve(offset, size):
                 self._fill(before, offset + size)
         except OSError:
             # ext4 grows the file piece by piece: a disk that fills up half-way leaves some of it.
@@ -154,6 +150,16 @@ class PosixFile:
 
     def __del__(self) -> None:
         self.close()
+
+    def _reserve(self, offset: int, size: int) -> bool:
+        """Allocate the range without writing it; return False if the file system cannot."""
+        try:
+            os.posix_fallocate(self.fd, offset, size)
+        except OSError as error:
+            if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
+                raise
+            return False
+        return True
 
     def _fill(self, start: int, stop: int) -> None:
         """Write zeros over [start, stop), the file's new end; holes before `start` stay holes."""

@@ -14,7 +14,8 @@ to know that its cached value is current. This also holds when the owner changes
 * An owner invalidates all keys before it unlocks the directory. If this file was removed or its
   directory moved, the next owner creates a new file, and never updates the one that readers still
   have mapped. If the owner is killed, the kernel does the invalidation: it changes the upper half
-  of the counter for all keys when the owner's thread ends (kernel.py).
+  of the counter for all keys when the owner's thread ends (kernel.py). Where it cannot, as on
+  macOS, the reader checks at every count that the file is still in its place.
 
 Not here: the cache that relies on the counters (api/client/near_cache.py), and which keys a batch
 changes (storage/store/invalidation.py).
@@ -28,11 +29,13 @@ import os
 import sys
 from array import array
 from contextlib import suppress
+from itertools import count
 from typing import Final
 from zlib import crc32
 
+from marram.foundation.env import system
 from marram.foundation.env.api import Env
-from marram.foundation.env.file import NO_FD, place_of, writes_in_place
+from marram.foundation.env.file import NO_FD, writes_in_place
 from marram.foundation.env.kernel import mark_thread_end
 from marram.foundation.env.layout import OWNER_TOUCHES
 from marram.foundation.env.ownership import open_file
@@ -64,10 +67,30 @@ def invalidate_all(env: Env, directory: str) -> None:
         return
     file = env.open(path, write=True)
     try:
-        count = int.from_bytes(file.read(_SIZE, ALL * _SIZE), sys.byteorder)
-        file.write((count + 1).to_bytes(_SIZE, sys.byteorder), ALL * _SIZE)
+        before = int.from_bytes(file.read(_SIZE, ALL * _SIZE), sys.byteorder)
+        file.write((before + 1).to_bytes(_SIZE, sys.byteorder), ALL * _SIZE)
     finally:
         file.close()
+
+
+class _CheckedCounts:
+    """The counters of an owner whose end the kernel does not mark. Reading ALL costs a stat()."""
+
+    __slots__ = ("_counts", "_never_twice", "_path", "_status")
+
+    def __init__(self, counts: memoryview, path: str, status: os.stat_result) -> None:
+        self._counts = counts
+        self._path = path
+        self._status = status
+        self._never_twice = count(1 << 64, 1 << 64)
+
+    def __getitem__(self, index: int) -> int:
+        try:
+            if index != ALL or os.path.samestat(os.stat(self._path), self._status):
+                return self._counts[index]
+        except OSError:
+            pass
+        return next(self._never_twice)  # no owner counts here any more
 
 
 class KeyVersions:
@@ -77,17 +100,20 @@ class KeyVersions:
 
     def __init__(self, directory: str) -> None:
         """Map the counters. Raises FileNotFoundError if the owner keeps none; or OSError."""
-        fd = os.open(f"{directory}/{OWNER_TOUCHES}", os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        path = f"{directory}/{OWNER_TOUCHES}"
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
         try:
             status = os.fstat(fd)
             if status.st_size < _BYTES:
-                raise FileNotFoundError(f"{directory}/{OWNER_TOUCHES} is incomplete")
-            self.counts: memoryview = memoryview(mmap.mmap(fd, _BYTES, prot=mmap.PROT_READ)).cast(
-                "Q"
-            )
+                raise FileNotFoundError(f"{path} is incomplete")
+            counts = memoryview(mmap.mmap(fd, _BYTES, prot=mmap.PROT_READ)).cast("Q")
         finally:
             os.close(fd)
         self.identity: tuple[int, int] = status.st_dev, status.st_ino
+        is_marked = counts[ALL] >> _HALF_BITS
+        self.counts: memoryview | _CheckedCounts = (
+            counts if is_marked else _CheckedCounts(counts, path, status)
+        )
 
     def count_of(self, key: bytes) -> int:
         """A number that changes whenever the key does, and sometimes when it does not."""
@@ -111,7 +137,7 @@ class KeyVersionWriter:
             size = os.fstat(fd).st_size
             if size < _BYTES:
                 os.pwrite(fd, bytes(_BYTES - size), size)
-            self._place = place_of(fd)
+            self._place = system.place_of(fd)
             mapped = mmap.mmap(fd, _BYTES)
             # On other file systems pwrite() is used: a write through mmap can't report a full disk.
             self._is_mapped = writes_in_place(os.fstat(fd).st_dev)
@@ -140,7 +166,7 @@ class KeyVersionWriter:
 
     def is_in_place(self) -> bool:
         """Whether a process that opens the path now would get this same file."""
-        return place_of(self._fd) == self._place
+        return system.is_at(self._fd, self._place)
 
     def close(self) -> None:
         """Invalidate all keys one last time and close the file; idempotent."""

@@ -51,6 +51,8 @@ OWNER_LOG = "owner.log"
 OWNER_TOUCHES = "owner.touches"
 LOST_FOUND = "lost+found"
 """A new file system has this in its root, and that root may be a store's directory."""
+LEFT_BY_SYSTEM = frozenset((LOST_FOUND, ".DS_Store"))
+"""A directory that has only these counts as empty. macOS's Finder leaves the second."""
 
 _NAMES = frozenset(
     {LOCK, VERSION, NEW_VERSION, NEW_LOG, TABLES, ROLE, NEW_ROLE, MEMBER, NEW_MEMBER, CLOCK,
@@ -148,7 +150,7 @@ def is_ours(name: str) -> bool:
 
 def is_foreign(name: str) -> bool:
     """Whether the file is not marram's. No store may be created in a directory that has one."""
-    return not (is_ours(name) or is_owners(name) or name == LOST_FOUND)
+    return not (is_ours(name) or is_owners(name) or name in LEFT_BY_SYSTEM)
 
 
 def read_version(env: Env, directory: str) -> int:

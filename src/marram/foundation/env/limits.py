@@ -12,11 +12,11 @@ import sys
 
 
 def free_descriptors() -> int:
-    """Return how many more files the process may open; too many if /proc is not mounted."""
+    """Return how many more files the process may open; too many if /dev/fd is missing."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if limit == resource.RLIM_INFINITY:
         return sys.maxsize
     try:
-        return max(0, limit - len(os.listdir("/proc/self/fd")))
+        return max(0, limit - len(os.listdir("/dev/fd")))
     except OSError:
         return limit

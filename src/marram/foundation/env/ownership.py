@@ -12,11 +12,11 @@ Threading: any.
 from __future__ import annotations
 
 import os
-import stat
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from marram.foundation.env import system
 from marram.foundation.env.layout import TABLES
 
 _FILE_MODE: Final = 0o600
@@ -61,16 +61,7 @@ def make_directory(path: str, *, dir_fd: int | None = None) -> None:
 def admit_to_socket(path: str) -> None:
     """Give the directory's owner access to a Unix socket that was just bound. Raises OSError."""
     with _folder(path, None) as (name, folder):
-        fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-        try:
-            if stat.S_ISSOCK(os.fstat(fd).st_mode):  # it may have been swapped for another file
-                with suppress(FileNotFoundError):  # a chroot without /proc
-                    os.chmod(f"/proc/self/fd/{fd}", _FILE_MODE)
-                    if not os.geteuid():
-                        about = os.fstat(folder)
-                        os.chown(f"/proc/self/fd/{fd}", about.st_uid, about.st_gid)
-        finally:
-            os.close(fd)
+        system.admit_to_socket(name, folder, _FILE_MODE)
 
 
 def explain(error: PermissionError, path: str) -> bool:
@@ -101,7 +92,7 @@ def _folder(path: str, dir_fd: int | None) -> Iterator[tuple[str, int]]:
     """Yield the file's name and a descriptor of its directory. Errors name the whole path."""
     above, name = os.path.split(path.rstrip("/"))
     try:
-        fd = os.open(above or ".", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=dir_fd)
+        fd = os.open(above or ".", system.O_LOOKUP | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=dir_fd)
         try:
             yield name, fd
         finally:

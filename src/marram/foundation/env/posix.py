@@ -1,4 +1,4 @@
-"""PosixEnv: the implementation of Env for Linux.
+"""PosixEnv: the implementation of Env for Linux and macOS.
 
 Beyond the promises in api.py, this implementation guarantees the following.
 
@@ -23,14 +23,13 @@ Only regular files can be opened. Files are created with mode 0600, directories 
 creates belongs to the owner of its directory (ownership.py). When a file is created or opened for
 writing, a symbolic link as the last component of its path is not followed.
 
-Not here: an open file (file.py), the monotonic clock (ticks.py), and the system calls that shared
-directories need (processes.py).
+Not here: an open file (file.py), the monotonic clock (ticks.py), what differs between the systems
+(linux.py, macos.py), and the system calls that shared directories need (processes.py).
 Threading: calls may overlap freely, except for two methods of a file (see file.py).
 """
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import functools
 import mmap
@@ -45,7 +44,7 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 from marram import compiled
 from marram.errors import UnsupportedSystem
-from marram.foundation.env import SYSTEMS
+from marram.foundation.env import system
 from marram.foundation.env.api import (
     Child,
     DirectoryBusy,
@@ -64,7 +63,9 @@ from marram.foundation.env.uninterrupted import run as run_uninterrupted
 try:
     import fcntl
 except ModuleNotFoundError as error:  # Windows
-    raise UnsupportedSystem(f"{SYSTEMS} ({error})") from None
+    raise UnsupportedSystem(
+        f"marram needs Linux or macOS; on Windows use WSL 2 ({error})"
+    ) from None
 
 if TYPE_CHECKING:
     import subprocess
@@ -180,50 +181,26 @@ def _flock(fd: int, path: str, is_alone: bool = True) -> None:
             fcntl.flock(fd, kind | fcntl.LOCK_NB)
             return
         except BlockingIOError:
-            pid = _holder(os.fstat(fd))
+            pid = system.lock_holder(fd)
             if pid:  # otherwise the lock may have been released meanwhile
                 break
     raise _busy_error("another process", pid, path)
 
 
-def _holder(status: os.stat_result) -> int:
-    """The pid of the process that holds a flock() on the file; 0 if the kernel lists none.
-
-    The kernel does not list processes on other machines or outside this pid namespace.
-    """
-    device = f"{os.major(status.st_dev):02x}:{os.minor(status.st_dev):02x}"
-    found = 0
-    with contextlib.suppress(OSError), open("/proc/locks", encoding="ascii") as locks:
-        # 1: FLOCK  ADVISORY  WRITE 7952 fe:00:2146449 0 EOF
-        for line in locks:
-            *_, pid, place, _, _ = line.split()
-            place, _, inode = place.rpartition(":")
-            if " FLOCK " in line and int(inode) == status.st_ino:
-                found = int(pid)
-                if place == device:
-                    break  # on btrfs the device never matches: stat() reports a different one
-    return found
-
-
-def _is_stopped(pid: int) -> bool:
-    """Whether a process is stopped: by SIGSTOP, Ctrl-Z or a debugger."""
-    try:
-        with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as file:
-            return file.read().rpartition(") ")[2][:1] in ("T", "t")
-    except OSError:
-        return False
-
-
 def stopped_owner(directory: str) -> int:
     """The pid of the process that locked the directory if it is stopped, or 0. Raises OSError."""
-    pid = _holder(os.stat(directory))
-    return pid if _is_stopped(pid) else 0
+    fd = os.open(directory, system.O_LOOKUP | os.O_CLOEXEC)
+    try:
+        pid = system.lock_holder(fd)
+    finally:
+        os.close(fd)
+    return pid if system.is_stopped(pid) else 0
 
 
 def _busy_error(holder: str, pid: int, path: str) -> DirectoryBusy:
     error = DirectoryBusy(errno.EWOULDBLOCK, f"locked by {holder}", path)
     error.pid = pid
-    error.is_stopped = _is_stopped(pid)
+    error.is_stopped = system.is_stopped(pid)
     return error
 
 
@@ -317,11 +294,11 @@ class PosixEnv:
     def sync_dir(self, path: str) -> None:
         name, directory_fd = self._place(path)
         if directory_fd is not None and name == ".":
-            os.fsync(directory_fd)  # works even if the process is out of descriptors
+            system.sync(directory_fd)  # works even if the process is out of descriptors
             return
         fd = self._at(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)
+            system.sync(fd)
         finally:
             os.close(fd)
 
@@ -337,7 +314,7 @@ class PosixEnv:
         if directory_fd is not None and name == ".":
             space = os.fstatvfs(directory_fd)  # works even if the process is out of descriptors
         else:
-            fd = self._at(os.open, path, os.O_PATH | os.O_CLOEXEC)
+            fd = self._at(os.open, path, system.O_LOOKUP | os.O_CLOEXEC)
             try:
                 space = os.fstatvfs(fd)
             finally:
@@ -380,7 +357,7 @@ class PosixEnv:
             flags |= os.O_CREAT
         if exclusive:
             flags |= os.O_EXCL
-        file = PosixFile(path, self._at(open_file, path, flags))
+        file = system.File(path, self._at(open_file, path, flags))
         mode = os.fstat(file.fd).st_mode
         if not stat.S_ISREG(mode):
             file.close()

@@ -16,21 +16,19 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
-import struct
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Final, Self
 
 from marram.errors import Unsupported
-from marram.foundation.env.file import NO_FD, place_of
+from marram.foundation.env import system
+from marram.foundation.env.file import NO_FD
 from marram.foundation.env.ownership import admit_to_socket, open_file
 from marram.foundation.env.posix import is_python, module_paths
 
-_PATH_MAX: Final = 107  # bytes of a Unix socket's path: unix(7)
 _BACKLOG: Final = 511
-_UCRED: Final = struct.Struct("3i")  # pid, uid, gid: unix(7)
 _READ_BYTES: Final = 1 << 16
 _STANDARD_MAX: Final = 2
 
@@ -147,7 +145,7 @@ class LockFile:
 
     def _state(self) -> tuple[str, int, int]:
         status = os.fstat(self._own.fd)
-        return place_of(self._own.fd), status.st_nlink, status.st_mtime_ns
+        return system.place_of(self._own.fd), status.st_nlink, status.st_mtime_ns
 
     def close(self) -> None:
         """Release the lock and close the file."""
@@ -168,7 +166,8 @@ def listen(directory: str, name: str) -> Descriptor:
         with _short(directory) as folder, socket.socket(socket.AF_UNIX) as sock:
             with suppress(FileNotFoundError):
                 os.unlink(f"{folder}/{name}")
-            os.fchmod(sock.fileno(), 0o600)  # bind() gives the file this mode, less the umask
+            with suppress(OSError):  # macOS refuses; no client gets in before listen() anyway
+                os.fchmod(sock.fileno(), 0o600)  # bind() gives the file this mode, less the umask
             sock.bind(f"{folder}/{name}")
             admit_to_socket(f"{folder}/{name}")
             sock.listen(_BACKLOG)
@@ -193,10 +192,8 @@ def reach(directory: str, name: str) -> socket.socket | None:
 
 
 def peer_of(sock: socket.socket) -> tuple[int, int]:
-    """(pid, uid) of the process that made the other end of a Unix socket, or its listener."""
-    found = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    pid, uid, _ = _UCRED.unpack(found)
-    return pid, uid
+    """(pid, uid) of the process at the other end of a Unix socket; pid is 0 if unknown."""
+    return system.peer_of(sock)
 
 
 def owner_of(directory: str) -> int:
@@ -204,17 +201,10 @@ def owner_of(directory: str) -> int:
     return os.stat(directory).st_uid
 
 
-@contextmanager
-def _short(directory: str) -> Iterator[str]:
+def _short(directory: str) -> AbstractContextManager[str]:
     """Yield a path to the directory that is short enough for a socket's name to be appended."""
-    if len(os.fsencode(directory)) + 16 <= _PATH_MAX:
-        yield directory
-        return
-    fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{fd}"
-    finally:
-        os.close(fd)
+    fits = len(os.fsencode(directory)) + 16 <= system.SOCKET_PATH_MAX
+    return nullcontext(directory) if fits else system.short_path(directory)
 
 
 # -- starting a process ----------------------------------------------------------------------------
@@ -223,7 +213,7 @@ def _short(directory: str) -> Iterator[str]:
 @contextmanager
 def pipe() -> Iterator[tuple[Descriptor, Descriptor]]:
     """Yield the read end and the write end of a new pipe, and close both afterwards."""
-    reads, writes = _keep(lambda: os.pipe2(os.O_CLOEXEC))
+    reads, writes = _keep(os.pipe)
     with reads, writes:
         yield reads, writes
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
@@ -28,6 +27,7 @@ from marram.server.cluster.peers import Peer
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.commit import Committer
+from marram.server.listeners.presence import keep_alive
 from marram.server.node.node import Node
 
 if TYPE_CHECKING:
@@ -56,10 +56,7 @@ class Link(asyncio.Protocol):
         """Register the link, and switch TCP keepalive on."""
         self._transport = cast(asyncio.Transport, transport)
         self._hooks.links.add(self)
-        sock = transport.get_extra_info("socket")
-        if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_S)
+        keep_alive(transport, _KEEPALIVE_S)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the link."""

@@ -63,7 +63,7 @@ from typing import Any, Final, cast
 
 from marram.server.commit import STILL_REPLICATING, Committer, PendingReplies
 from marram.server.config import ServerConfig
-from marram.server.listeners.presence import is_connected
+from marram.server.listeners.presence import is_connected, keep_alive
 from marram.server.logs import event
 from marram.server.node.deferred import Deferred
 from marram.server.node.node import Node
@@ -269,7 +269,7 @@ class Connection(PendingReplies):
             return
         registry.connections.add(self)
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
-        _keep_alive(self.transport, self._node.settings.tcp_keepalive_s)
+        keep_alive(self.transport, self._node.settings.tcp_keepalive_s)
         self.session = self._node.open_session(
             _address(self.transport, "peername"),
             _address(self.transport, "sockname"),
@@ -678,16 +678,6 @@ class Connection(PendingReplies):
 
     def _buffers(self) -> Buffers:
         return Buffers(self._unparsed_bytes() + len(self._unread), self.unsent_bytes())
-
-
-def _keep_alive(transport: asyncio.Transport, seconds: int) -> None:
-    """Turn on TCP keep-alive, so that a peer that has vanished is noticed."""
-    sock = transport.get_extra_info("socket")
-    if seconds and sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // 3))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
 def _cork(transport: asyncio.Transport) -> None:

@@ -6,6 +6,8 @@ the next owner. So that user's requests never run with root's rights.
 
 At shutdown the server answers every request that was already sent. A later send fails at once,
 because the socket's reading side is shut down. So a change of owner leaves no write in doubt.
+On macOS that shutdown would discard requests. There the server closes as it does for TCP, and its
+last message is CLOSING_PUSH, from which the client knows that it can send its request again.
 
 Not here: the protocol (resp.py).
 Threading: the event loop's thread.
@@ -18,10 +20,13 @@ import socket
 from contextlib import suppress
 from typing import Any
 
+from marram.foundation.env import system
 from marram.foundation.env.processes import owner_of, peer_of
-from marram.foundation.protocol.resp import RespLimits
+from marram.foundation.protocol.replies import CLOSING_PUSH
+from marram.foundation.protocol.resp import RespLimits, encode
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.listeners.resp import RespConnection
+from marram.server.node.session import Session
 
 
 class LocalConnection(RespConnection):
@@ -49,10 +54,33 @@ class LocalConnection(RespConnection):
             self.abort(f"user {uid} may not use this directory")
 
     def finish(self) -> None:
-        """Shut down reading. What was sent is still answered; then the connection closes."""
-        with suppress(OSError):  # it has already disconnected
-            self._socket.shutdown(socket.SHUT_RD)
+        """Close in a way that leaves no request in doubt."""
+        if system.DRAINS_AFTER_SHUTDOWN:
+            with suppress(OSError):  # it has already disconnected
+                self._socket.shutdown(socket.SHUT_RD)
+            return
+        announcing = _AnnouncingTransport(self.session)
+        announcing.inner = self.swap_transport(announcing)
+        super().finish()
 
     def _too_many(self) -> bytes:
         """Send no error, so that the client reconnects, maybe to the directory's next owner."""
         return b""
+
+
+class _AnnouncingTransport:
+    """Stands in for a connection's transport, and sends CLOSING_PUSH before an orderly close."""
+
+    inner: Any
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.inner, name)
+
+    def close(self) -> None:
+        """All replies are out by now, except that of a command which is still running."""
+        if self._session.protocol == 3 and self._session.blocked is None:
+            self.inner.write(encode(CLOSING_PUSH, 3))
+        self.inner.close()

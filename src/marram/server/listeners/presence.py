@@ -9,10 +9,24 @@ Threading: the event loop's thread.
 from __future__ import annotations
 
 import select
+import socket
+from contextlib import suppress
 from typing import Any, Final
 
 _HALF_CLOSED: Final = getattr(select, "POLLRDHUP", 0)  # macOS reports POLLHUP for that, too
 _ENDED: Final = _HALF_CLOSED | select.POLLHUP | select.POLLERR | select.POLLNVAL
+_KEEPIDLE: Final = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", 0)
+
+
+def keep_alive(transport: Any, seconds: int) -> None:
+    """Turn on TCP keep-alive, so that a peer that has vanished is noticed after 2 * `seconds`."""
+    sock = transport.get_extra_info("socket")
+    if seconds and sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
+        with suppress(OSError):  # macOS refuses options for a connection that was reset
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, _KEEPIDLE, seconds)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // 3))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
 def is_connected(transport: Any) -> bool:

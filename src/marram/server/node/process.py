@@ -1,17 +1,20 @@
-"""The memory and CPU usage of this process, read from /proc.
+"""The memory and CPU usage of this process.
 
-Nothing is cached. Without /proc, all values are zero.
+Nothing is cached. On Linux without /proc, all values are zero.
 
 Threading: any thread.
 """
 
 from __future__ import annotations
 
+import mmap
+import os
+import sys
 from typing import Final, NamedTuple
 
 from marram.foundation.env.api import Env
 
-_PAGE_BYTES: Final = 4096
+_PAGE_BYTES: Final = mmap.PAGESIZE  # 16 or 64 KiB on some ARM machines
 _TICKS_A_SECOND: Final = 100  # Linux's USER_HZ on every machine we know
 
 
@@ -26,6 +29,11 @@ class Usage(NamedTuple):
 
 def usage(env: Env) -> Usage:
     """What the process uses now."""
+    if sys.platform == "darwin":
+        from marram.foundation.env.macos import memory_usage
+
+        virtual_bytes, resident_bytes = memory_usage()
+        return Usage(resident_bytes, *os.times()[:2], virtual_bytes)
     pages = _words(env, "/proc/self/statm")
     # The second field, the name in parentheses, may hold blanks.
     times = _words(env, "/proc/self/stat", after=b")")

@@ -14,7 +14,7 @@ import contextlib
 from collections.abc import Iterator
 
 from marram.errors import InvalidArgument, NotAStore
-from marram.foundation.env import check_system, layout
+from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
 from marram.foundation.options import Options
@@ -24,9 +24,8 @@ from marram.storage.store import recovery
 def prepare_directory(env: Env, directory: str, options: Options) -> None:
     """Check that the directory is a store's or may become one; create it if the options say so.
 
-    Raises NotAStore, UnsupportedSystem, OSError.
+    Raises NotAStore, OSError.
     """
-    check_system()
     may_create = options.create and not options.read_only
     if not env.exists(directory):
         if not may_create:
@@ -48,7 +47,6 @@ def new_directory(env: Env, directory: str) -> Iterator[Env]:
     An error removes what was created. Raises InvalidArgument if the directory is not empty; Locked,
     OSError.
     """
-    check_system()
     made = [] if env.exists(directory) else _make_directory(env, directory)
     try:
         _check_room(env, directory)  # before locking: an open store is "not empty", not Locked
@@ -72,7 +70,7 @@ def _check_room(env: Env, directory: str) -> None:
     if layout.COPYING in names:
         is_free = layout.VERSION not in names and not any(map(layout.is_foreign, names))
     else:
-        is_free = set(names) <= {layout.LOST_FOUND}
+        is_free = set(names) <= layout.LEFT_BY_SYSTEM
     if not is_free:
         raise InvalidArgument(f"{directory} is not empty; name a new directory")
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import re
 import stat
+import sys
 from base64 import b64decode
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -64,6 +65,10 @@ def figures(env: Env, directory: str, certificate: str = "") -> dict[str, Any]:
 
 def files(env: Env) -> tuple[int, int]:
     """Return this process's number of open descriptors and its limit; zeros if unknown."""
+    if sys.platform == "darwin":
+        import resource
+
+        return len(os.listdir("/dev/fd")), resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     limit = re.search(r"^Max open files +(\d+)", _text(env, "/proc/self/limits"), re.MULTILINE)
     return (0, 0) if limit is None else (len(env.list_dir("/proc/self/fd")), int(limit[1]))
 

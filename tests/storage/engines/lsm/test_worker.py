@@ -40,6 +40,7 @@ from tests.storage.engines.lsm.test_compaction import (
     task_of,
     write_table,
 )
+from tests.system import is_alive, state_of
 
 WAIT_S = 20.0
 
@@ -522,14 +523,6 @@ def slow_task(tmp_path: Path) -> MergeTask:
     return a_task(ENV, str(tmp_path), count=24_000, rate_bytes_s=400_000)
 
 
-def is_alive(pid: int) -> bool:
-    """Whether a process runs; a zombie does not."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] not in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
-
-
 def start(runs: MergeRunner, task: MergeTask) -> tuple[threading.Thread, list[object]]:
     """Run it in a thread, up to where it writes."""
     ends: list[object] = []
@@ -594,7 +587,7 @@ def test_a_killed_process_is_replaced(
     assert isinstance(ends[0], Cancelled)
     assert names(ENV, str(tmp_path)) == ["1.sst", "2.sst"]
     assert "starting another" in caplog.text
-    assert not Path(f"/proc/{first}").exists(), "no zombie"
+    assert not state_of(first), "no zombie"
 
 
 def test_close_ends_a_real_process(runner: Callable[[Env], MergeRunner], tmp_path: Path) -> None:
@@ -605,7 +598,7 @@ def test_close_ends_a_real_process(runner: Callable[[Env], MergeRunner], tmp_pat
     thread.join(WAIT_S)
     assert isinstance(ends[0], Cancelled)
     assert names(ENV, str(tmp_path)) == ["1.sst", "2.sst"]
-    assert not Path(f"/proc/{pid}").exists(), "no zombie"
+    assert not state_of(pid), "no zombie"
 
 
 def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
@@ -636,7 +629,7 @@ def test_a_stopped_process_is_told_of_and_does_not_hold_up_who_wants_it_to_end(
     assert runs.silent_s == 0
     assert len(caplog.records) == 1
     assert names(ENV, str(tmp_path)) == ["1.sst", "2.sst"]
-    assert not Path(f"/proc/{pid}").exists(), "no zombie"
+    assert not state_of(pid), "no zombie"
     runs.close()
 
 

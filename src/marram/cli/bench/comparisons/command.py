@@ -15,6 +15,7 @@ Threading: the main thread; servers are processes.
 from __future__ import annotations
 
 import shlex
+import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from tempfile import gettempdir
@@ -116,7 +117,7 @@ def server(
         raise click.UsageError(str(error)) from None
     for text in notes if not against else ():
         _note(text)
-    _warn_of_memory_disk(directory)
+    _check_machine(directory)
     plan = compare_servers.Plan(work, pairs, quick, engine, directory)
     result = compare_servers.compare(plan, chosen, command_line(), _note)
     finish(result, as_json, output, plot)
@@ -167,7 +168,7 @@ def embedded(
         raise click.UsageError(str(error)) from None
     for text in notes if not engines else ():
         _note(text)
-    _warn_of_memory_disk(directory)
+    _check_machine(directory)
     result = compare_embedded.compare(plan, stores, command_line(), _note)
     finish(result, as_json, output, plot)
 
@@ -228,7 +229,7 @@ def replication(
         plan = measuring.Plan(directory=directory, parts=parts or measuring.PARTS, **options)
     except InvalidArgument as error:
         raise click.UsageError(str(error)) from None
-    _warn_of_memory_disk(directory)
+    _check_machine(directory)
     result = measuring.measure(plan.quick() if quick else plan, command_line(), _note)
     finish(result, as_json, output, plot)
     lost = measuring.lost_writes(result)
@@ -237,9 +238,12 @@ def replication(
     return EXIT_ERRORS if lost else 0
 
 
-def _warn_of_memory_disk(directory: str | None) -> None:
+def _check_machine(directory: str | None) -> None:
+    """Refuse a system that cannot be measured, and warn of a directory that is in memory."""
     from marram.cli.bench.comparisons.resources import on_disk
 
+    if sys.platform != "linux":
+        raise click.UsageError("comparisons read Linux's /proc; `marram bench` alone runs anywhere")
     path = directory or gettempdir()
     if not on_disk(path):
         _note(f"NOTE: {path} is kept in memory: syncs cost nothing there; name a disk by --dir")

@@ -1,0 +1,45 @@
+"""What tests ask about processes and descriptors, on Linux and on macOS."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from marram.foundation.env import system
+
+IS_LINUX = sys.platform == "linux"
+
+
+def linux_only(why: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(not IS_LINUX, reason=f"Linux only: {why}")
+
+
+def state_of(pid: int) -> str:
+    """The letter that ps shows, such as T for stopped and Z for a zombie; "" if it is gone."""
+    if not IS_LINUX:
+        command = ["ps", "-o", "stat=", "-p", str(pid)]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout[:1]
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+    except (FileNotFoundError, ProcessLookupError):
+        return ""
+
+
+def is_alive(pid: int) -> bool:
+    """Whether a process runs; a zombie does not."""
+    return state_of(pid) not in ("", "Z", "X")
+
+
+def open_files() -> dict[int, str]:
+    """This process's descriptors, with their paths."""
+    found = {}
+    for fd in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):  # the one that listed them is closed by now
+            os.fstat(fd)
+            found[fd] = system.place_of(fd)
+    return found
