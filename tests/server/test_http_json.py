@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import random
@@ -10,13 +11,30 @@ from typing import Any
 
 import pytest
 
-from marram.server.listeners.http.bodies import Limits, read_batch, read_nothing, read_put
-from marram.server.listeners.operations import Check, Delete, Put
+from marram.server.listeners.http import bodies, json_steps
+from marram.server.listeners.http.bodies import Limits, read_nothing
+from marram.server.listeners.http.json_steps import PIECE, Steps, in_turns, parse
+from marram.server.listeners.operations import OPS_MAX, Check, Delete, Put
 from marram.server.listeners.refused import Refused
 from tests.depth import SEED, deep
 
 LIMITS = Limits(max_key_bytes=8, max_value_bytes=16, max_ops=3)
 FUZZ_CASES = deep(50_000)
+
+
+def finish(steps: Steps[Any]) -> Any:
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            return end.value
+
+
+def at_once(read: Callable[..., Steps[Any]]) -> Callable[..., Any]:
+    return lambda *args: finish(read(*args))
+
+
+read_put, read_batch = at_once(bodies.read_put), at_once(bodies.read_batch)
 
 
 def put(body: Any) -> Put:
@@ -200,3 +218,68 @@ def test_mutated_bodies_give_values_or_http_errors_and_nothing_else() -> None:
             else:
                 assert isinstance(result, Put | list)
     assert refused > FUZZ_CASES
+
+
+LARGE = [
+    *SEEDS,
+    rb' [ 1.5e+10 , -12345678, true , null,{ "a" : [ ] , "b":{ }} , [[1],2] ]      ',
+    rb'{"\u00e4\ud83c\udf3e\ud83c\udf3e\\\\\\\"\"\ud83cx\\ud83c, and on": "\ud83c\ud83c\ud83c\n"}',
+    b'[[                                ],{                              },"' + b"x" * 40 + b'"]',
+]
+
+
+def parsed(text: str) -> Any:
+    try:
+        return finish(parse(text, 100))
+    except (ValueError, RecursionError):
+        return "refused"
+
+
+def test_a_text_in_pieces_is_read_as_it_is_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    draw = random.Random(SEED)
+    texts = [*LARGE * 30, *(mutate(draw, draw.choice(LARGE)) for _ in range(deep(10_000)))]
+    for body in texts:
+        text = " " * draw.randrange(8) + body.decode(errors="replace")
+        if "9" * 9 not in text:  # a number has to fit in a piece
+            monkeypatch.setattr(json_steps, "PIECE", PIECE)
+            expected = parsed(text)
+            monkeypatch.setattr(json_steps, "PIECE", draw.randrange(24, 48))
+            assert parsed(text) == expected, (text, json_steps.PIECE)
+
+
+def test_an_error_in_a_large_body_is_reported_where_it_is() -> None:
+    for rest in ('", "a": [1 2]}', '", 1}', r'\x"}', '"} x', '", "a" 1}', '", "a": tru}'):
+        body = '{"value": "' + "A" * 3 * PIECE + rest
+        with pytest.raises(json.JSONDecodeError) as expected:
+            json.loads(body)
+        assert refusal(put, body.encode()) == (400, f"the body is not JSON: {expected.value}")
+
+
+def test_a_large_value_is_decoded_in_pieces_and_as_strictly() -> None:
+    value, roomy = random.Random(SEED).randbytes(10 * PIECE), Limits(8, 1 << 20)
+    body = b'{"value": "%b"}' % base64.b64encode(value)
+    assert read_put(body, b"k", roomy).value == value
+    assert len(list(bodies.read_put(body, b"k", roomy))) > 2 * len(body) // PIECE
+    padded = {"value": "A" * (PIECE - 1) + "=AAAA"}
+    assert refusal(put, padded) == (400, "'value' is not base64")
+
+
+def test_too_many_operations_are_refused_before_the_rest_is_read() -> None:
+    body = b'{"ops": [' + b"[]," * (OPS_MAX + 1) + b" " * PIECE + b"no JSON"
+    assert refusal(read_batch, body, LIMITS)[0] == 413
+
+
+def test_other_tasks_run_between_the_steps() -> None:
+    async def main() -> None:
+        other = asyncio.ensure_future(asyncio.sleep(0))
+
+        def steps() -> Steps[str]:
+            for _ in range(10_000_000):
+                if other.done():
+                    return "it ran"
+                yield
+            return "it waited"
+
+        assert await in_turns(steps()) == "it ran"
+
+    asyncio.run(main())

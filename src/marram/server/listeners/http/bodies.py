@@ -4,6 +4,7 @@ Parsing is strict: only UTF-8, no NaN, no duplicate or unknown members, and only
 
 * A body either becomes a value of the documented shape, or raises Refused with a precise message.
   No other exception escapes.
+* The readers work in short steps, which the caller runs with in_turns() (json_steps.py).
 * Deep nesting, long numbers and large bodies cost bounded time and memory. Nothing in a body is
   ever evaluated.
 
@@ -15,17 +16,19 @@ from __future__ import annotations
 
 import base64
 import binascii
-import json
 from dataclasses import dataclass
 from typing import Any, Final
 
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import check_key, check_seconds, check_value
+from marram.server.listeners.http.json_steps import PIECE, Steps, TooMany, parse
 from marram.server.listeners.operations import OPS_MAX, Check, Delete, Operation, Put
 from marram.server.listeners.refused import Refused, bad_request
 from marram.server.logs import shown
 
 ENCODINGS: Final = ("base64", "utf-8")
+
+_ARGUMENTS_MAX: Final = 1 << 20  # of one command, in the form {"base64": ...}
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,17 +40,15 @@ class Limits:
     max_ops: int = OPS_MAX
 
 
-def read_put(body: bytes, key: bytes, limits: Limits) -> Put:
+def read_put(body: bytes, key: bytes, limits: Limits) -> Steps[Put]:
     """Parse the body of PUT /v1/kv/{key}. Raises Refused."""
-    fields = _object(_parse(body), "the body")
-    _only(fields, ("value", "encoding", "ttl"), "the body")
-    return _put(fields, key, limits, "")
+    fields = yield from _parse(body, ("value", "encoding", "ttl"))
+    return (yield from _put(fields, key, limits, ""))
 
 
-def read_batch(body: bytes, limits: Limits) -> list[Operation]:
+def read_batch(body: bytes, limits: Limits) -> Steps[list[Operation]]:
     """Parse the body of POST /v1/batch. Raises Refused."""
-    fields = _object(_parse(body), "the body")
-    _only(fields, ("ops",), "the body")
+    fields = yield from _parse(body, ("ops",))
     ops = fields.get("ops")
     if not isinstance(ops, list):
         raise bad_request("'ops' must be an array of operations")
@@ -55,7 +56,11 @@ def read_batch(body: bytes, limits: Limits) -> list[Operation]:
         raise Refused(
             413, "too_many_ops", f"a batch has at most {limits.max_ops} operations, not {len(ops)}"
         )
-    return [_operation(op, limits, f"ops[{index}]") for index, op in enumerate(ops)]
+    operations = []
+    for at, op in enumerate(ops):
+        operations.append((yield from _operation(op, limits, f"ops[{at}]")))
+        yield
+    return operations
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +85,9 @@ class Commands:
     database: int
 
 
-def read_commands(body: bytes, limits: Limits) -> Commands:
+def read_commands(body: bytes, limits: Limits) -> Steps[Commands]:
     """Parse the body of POST /v1/command. Raises Refused."""
-    fields = _object(_parse(body), "the body")
-    _only(fields, ("command", "commands", "checks", "database"), "the body")
+    fields = yield from _parse(body, ("command", "commands", "checks", "database"), _ARGUMENTS_MAX)
     if ("command" in fields) == ("commands" in fields):
         raise bad_request("give 'command', or 'commands' as an array of them")
     is_one = "command" in fields
@@ -102,18 +106,21 @@ def read_commands(body: bytes, limits: Limits) -> Commands:
         _only(_object(check, where), ("command", "reply"), where)
         if "reply" not in check:
             raise bad_request(f"{where}: 'reply' is missing")
-        expected.append(Expected(_command(check.get("command"), where), check["reply"]))
-    commands = [
-        _command(args, "'command'" if is_one else f"commands[{at}]")
-        for at, args in enumerate(given)
-    ]
+        expected.append(
+            Expected((yield from _command(check.get("command"), where)), check["reply"])
+        )
+    commands = []
+    for at, args in enumerate(given):
+        commands.append((yield from _command(args, "'command'" if is_one else f"commands[{at}]")))
     return Commands(commands, expected, is_one, database)
 
 
 def read_nothing(body: bytes) -> None:
     """Raise Refused unless the body is empty, or is an empty object."""
+    if len(body) > PIECE:
+        raise bad_request("this request takes no body")
     if body.strip():
-        _only(_object(_parse(body), "the body"), (), "the body")
+        list(_parse(body, ()))
 
 
 def decode_base64(text: str, what: str) -> bytes:
@@ -160,29 +167,25 @@ def text_of(value: bytes) -> str:
 # -- private ---------------------------------------------------------------------------------------
 
 
-def _parse(body: bytes) -> Any:
-    if not body.strip():
+def _parse(
+    body: bytes, known: tuple[str, ...], max_members: int = OPS_MAX
+) -> Steps[dict[str, Any]]:
+    """Return the members of the object that a body is. known: the names that they may have."""
+    if not body or body.isspace():
         raise bad_request("the body is empty; send JSON")
     try:
-        text = body.decode("utf-8")
+        value = yield from parse(body.decode("utf-8"), max_members)
     except UnicodeDecodeError:
         raise bad_request("the body is not UTF-8") from None
-    try:
-        return json.loads(text, parse_constant=_no_constant, object_pairs_hook=_no_duplicates)
+    except TooMany:
+        message = f"an array or object in this body has more than {max_members} members; split it"
+        raise Refused(413, "too_many_ops", message) from None
     except RecursionError:
         raise bad_request("the body is nested too deeply") from None
     except ValueError as error:  # also numbers with more digits than int() takes
         raise bad_request(f"the body is not JSON: {error}") from None
-
-
-def _no_constant(name: str) -> Any:
-    raise ValueError(f"{name} is not JSON")
-
-
-def _no_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    fields = dict(pairs)
-    if len(fields) != len(pairs):
-        raise ValueError("an object has a member twice")
+    fields = _object(value, "the body")
+    _only(fields, known, "the body")
     return fields
 
 
@@ -200,7 +203,7 @@ def _only(fields: dict[str, Any], known: tuple[str, ...], what: str) -> None:
             raise bad_request(f"unknown member '{which}' in {what}{allowed}")
 
 
-def _operation(value: Any, limits: Limits, where: str) -> Operation:
+def _operation(value: Any, limits: Limits, where: str) -> Steps[Operation]:
     fields = _object(value, where)
     kind = fields.get("op")
     if kind not in ("put", "delete", "check"):  # an unhashable kind is fine here
@@ -210,10 +213,10 @@ def _operation(value: Any, limits: Limits, where: str) -> Operation:
     where += ": "
     key = _key(fields, limits, where)
     if kind == "put":
-        return _put(fields, key, limits, where)
+        return (yield from _put(fields, key, limits, where))
     if kind == "delete":
         return Delete(key)
-    return _check(fields, key, limits, where)
+    return (yield from _check(fields, key, limits, where))
 
 
 def _key(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
@@ -230,10 +233,10 @@ def _key(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
         raise bad_request(f"{where}{error}") from None
 
 
-def _put(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Put:
+def _put(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Steps[Put]:
     if "value" not in fields:
         raise bad_request(f"{where}'value' is missing")
-    value = _value(fields, limits, where)
+    value = yield from _value(fields, limits, where)
     ttl = fields.get("ttl")
     if ttl is None:
         return Put(key, value, None)
@@ -243,7 +246,7 @@ def _put(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Put:
         raise bad_request(f"{where}{error}") from None
 
 
-def _check(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Check:
+def _check(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Steps[Check]:
     if ("value" in fields) == ("exists" in fields):
         raise bad_request(f"{where}give 'value', or 'exists' as true or false")
     if "exists" in fields:
@@ -253,16 +256,16 @@ def _check(fields: dict[str, Any], key: bytes, limits: Limits, where: str) -> Ch
         return Check(key, None, exists)
     if fields["value"] is None:
         return Check(key, None, False)
-    return Check(key, _value(fields, limits, where), True)
+    return Check(key, (yield from _value(fields, limits, where)), True)
 
 
-def _value(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
+def _value(fields: dict[str, Any], limits: Limits, where: str) -> Steps[bytes]:
     text = _text(fields["value"], f"{where}'value'")
     encoding = fields.get("encoding", "base64")
     if encoding == "utf-8":
         value = _utf8(text, f"{where}'value'")
     elif encoding == "base64":
-        value = decode_base64(text, f"{where}'value'")
+        value = yield from _long_base64(text, f"{where}'value'")
     else:
         raise bad_request(f"{where}'encoding' must be base64 or utf-8")
     try:
@@ -271,7 +274,7 @@ def _value(fields: dict[str, Any], limits: Limits, where: str) -> bytes:
         raise Refused(413, "value_too_large", f"{where}{error}") from None
 
 
-def _command(given: Any, what: str) -> list[bytes]:
+def _command(given: Any, what: str) -> Steps[list[bytes]]:
     """Parse a command's name and arguments: text, integers, or {"base64": ...} for other bytes."""
     if not isinstance(given, list) or not given:
         raise bad_request(f"{what} must be an array: a command's name and its arguments")
@@ -283,10 +286,22 @@ def _command(given: Any, what: str) -> list[bytes]:
         elif isinstance(arg, int) and not isinstance(arg, bool):
             args.append(b"%d" % arg)
         elif isinstance(arg, dict) and list(arg) == ["base64"]:
-            args.append(decode_base64(_text(arg["base64"], where), where))
+            args.append((yield from _long_base64(_text(arg["base64"], where), where)))
         else:
             raise bad_request(f'{where} must be a string, an integer or {{"base64": "..."}}')
+        yield
     return args
+
+
+def _long_base64(text: str, what: str) -> Steps[bytes]:
+    """decode_base64() in pieces."""
+    pieces = []
+    for at in range(0, len(text), PIECE):
+        pieces.append(decode_base64(text[at : at + PIECE], what))
+        if at + PIECE < len(text) and text[at + PIECE - 1] == "=":
+            raise bad_request(f"{what} is not base64")  # padding belongs at the end
+        yield
+    return b"".join(pieces)
 
 
 def _text(value: Any, what: str) -> str:
