@@ -11,7 +11,7 @@ import pytest
 
 import marram
 from marram.cli import sink, transfer
-from marram.storage.interchange.dump import dump_line
+from marram.storage.interchange.dump import dump_lines
 from tests.cli.running import Cli
 from tests.server.serving import serving
 
@@ -105,7 +105,7 @@ def test_half_a_dump_never_has_the_files_name(cli, store, tmp_path, monkeypatch)
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patched:
-        patched.setattr(transfer, "dump_line", fail)
+        patched.setattr(transfer, "dump_lines", fail)
         done = cli("dump", "--dir", store, tmp_path / "file")
     assert done.code == 1
     assert done.error == "Error: No space left on device"
@@ -157,7 +157,7 @@ def test_a_batch_is_one_commit(cli, tmp_path, monkeypatch):
 def test_a_collection_may_be_longer_than_each_of_its_elements(tmp_path):
     with marram.open(tmp_path / "d", max_value_bytes=100) as db:
         db.hash(b"hash").update({b"%d" % number: b"v" * 90 for number in range(9)})
-        lines = b"".join(map(dump_line, transfer._store_rows(db, None, None)))
+        lines = b"".join(map(dump_lines, transfer._store_rows(db, None, None)))
         db.clear()
         assert transfer._load(io.BytesIO(lines), sink.StoreSink(db), len(lines), None) == (1, 0)
         assert len(db.hash(b"hash")) == 9

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from marram.foundation.coding.batch import PUT, Batch, Change
+from marram.foundation.coding.batch import PUT, Batch, Change, puts_of
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.storage.interchange.dump import Row
@@ -74,16 +74,27 @@ class Batches:
         self._size_bytes = 0
         self.written: int = 0
 
+    @property
+    def waiting(self) -> int:
+        """The number of rows that are not written yet."""
+        return len(self._rows)
+
     def add(self, row: Row) -> bool:
         """Add a row; return whether the rows before it had to be written first."""
-        rows = self._rows
-        is_full = len(rows) >= BATCH_ROWS or self._size_bytes >= _BATCH_BYTES
-        writes = bool(rows) and (is_full or rows[0][0] != row[0])
-        if writes:
-            self.write()
-        self._rows.append(row)
-        self._size_bytes += len(row[1]) + len(row[2])
-        return writes
+        return self.extend([row])
+
+    def extend(self, rows: list[Row]) -> bool:
+        """Add rows of one keyspace; return whether a batch was written meanwhile."""
+        before = self.written
+        while rows:
+            is_full = len(self._rows) >= BATCH_ROWS or self._size_bytes >= _BATCH_BYTES
+            if is_full or (self._rows and self._rows[0][0] != rows[0][0]):
+                self.write()
+            room = BATCH_ROWS - len(self._rows)
+            taken, rows = rows[:room], rows[room:]
+            self._rows += taken
+            self._size_bytes += sum([len(row[1]) + len(row[2]) for row in taken])
+        return self.written > before
 
     def write(self) -> None:
         """Write the rows collected so far."""
@@ -109,6 +120,11 @@ class StoreSink:
 
     def apply(self, rows: list[Row]) -> None:
         """Write the rows as one batch. Here they may belong to several keyspaces."""
+        keyspaces, keys, values, deadlines, types = zip(*rows, strict=True)
+        if len(set(keyspaces)) == 1 and not any(deadlines) and set(types) == {TYPE_STRING}:
+            plain = puts_of(None, keyspaces[0], list(keys), list(values))  # HOT: marram load
+            self._store.wait(self._store.write(plain))
+            return
         ahead_ms = self._store.clock.ahead_ms
         changes: list[Change] = [
             (PUT, keyspace, key, by_clock(type_, value, ahead_ms),

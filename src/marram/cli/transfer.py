@@ -13,6 +13,7 @@ Threading: the main thread, which also reports the progress.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Generator, Iterable, Iterator
@@ -37,16 +38,18 @@ from marram.errors import ConnectionLost, InvalidArgument
 from marram.foundation.coding.collections import by_clock
 from marram.foundation.coding.live import TYPE_NUMBERS
 from marram.foundation.env import posix_env
-from marram.storage.interchange.dump import Row, dump_line, parse_line, read_lines
+from marram.storage.interchange.dump import Row, dump_lines, read_rows
 from marram.storage.store.clock import wall_time
 
 if TYPE_CHECKING:
     from marram.api.client.sync import RemoteDB
     from marram.api.embedded.db import DB
 
-Rows = Generator[Row, None, None]
+Rows = Generator[list[Row], None, None]
 
 _PROGRESS_ROWS = 1000  # rows between two updates of the progress bar
+_GC_THRESHOLD = 50_000
+_JOINED_BYTES = 4 << 20  # rows with larger values in all are converted to lines one by one
 
 
 @click.command()
@@ -109,6 +112,9 @@ def load(location: Location, no_create: bool, engine: str | None, as_json: bool,
         stack.callback(db.close)
         sink = sink_for(db)
         on_progress = stack.enter_context(progress.show("load", size=True))
+        # Rows have no cycles, and with the usual threshold the collector takes a fifth of the time.
+        stack.callback(gc.set_threshold, *gc.get_threshold())
+        gc.set_threshold(_GC_THRESHOLD)
         loaded, expired = _load(source, sink, size, on_progress)
     if as_json:
         print_json({"ok": True, "records": loaded, "expired": expired})
@@ -127,12 +133,15 @@ def _store_rows(db: DB, only: int | None, on_progress: Callback | None) -> Rows:
         store.wait(snapshot.position)
         ahead_ms = store.clock.ahead_ms
         for rows in store.rows(snapshot, store.now_ms(), on_progress):
-            for keyspace, key, value, deadline_ms, type_ in rows:
-                if keyspace in wanted:
-                    shown = by_clock(type_, value, -ahead_ms)
-                    yield keyspace, key, shown, wall_time(deadline_ms, ahead_ms), type_
+            kept = [row for row in rows if row[0] in wanted]
+            yield [_by_wall_clock(row, ahead_ms) for row in kept] if ahead_ms else kept
     finally:
         store.release(snapshot)
+
+
+def _by_wall_clock(row: Row, ahead_ms: int) -> Row:
+    keyspace, key, value, deadline_ms, type_ = row
+    return keyspace, key, by_clock(type_, value, -ahead_ms), wall_time(deadline_ms, ahead_ms), type_
 
 
 def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
@@ -152,7 +161,7 @@ def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | Non
                 begun.add(event.type)
             elif event.kind == "put":
                 type_ = TYPE_NUMBERS[event.type]
-                yield number, event.key, event.value or b"", event.deadline_ms, type_
+                yield [(number, event.key, event.value or b"", event.deadline_ms, type_)]
                 done += 1
                 if on_progress is not None and not done % _PROGRESS_ROWS:
                     on_progress(done, max(done, total))
@@ -165,9 +174,12 @@ def _sum(figures: list[dict[str, int]]) -> dict[str, int]:
     return {name: sum(each[name] for each in figures) for name in figures[0]}
 
 
-def _write(target: BinaryIO, rows: Iterable[Row]) -> None:
-    for row in rows:
-        target.write(dump_line(row))
+def _write(target: BinaryIO, slices: Iterable[list[Row]]) -> None:
+    for rows in slices:
+        if sum([len(row[2]) for row in rows]) <= _JOINED_BYTES:
+            target.write(dump_lines(rows))
+        else:
+            target.writelines(dump_lines([row]) for row in rows)
     target.flush()
 
 
@@ -212,21 +224,35 @@ def _load(source: BinaryIO, sink: Sink, size: int, on_progress: Callback | None)
     """
     now_ms = sink.now_ms()
     batches = Batches(sink)
-    expired = done = last_line = 0
+    expired = last_line = 0
     try:
-        for number, line in read_lines(source):
-            row = parse_line(line, number)
-            if len(row[1]) > sink.max_key_bytes or len(row[2]) > longest(sink, row[4]):
-                raise InvalidArgument(f"line {number}: the key or the value is too long")
-            done += len(line)
-            if 0 < row[3] <= now_ms:
-                expired += 1
-            elif batches.add(row):
-                last_line = number - 1
-                if on_progress is not None:
-                    on_progress(done, size)
+        for first, rows, done in read_rows(source):
+            if _are_all_fine(rows, sink, now_ms):  # HOT: the usual case, without a call for each
+                if batches.extend(rows):
+                    last_line = first + len(rows) - 1 - batches.waiting
+            else:
+                for number, row in enumerate(rows, first):
+                    if len(row[1]) > sink.max_key_bytes or len(row[2]) > longest(sink, row[4]):
+                        raise InvalidArgument(f"line {number}: the key or the value is too long")
+                    if 0 < row[3] <= now_ms:
+                        expired += 1
+                    elif batches.add(row):
+                        last_line = number - 1
+            if on_progress is not None:
+                on_progress(done, size)
     except InvalidArgument as error:
         before = f"lines 1 to {last_line} were loaded" if last_line else "nothing was loaded"
         raise InvalidArgument(f"{error}; {before}") from None
     batches.write()
     return batches.written, expired
+
+
+def _are_all_fine(rows: list[Row], sink: Sink, now_ms: int) -> bool:
+    """Whether the rows are of one keyspace, and none has expired or may be too long."""
+    keyspaces, keys, values, deadlines, _ = zip(*rows, strict=True)
+    return (
+        len(set(keyspaces)) == 1
+        and min(filter(None, deadlines), default=now_ms + 1) > now_ms
+        and max(map(len, keys)) <= sink.max_key_bytes
+        and max(map(len, values)) <= min(sink.max_value_bytes, sink.max_collection_bytes)
+    )

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from marram.errors import InvalidArgument
-from marram.storage.interchange.dump import dump_line, parse_line, read_lines
+from marram.storage.interchange.dump import Row, dump_line, dump_lines, parse_line, read_rows
 from tests.depth import deep
 
 ROWS = st.tuples(
@@ -22,10 +22,25 @@ ROWS = st.tuples(
 )
 
 
+GOOD = b'{"key": "a", "value": "b"}\n'
+ROW = (0, b"a", b"b", 0, 0)
+
+
+def numbered(text: bytes, *limit: int) -> list[tuple[int, Row]]:
+    slices = read_rows(io.BytesIO(text), *limit)
+    return [each for first, rows, _ in slices for each in enumerate(rows, first)]
+
+
 @settings(max_examples=deep(300))
 @given(ROWS)
 def test_a_row_survives_the_way_there_and_back(row):
     assert parse_line(dump_line(row), 1) == row
+
+
+@settings(max_examples=deep(100))
+@given(st.lists(ROWS | st.builds(lambda row: (0, *row[1:3], 0, 0), ROWS)))
+def test_many_rows_survive_it_together(rows):
+    assert numbered(dump_lines(rows)) == list(enumerate(rows, 1))
 
 
 @settings(max_examples=deep(200))
@@ -84,6 +99,9 @@ def test_a_type_without_a_name_is_refused():
         (b'{"key": "a", "value": "", "type": "graph"}', "unknown type 'graph'"),
         (b'{"key": "a", "value": "", "type": ["x"]}', "unknown type"),
         ('{"key": "a", "value": ""}'.encode("utf-16"), "not UTF-8"),
+        (b'\xef\xbb\xbf{"key": "a", "value": ""}', "byte order mark"),
+        (b'{"key": {}, "value": ""}', "'key' is text, not dict"),
+        (b'{"key": "a", "value": ""}, {"key": "b", "value": ""}', "Extra data"),
         (b"[" * 100_000, "nests too deeply"),
         (b'{"key": "a", "value": "", "deadline_ms": ' + b"9" * 5000 + b"}", "line 7: "),
     ],
@@ -92,19 +110,48 @@ def test_a_line_that_is_no_record_is_refused_with_its_number(line, message):
     with pytest.raises(InvalidArgument, match=r"^line 7: ") as caught:
         parse_line(line, 7)
     assert message in str(caught.value)
+    if 0 < len(line) < 10_000:
+        with pytest.raises(InvalidArgument) as among_others:
+            numbered(GOOD * 6 + line + b"\n" + GOOD)
+        assert str(among_others.value) == str(caught.value)
+
+
+def test_a_record_on_two_lines_does_not_make_up_for_two_on_one():
+    with pytest.raises(InvalidArgument, match="line 2: not JSON"):
+        numbered(GOOD + b'{"key": "a"\n"value": "b"}\n' + GOOD[:-1] + b"," + GOOD)
 
 
 def test_lines_are_numbered_from_one_and_blank_ones_skipped():
-    stream = io.BytesIO(b"a\n\n  \r\nb")
-    assert list(read_lines(stream)) == [(1, b"a\n"), (4, b"b")]
+    assert numbered(GOOD + b"\n  \r\n " + GOOD[:-1]) == [(1, ROW), (4, ROW)]
+    assert numbered(GOOD * 10_000) == [(number + 1, ROW) for number in range(10_000)]
 
 
 def test_a_line_at_the_limit_passes_and_one_past_it_does_not():
-    assert list(read_lines(io.BytesIO(b"x" * 10), 10)) == [(1, b"x" * 10)]
-    with pytest.raises(InvalidArgument, match="line 2: longer than 10 bytes"):
-        list(read_lines(io.BytesIO(b"ok\n" + b"x" * 11), 10))
+    assert numbered(GOOD * 2, len(GOOD)) == [(1, ROW), (2, ROW)]
+    with pytest.raises(InvalidArgument, match=f"line 2: longer than {len(GOOD)} bytes"):
+        numbered(GOOD + b" " + GOOD, len(GOOD))
 
 
 def test_a_line_longer_than_one_read_is_put_together():
-    long = b"x" * (3 << 20)
-    assert list(read_lines(io.BytesIO(long + b"\ny"))) == [(1, long + b"\n"), (2, b"y")]
+    long = (0, b"k", b"x" * (3 << 20), 0, 0)
+    assert numbered(dump_lines([ROW, long, ROW])) == [(1, ROW), (2, long), (3, ROW)]
+
+
+def test_a_long_line_that_is_no_object_is_not_read_to_its_end():
+    stream = io.BytesIO(b"[" + GOOD[:-1] * 100_000)
+    with pytest.raises(InvalidArgument, match="line 1: a record is a JSON object"):
+        list(read_rows(stream))
+    assert stream.tell() < 200_000
+
+
+def test_a_line_that_does_not_fit_in_memory_is_refused_with_its_number(monkeypatch):
+    def no_memory(*_: object) -> bytes:
+        raise MemoryError
+
+    stream = io.BytesIO(GOOD + b"{" + b" " * (1 << 20))
+    stream.readline = no_memory
+    with pytest.raises(InvalidArgument, match="line 2: not enough memory"):
+        list(read_rows(stream))
+    monkeypatch.setattr("marram.storage.interchange.dump._row", no_memory)
+    with pytest.raises(InvalidArgument, match="line 7: not enough memory"):
+        parse_line(GOOD, 7)

@@ -24,10 +24,13 @@ Threading: pure functions.
 from __future__ import annotations
 
 import binascii
+import io
 import json
 import re
-from base64 import b64decode, b64encode
-from collections.abc import Iterator
+from codecs import BOM_UTF8
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from json.encoder import encode_basestring
 from typing import Any, BinaryIO
 
 from marram.errors import InvalidArgument
@@ -46,29 +49,34 @@ _FIELDS = frozenset(
 )
 # json escapes only the controls below 0x20; 0x7f to 0x9f would reach a terminal unescaped.
 _CONTROLS = re.compile("[\x7f-\x9f]")
-_PIECE_BYTES = 1 << 20
+_PIECE_BYTES = 1 << 16
+_NO_OBJECT = "a record is a JSON object"
+
+
+def dump_lines(rows: Iterable[Row]) -> bytes:
+    """Return the lines of the rows. Raises InvalidArgument if a row's type has no name."""
+    lines = []
+    for keyspace, key, value, deadline_ms, type_ in rows:
+        # HOT: json.dumps() of a dict takes five times as long.
+        more = f', "deadline_ms": {deadline_ms}' if deadline_ms else ""
+        if keyspace:
+            more += f', "keyspace": {keyspace}'
+        if type_ != TYPE_STRING:
+            if type_ not in TYPE_NAMES:
+                raise InvalidArgument(f"values of type {type_} have no text form")
+            more += f', "type": "{TYPE_NAMES[type_]}"'
+        lines.append(f'{{"key{_field_end(key)}, "value{_field_end(value)}{more}}}\n')
+    return _without_controls("".join(lines)).encode()
 
 
 def dump_line(row: Row) -> bytes:
-    """Return a row's line, including "\\n". Raises InvalidArgument if its type has no name."""
-    keyspace, key, value, deadline_ms, type_ = row
-    record: dict[str, Any] = {}
-    _put_bytes(record, "key", key)
-    _put_bytes(record, "value", value)
-    if deadline_ms:
-        record["deadline_ms"] = deadline_ms
-    if keyspace:
-        record["keyspace"] = keyspace
-    if type_ != TYPE_STRING:
-        if type_ not in TYPE_NAMES:
-            raise InvalidArgument(f"values of type {type_} have no text form")
-        record["type"] = TYPE_NAMES[type_]
-    return json_text(record).encode() + b"\n"
+    """Return a row's line, including "\\n". Raises as dump_lines()."""
+    return dump_lines((row,))
 
 
 def json_text(value: Any) -> str:
     """Return a value as one line of JSON without control characters, safe for a terminal."""
-    return _CONTROLS.sub(_escape, json.dumps(value, ensure_ascii=False))
+    return _without_controls(json.dumps(value, ensure_ascii=False))
 
 
 def parse_line(line: bytes, number: int) -> Row:
@@ -78,11 +86,13 @@ def parse_line(line: bytes, number: int) -> Row:
     Raises InvalidArgument with the message "line <number>: <what is wrong>".
     """
     try:
-        # Decode first: given bytes, json.loads() would also detect and accept UTF-16 and UTF-32.
-        text = line.decode()
-        record = json.loads(text, object_pairs_hook=_object, parse_constant=_refuse_constant)
+        if line.startswith(BOM_UTF8):
+            raise ValueError("it begins with a byte order mark; save the file as UTF-8 without one")
+        return _row(_DECODER.decode(line.decode()))
     except RecursionError as error:
         raise InvalidArgument(f"line {number}: the JSON nests too deeply") from error
+    except MemoryError:
+        raise _no_memory(number, len(line)) from None
     except UnicodeDecodeError as error:
         raise InvalidArgument(f"line {number}: not UTF-8 at byte {error.start}") from error
     except json.JSONDecodeError as error:
@@ -91,72 +101,125 @@ def parse_line(line: bytes, number: int) -> Row:
         ) from error
     except ValueError as error:
         raise InvalidArgument(f"line {number}: {error}") from error
-    try:
-        return _row(record)
-    except ValueError as error:
-        raise InvalidArgument(f"line {number}: {error}") from error
 
 
-def read_lines(
+def read_rows(
     stream: BinaryIO, max_line_bytes: int = MAX_LINE_BYTES
-) -> Iterator[tuple[int, bytes]]:
-    """Yield (number, line) for each line that is not blank, counting from 1.
+) -> Iterator[tuple[int, list[Row], int]]:
+    """Yield the rows of consecutive lines, as (first line's number, rows, bytes read so far).
 
-    Raises InvalidArgument as soon as a line exceeds `max_line_bytes`, without reading the rest.
+    Blank lines are skipped. Raises InvalidArgument as parse_line() does, after the rows before the
+    bad line. A line is not read to its end if it exceeds `max_line_bytes` or the available memory,
+    or if it does not begin like a record.
     """
-    number = 0
-    while True:
-        number += 1
-        pieces: list[bytes] = []
-        size = 0
-        while piece := stream.readline(_PIECE_BYTES):
-            size += len(piece)
-            if size > max_line_bytes:
-                raise InvalidArgument(f"line {number}: longer than {max_line_bytes} bytes")
-            pieces.append(piece)
-            if piece.endswith(b"\n"):
-                break
-        if not pieces:
-            return
-        line = b"".join(pieces)
-        if not line.isspace():
-            yield number, line
+    number, done = 1, 0
+    while block := stream.read(min(_PIECE_BYTES, max_line_bytes)):
+        whole, newline, begun = block.rpartition(b"\n")
+        if newline:
+            done += len(whole) + 1
+            rows = _rows_at_once(whole)
+            if rows is not None:
+                yield number, rows, done
+            else:
+                for at, line in enumerate(whole.split(b"\n"), number):
+                    if line.strip():
+                        yield at, [parse_line(line, at)], done
+            number += whole.count(b"\n") + 1
+        if begun:
+            line = _whole_line(stream, begun, number, max_line_bytes)
+            done += len(line)
+            if not line.isspace():
+                yield number, [parse_line(line, number)], done
+            number += 1
 
 
-def _put_bytes(record: dict[str, Any], name: str, data: bytes) -> None:
+def _rows_at_once(lines: bytes) -> list[Row] | None:
+    """Parse many lines as one JSON array, in a third of the time. None if a line is not a record.
+
+    No string spans two lines, and no record contains an object. So if each line begins with "{",
+    and there are as many records as lines, then each line is one record.
+    """
+    breaks = lines.count(b"\n")
+    if lines[:1] != b"{" or lines.count(b"\n{") != breaks:
+        return None
+    rows: list[Row] = []
     try:
-        record[name] = data.decode()
+        for fields in _DECODER.decode((b"[%b]" % lines.replace(b"\n", b",\n")).decode()):
+            if type(fields) is tuple and len(fields) == 2:  # HOT: the usual record
+                (first, key), (second, value) = fields
+                if first == "key" and second == "value" and key:
+                    rows.append((0, str.encode(key), str.encode(value), 0, TYPE_STRING))
+                    continue
+            rows.append(_row(fields))
+    except (ValueError, TypeError, RecursionError):
+        return None
+    return rows if len(rows) == breaks + 1 else None
+
+
+def _whole_line(stream: BinaryIO, piece: bytes, number: int, max_bytes: int) -> bytes:
+    """Return the line that begins with `piece`."""
+    with io.BytesIO() as line:  # its getvalue() makes no copy
+        size, first = 0, piece.lstrip()[:1]
+        while piece:
+            if size >= _PIECE_BYTES and first not in b"{":
+                raise InvalidArgument(f"line {number}: {_NO_OBJECT}")
+            size += len(piece)
+            if size > max_bytes:
+                raise InvalidArgument(f"line {number}: longer than {max_bytes} bytes")
+            try:
+                line.write(piece)
+                piece = b"" if piece.endswith(b"\n") else stream.readline(_PIECE_BYTES)
+            except MemoryError:
+                raise _no_memory(number, size) from None
+        return line.getvalue()
+
+
+def _no_memory(number: int, size: int) -> InvalidArgument:
+    return InvalidArgument(
+        f"line {number}: not enough memory for a line of {size >> 20} MiB or more; "
+        "loading a line takes about four times its size"
+    )
+
+
+def _field_end(data: bytes) -> str:
+    """Return the part of a field that follows "key" or "value" in its name."""
+    try:
+        return f'": {encode_basestring(data.decode())}'
     except UnicodeDecodeError:
-        record[f"{name}_base64"] = b64encode(data).decode("ascii")
+        return f'_base64": "{binascii.b2a_base64(data, newline=False).decode()}"'
+
+
+def _without_controls(text: str) -> str:
+    return text if text.isascii() and "\x7f" not in text else _CONTROLS.sub(_escape, text)
 
 
 def _escape(match: re.Match[str]) -> str:
     return f"\\u{ord(match[0]):04x}"
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for name, value in pairs:
-        if name in found:
-            raise ValueError(f"the field {name!r} comes twice")
-        found[name] = value
-    return found
-
-
 def _refuse_constant(text: str) -> Any:
     raise ValueError(f"{text} is not JSON")
 
 
-def _row(record: Any) -> Row:
-    if not isinstance(record, dict):
-        raise ValueError("a record is a JSON object")
-    unknown = sorted(record.keys() - _FIELDS)
-    if unknown:
-        raise ValueError(f"unknown field {unknown[0]!r}")
-    key = _take_bytes(record, "key")
+# An object becomes a tuple of its (name, value) pairs, which shows a name that comes twice.
+_DECODER = json.JSONDecoder(object_pairs_hook=tuple, parse_constant=_refuse_constant)
+
+
+def _row(fields: Any) -> Row:
+    if type(fields) is not tuple:
+        raise ValueError(_NO_OBJECT)
+    record = dict(fields)
+    if len(record) < len(fields):
+        ((name, _),) = Counter(name for name, _ in fields).most_common(1)
+        raise ValueError(f"the field {name!r} comes twice")
+    if not _FIELDS.issuperset(record):
+        raise ValueError(f"unknown field {min(record.keys() - _FIELDS)!r}")
+    key = _take_bytes(record, "key", "key_base64")
     if not key:
         raise ValueError("the key is empty")
-    value = _take_bytes(record, "value")
+    value = _take_bytes(record, "value", "value_base64")
+    if len(fields) == 2:
+        return 0, key, value, 0, TYPE_STRING
     deadline_ms = _take_number(record, "deadline_ms", 1, 2**63 - 1)
     keyspace = _take_number(record, "keyspace", 0, DATABASES - 1)
     name = record.get("type", "string")
@@ -168,22 +231,19 @@ def _row(record: Any) -> Row:
     return keyspace, key, value, deadline_ms, type_
 
 
-def _take_bytes(record: dict[str, Any], name: str) -> bytes:
-    coded = f"{name}_base64"
-    if (name in record) == (coded in record):
+def _take_bytes(record: dict[str, Any], name: str, coded: str) -> bytes:
+    is_text = name in record
+    if is_text == (coded in record):
         raise ValueError(f"give either {name!r} or {coded!r}")
-    given = record[name] if name in record else record[coded]
-    if not isinstance(given, str):
-        raise ValueError(f"{name!r} is text, not {type(given).__name__}")
-    if name in record:
-        try:
-            return given.encode()
-        except UnicodeEncodeError as error:
-            raise ValueError(f"{name!r} holds half a surrogate pair") from error
+    given = record[name if is_text else coded]
+    if type(given) is not str:
+        kind = "dict" if type(given) is tuple else type(given).__name__
+        raise ValueError(f"{name!r} is text, not {kind}")
     try:
-        return b64decode(given, validate=True)
-    except (binascii.Error, ValueError) as error:
-        raise ValueError(f"{coded!r} is not base64") from error
+        return given.encode() if is_text else binascii.a2b_base64(given, strict_mode=True)
+    except ValueError as error:
+        problem = f"{name!r} holds half a surrogate pair" if is_text else f"{coded!r} is not base64"
+        raise ValueError(problem) from error
 
 
 def _take_number(record: dict[str, Any], name: str, least: int, most: int) -> int:
