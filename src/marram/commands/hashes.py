@@ -209,12 +209,17 @@ def _sample_fields(view: View, hash_: Hash, count: int) -> list[bytes]:
 
 
 def hscan(view: View, args: Args) -> Reply:
-    """HSCAN key cursor [MATCH pattern] [COUNT count]."""
+    """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]."""
+    at = 3
+    while at < len(args) and args[at].upper() != b"NOVALUES":
+        at += 2
+    has_values, args = at >= len(args), [*args[:at], *args[at + 1 :]]
     hash_ = _hash_at(view, args[1])
     stored = hash_.stored()  # a cursor counts expired fields too, as long as they are stored
     cursor, fields = scanned(args, stored.count(), stored.names, _LISTED_MAX)
     pairs = zip(fields, hash_.get_many(fields), strict=True)
-    return [cursor, flat([pair for pair in pairs if pair[1] is not None])]
+    found = flat([pair for pair in pairs if pair[1] is not None])
+    return [cursor, found if has_values else found[::2]]
 
 
 _row: Final = partial(row, "hash", since="2.0.0")
@@ -246,6 +251,6 @@ ROWS: Final[tuple[Command, ...]] = (
          "Adds a decimal fraction to a field.", since="2.6.0", access="RW access update"),
     _row("hrandfield", hrandfield, -2, "readonly", "key [count [WITHVALUES]]",
          "Gives fields at random.", since="6.2.0", tips="nondeterministic_output"),
-    _row("hscan", hscan, -3, "readonly", "key cursor [MATCH pattern] [COUNT count]",
+    _row("hscan", hscan, -3, "readonly", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
          "Lists the fields, some at a time.", since="2.8.0", tips="nondeterministic_output"),
 )  # fmt: skip

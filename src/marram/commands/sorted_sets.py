@@ -38,7 +38,16 @@ from marram.commands.scores import (
     score_of,
 )
 from marram.commands.sets import limit_of
-from marram.commands.spec import SYNTAX, Args, Command, CommandError, Events, Reply, integer
+from marram.commands.spec import (
+    SYNTAX,
+    Args,
+    Command,
+    CommandError,
+    Events,
+    Reply,
+    integer,
+    wrong_arity,
+)
 from marram.foundation.coding.batch import Batch, changes_of
 from marram.foundation.coding.collections import ADD, FEW, REMOVE, SORTED_SET, Set, SortedSet
 from marram.foundation.coding.entry import WrongType
@@ -63,8 +72,8 @@ def _zset_at(view: View, key: bytes) -> SortedSet:
 
 
 def items_of(pairs: Iterable[Pair]) -> list[bytes]:
-    """The items of a step that adds members."""
-    return [item for score, member in pairs for item in (score_bytes(score), member)]
+    """The items of a step that adds members. As in Redis, a score of -0 is stored as 0."""
+    return [item for score, member in pairs for item in (score_bytes(score or 0.0), member)]
 
 
 # -- adding ----------------------------------------------------------------------------------------
@@ -77,7 +86,7 @@ def zadd(view: View, args: Args) -> Reply:
         score = _zset_at(view, args[1]).score(member)
         if score == given_score:
             return 0
-        items = [score_bytes(given_score), member]
+        items = [score_bytes(given_score or 0.0), member]
         return adding(int(score is None), view, args[1], SORTED_SET, ADD, items)
     at, options = 2, set[bytes]()
     while at < len(args) and args[at].upper() in _ADD_OPTIONS:
@@ -146,7 +155,7 @@ def zincrby(view: View, args: Args) -> Reply:
             raise CommandError(_NOT_A_NUMBER)
         if score == before:
             return score
-    return adding(score, view, args[1], SORTED_SET, ADD, [score_bytes(score), member])
+    return adding(score, view, args[1], SORTED_SET, ADD, [score_bytes(score or 0.0), member])
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -169,15 +178,28 @@ def zmscore(view: View, args: Args) -> Reply:
 
 
 def zrank(view: View, args: Args) -> Reply:
-    """ZRANK key member."""
+    """ZRANK key member [WITHSCORE]."""
+    if len(args) > 3:
+        return _with_score(zrank, view, args)
     return _zset_at(view, args[1]).rank(args[2])
 
 
 def zrevrank(view: View, args: Args) -> Reply:
-    """ZREVRANK key member."""
+    """ZREVRANK key member [WITHSCORE]."""
+    if len(args) > 3:
+        return _with_score(zrevrank, view, args)
     zset = _zset_at(view, args[1])
     rank = zset.rank(args[2])
     return None if rank is None else zset.count() - 1 - rank
+
+
+def _with_score(rank_of: Any, view: View, args: Args) -> Reply:
+    if len(args) > 4:
+        raise wrong_arity(args[0].decode().lower())
+    if args[3].upper() != b"WITHSCORE":
+        raise CommandError(SYNTAX)
+    rank = rank_of(view, args[:3])
+    return NULL_ARRAY if rank is None else [rank, zscore(view, args)]
 
 
 def zcount(view: View, args: Args) -> Reply:
@@ -456,8 +478,9 @@ def _join(
         for member, score in scores.items():
             if common is not None and member not in common:
                 continue
-            weighted = _number(score * weight)
-            before = found.get(member)
+            before, weighted = found.get(member), score * weight
+            if before is None or kind == "zunion":  # ZINTER lets inf * 0 spoil the sum, as in Redis
+                weighted = _number(weighted)
             if before is None:
                 found[member] = weighted
             elif aggregate == b"SUM":
@@ -561,9 +584,9 @@ ROWS: Final[tuple[Command, ...]] = (
          since="1.2.0"),
     _row("zmscore", zmscore, -3, "fast readonly", "key member...", "Gives several scores.",
          since="6.2.0"),
-    _row("zrank", zrank, 3, "fast readonly", "key member",
+    _row("zrank", zrank, -3, "fast readonly", "key member [WITHSCORE]",
          "Gives a member's rank, lowest first.", since="2.0.0"),
-    _row("zrevrank", zrevrank, 3, "fast readonly", "key member",
+    _row("zrevrank", zrevrank, -3, "fast readonly", "key member [WITHSCORE]",
          "Gives a member's rank, highest first.", since="2.0.0"),
     _row("zcount", zcount, 4, "fast readonly", "key min max",
          "Counts the members of a range of scores.", since="2.0.0"),
@@ -605,10 +628,10 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("zmpop", zmpop, -4, "movablekeys write", "numkeys key... (MIN|MAX) [COUNT count]",
          "Pops members from the first sorted set that exists.", since="7.0.0", keys=_NONE,
          find_keys=counted_keys, access="RW access delete", events=_mpop_events),
-    _row("bzpopmin", partial(_bzpop, side=b"MIN"), -3, "blocking fast noscript write",
+    _row("bzpopmin", partial(_bzpop, side=b"MIN"), -3, "blocking fast write",
          "key... timeout", "ZPOPMIN on the first key that exists; may block.", since="5.0.0",
          keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmin"),
-    _row("bzpopmax", partial(_bzpop, side=b"MAX"), -3, "blocking fast noscript write",
+    _row("bzpopmax", partial(_bzpop, side=b"MAX"), -3, "blocking fast write",
          "key... timeout", "ZPOPMAX on the first key that exists; may block.", since="5.0.0",
          keys=(1, -2, 1), control=True, access="RW access delete", events="zpopmax"),
     _row("bzmpop", _bzmpop, -5, "blocking movablekeys write",

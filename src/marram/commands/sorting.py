@@ -5,6 +5,7 @@ Threading: pure handlers (spec.py).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -138,8 +139,8 @@ def _number_of(weight: bytes | None) -> float:
 
 
 def _is_set(view: View, key: bytes) -> bool:
-    entry = view.entry(key)
-    return entry is not None and entry.type == SET
+    entry = view.stored(key)
+    return entry is not None and not is_string(entry) and entry[2] == SET
 
 
 def sort(view: View, args: Args) -> Reply:
@@ -152,8 +153,8 @@ def sort(view: View, args: Args) -> Reply:
     )
     if not options.keeps_order:
         elements = _in_order(view, elements, options)
-    elif options.target is not None and _is_set(view, args[1]):
-        elements.sort(reverse=options.is_descending)  # a set has no order to keep
+    elif _is_set(view, args[1]):
+        elements.sort(reverse=options.is_descending)  # a set has no order; scripts need one
     start = max(0, options.offset)
     stop = len(elements) if options.limit < 0 else start + options.limit
     elements = elements[start:stop]
@@ -166,30 +167,30 @@ def sort(view: View, args: Args) -> Reply:
     return Batch(len(items), store(view, options.target, LIST, PUSH_TAIL, items))
 
 
+def _operands(args: Args) -> Iterator[tuple[bytes, int]]:
+    """Yield each BY, GET and STORE with the index of its operand, which may be any word."""
+    at = 2
+    while at + 1 < len(args):
+        option = args[at].upper()
+        if option in (b"BY", b"GET", b"STORE"):
+            yield option, at + 1
+        at += {b"BY": 2, b"GET": 2, b"STORE": 2, b"LIMIT": 3}.get(option, 1)
+
+
 def _keys(args: Args) -> list[int]:
     """The indexes of the keys: the first argument, and the one after the last STORE."""
-    stores = [at + 1 for at, word in enumerate(args[:-1]) if at > 1 and word.upper() == b"STORE"]
+    stores = [at for option, at in _operands(args) if option == b"STORE"]
     return [1, *stores[-1:]] if len(args) > 1 else []
-
-
-def _ranges(args: Args) -> list[KeyRange]:
-    """BY and GET may read any key."""
-    words = [word.upper() for word in args[2:-1]]
-    patterns = [args[at + 3] for at, word in enumerate(words) if word in (b"BY", b"GET")]
-    return [(b"", None)] if any(b"*" in pattern for pattern in patterns) else []
 
 
 def _patterns(args: Args) -> list[tuple[str, bytes]]:
     """(option, pattern) of each BY and GET."""
-    found = []
-    words = iter(args[2:])
-    for word in words:
-        option = word.upper()
-        if option in (b"BY", b"GET"):
-            found.append((option.decode(), next(words, b"")))
-        elif option == b"STORE":
-            next(words, b"")  # the destination may be called "by" or "get"
-    return found
+    return [(option.decode(), args[at]) for option, at in _operands(args) if option != b"STORE"]
+
+
+def _ranges(args: Args) -> list[KeyRange]:
+    """BY and GET may read any key."""
+    return [(b"", None)] if any(b"*" in pattern for _, pattern in _patterns(args)) else []
 
 
 _row: Final = partial(row, "generic")

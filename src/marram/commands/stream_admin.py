@@ -30,6 +30,7 @@ from marram.foundation.coding.collections import number
 from marram.foundation.coding.streams import (
     CONSUMER,
     GROUP,
+    LAST_ID,
     NO_CONSUMER,
     NO_GROUP,
     NO_ID,
@@ -99,7 +100,7 @@ def _xgroup_setid(view: View, args: Args) -> Reply:
             raise CommandError(SYNTAX)
         read = _entries_read(args[6])
     stream, _ = _known_group(view, args)
-    last = stream.last if args[4] == b"$" else id_of(args[4])
+    last = {b"$": stream.last, b"-": NO_ID, b"+": LAST_ID}.get(args[4]) or id_of(args[4])
     return Batch(OK, [stream_edit(view, args[2], [step(GROUP, [args[3], last, number(read + 1)])])])
 
 

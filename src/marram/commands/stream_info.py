@@ -57,6 +57,7 @@ def of_consumers(group: Group, now_ms: int) -> list[Fields]:
             b"name": name,
             b"pending": consumer.count,
             b"idle": max(0, now_ms - consumer.seen_ms),
+            b"inactive": max(0, now_ms - consumer.seen_ms),
         }
         for name, consumer in sorted(group.consumers.items())
     ]
@@ -90,6 +91,7 @@ def _group(stream: Stream, name: bytes, group: Group, count: int | None) -> Fiel
             {
                 b"name": own,
                 b"seen-time": consumer.seen_ms,
+                b"active-time": consumer.seen_ms,
                 b"pel-count": consumer.count,
                 b"pending": [[id_, it.time_ms, it.count] for id_, it in pending(consumer)],
             }

@@ -31,6 +31,7 @@ from marram.commands.spec import (
 from marram.commands.stream_ids import (
     NOT_ZERO,
     TWO_TRIMS,
+    before,
     bound,
     id_of,
     new_id,
@@ -329,10 +330,12 @@ def xread(view: View, args: Args) -> Reply:
         stream = stream_at(view, key)
         if text == b">":
             raise CommandError(_NOT_IN_XREAD)
-        if text != b"$":
+        if text not in (b"$", b"+"):
             last = id_of(text)
         else:
             last = NO_ID if stream is None else stream.last
+            if text == b"+" and stream is not None and (newest := stream.end(reverse=True)):
+                last = before(newest)
         if last != LAST_ID:  # no entry can follow that id
             keys.append(key)
             ids.append(next_id(last))
@@ -349,6 +352,8 @@ def xreadgroup(view: View, args: Args) -> Reply:
         _group(view, key, wanted.group, _READING)
         if text == b"$":
             raise CommandError(_NOT_IN_XREADGROUP)
+        if text == b"+":
+            raise CommandError(_NOT_IN_XREADGROUP.replace("$", "+"))
         if text != b">":
             id_of(text)
 
@@ -585,7 +590,7 @@ def xautoclaim(view: View, args: Args) -> Reply:
             just_id = True
         elif given.upper() == b"COUNT" and (operand := next(words, None)) is not None:
             count = integer(operand, "ERR COUNT must be > 0")
-            if count < 1:
+            if not 1 <= count <= _COUNT_MAX // 16:  # the bound is Redis's
                 raise CommandError("ERR COUNT must be > 0")
         else:
             raise CommandError(SYNTAX)

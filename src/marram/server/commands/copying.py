@@ -128,8 +128,10 @@ def _moved_keys(args: Args) -> list[int]:
     """Return the indexes of MIGRATE's keys."""
     if args[3]:
         return [3]
-    places = (at for at in range(6, len(args)) if args[at].upper() == b"KEYS")
-    return list(range(next(places, len(args)) + 1, len(args)))
+    at = 6
+    while at < len(args) and args[at].upper() != b"KEYS":  # a password may be "keys", too
+        at += {b"AUTH": 2, b"AUTH2": 3}.get(args[at].upper(), 1)
+    return list(range(at + 1, len(args)))
 
 
 # -- the table -------------------------------------------------------------------------------------

@@ -390,7 +390,10 @@ local function named(given)
   return name, f, description, flags
 end
 
+local scope = own -- the globals that a library sees now
+
 local function register(...)
+  check(scope ~= own, 'redis.register_function can only be called on FUNCTION LOAD command')
   local count = select('#', ...)
   check(count == 1 or count == 2, 'wrong number of arguments to redis.register_function')
   local name, f, description, flags = ...
@@ -417,7 +420,6 @@ for _, name in ipairs{'log', 'LOG_DEBUG', 'LOG_VERBOSE', 'LOG_NOTICE', 'LOG_WARN
 end
 at_load = setmetatable({redis = lock(setmetatable(at_load, missing))}, missing)
 
-local scope = own
 local seen_by_library = setmetatable({}, {
   __index = function(_, name) return scope[name] end, __newindex = keep_out, __metatable = nothing,
 })
