@@ -37,7 +37,7 @@ def locked() -> World:
 def test_hello_says_who_is_here_and_keeps_the_protocol(client: Client) -> None:
     assert client("HELLO") == {
         b"server": b"redis",
-        b"version": b"7.0.15",
+        b"version": b"7.4.0",
         b"proto": 2,
         b"id": client.session.id,
         b"mode": b"standalone",

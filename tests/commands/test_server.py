@@ -42,7 +42,7 @@ def test_info_has_what_clients_look_for(world: World, client: Client) -> None:
     client("GET", "missing")
     fields = info(client)
     expected = {
-        "redis_version": "7.0.15", "redis_mode": "standalone", "arch_bits": "64", "loading": "0",
+        "redis_version": "7.4.0", "redis_mode": "standalone", "arch_bits": "64", "loading": "0",
         "role": "master", "cluster_enabled": "0", "connected_clients": "1", "maxmemory": "0",
         "keyspace_hits": "1", "keyspace_misses": "1", "total_commands_processed": "5",
         "db0": "keys=2,expires=1,avg_ttl=0", "durability": "sync", "aof_enabled": "1",

@@ -32,7 +32,7 @@ from marram.commands.spec import (
     Reply,
     integer,
 )
-from marram.foundation.coding.batch import Batch, changes_of, edit_of
+from marram.foundation.coding.batch import Batch, Change, changes_of, edit_of
 from marram.foundation.coding.collections import (
     DROP,
     INSERT,
@@ -203,6 +203,10 @@ def ltrim(view: View, args: Args) -> Reply:
         if count
     ]
     return Batch(OK, changes[:1] if first == end else changes)
+
+
+def _trim_nothing(view: View, args: Args) -> Change:
+    return take(view, args[1], LIST, POP_HEAD, [number(0)], 1)
 
 
 def lrem(view: View, args: Args) -> Reply:
@@ -415,7 +419,7 @@ ROWS: Final[tuple[Command, ...]] = (
          access="RW update"),
     _row("lrange", lrange, 4, "readonly", "key start stop", "Gives a range of elements."),
     _row("ltrim", ltrim, 4, "write", "key start stop", "Removes what is outside of a range.",
-         access="RW delete"),
+         access="RW delete", touch=_trim_nothing),
     _row("lrem", lrem, 4, "write", "key count element", "Removes elements that equal a value.",
          access="RW delete"),
     _row("linsert", linsert, 5, "denyoom write", "key (BEFORE|AFTER) pivot element",
@@ -433,17 +437,17 @@ ROWS: Final[tuple[Command, ...]] = (
     _row("lmpop", lmpop, -4, "movablekeys write", "numkeys key... (LEFT|RIGHT) [COUNT count]",
          "Pops elements from the first list that exists.", since="7.0.0", keys=_NONE,
          find_keys=counted_keys, access="RW access delete", events=_mpop_events),
-    _row("blpop", partial(_blpop, side=b"LEFT"), -3, "blocking noscript write", "key... timeout",
+    _row("blpop", partial(_blpop, side=b"LEFT"), -3, "blocking write", "key... timeout",
          "LPOP on the first list that exists; may block.", since="2.0.0", keys=(1, -2, 1),
          control=True, access="RW access delete", events="lpop"),
-    _row("brpop", partial(_blpop, side=b"RIGHT"), -3, "blocking noscript write", "key... timeout",
+    _row("brpop", partial(_blpop, side=b"RIGHT"), -3, "blocking write", "key... timeout",
          "RPOP on the first list that exists; may block.", since="2.0.0", keys=(1, -2, 1),
          control=True, access="RW access delete", events="rpop"),
-    _row("blmove", _blmove, 6, "blocking denyoom noscript write",
+    _row("blmove", _blmove, 6, "blocking denyoom write",
          "source destination (LEFT|RIGHT) (LEFT|RIGHT) timeout", "LMOVE; waits for an element.",
          since="6.2.0", keys=_TWO, control=True, access="RW access delete, RW insert",
          events=_move_events),
-    _row("brpoplpush", _brpoplpush, 4, "blocking denyoom noscript write",
+    _row("brpoplpush", _brpoplpush, 4, "blocking denyoom write",
          "source destination timeout", "RPOPLPUSH; waits for an element.", since="2.2.0",
          keys=_TWO, control=True, access="RW access delete, RW insert",
          events=Events(added="lpush", removed="rpop")),

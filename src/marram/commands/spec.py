@@ -36,6 +36,7 @@ from typing import Any, Final
 
 from marram import compiled
 from marram.errors import Error
+from marram.foundation.coding.batch import Change
 from marram.foundation.coding.entry import MAX_MS
 from marram.storage.store.clock import store_time
 from marram.storage.store.view import View
@@ -183,6 +184,9 @@ class Command:
     # Its keyspace events: one name, Events, or a function of the arguments. The default name is
     # the command's own for a collection's command, and "set" for any other.
     events: str | Events | Callable[[Args], Events] = ""
+    # For a write that Redis reports even if it changes nothing, as LTRIM: a change without effect.
+    # It replaces an empty batch while clients watch keys, track them or get keyspace events.
+    touch: Callable[[View, Args], Change] | None = field(default=None)
     # Whether a missing key causes a "keymiss" event. Default: yes for keys that it only reads.
     keymiss: bool | None = None
 

@@ -113,6 +113,18 @@ SCRIPTS = {
         xread streams t 18446744073709551615-18446744073709551615; sscan s 00; sscan s +0
         scan 99999999999999999999; hscan h ''; hscan h 99999999999999999999
     """,
+    "edges": """
+        zadd z -0.0 a; zscore z a; zincrby z -0 b; zscore z b; zadd f inf m; zadd g inf m
+        zinter 2 f g weights 1 0 withscores; zinter 2 f g weights 0 1 withscores
+        zinter 2 f g weights 1 0 aggregate min withscores; zunion 2 f g weights 1 0 withscores
+        rpush l a; watch l; ltrim l 0 -1; multi; llen l; exec; watch no; ltrim no 0 -1; multi; exec
+        xadd x 1 a 1; xgroup create x g 0; xgroup setid x g +; xinfo groups x; xgroup setid x g -
+        xinfo groups x; xautoclaim x g c 0 0 count 8070450532247928833; sadd s b c a
+        eval "return redis.call('sort', 's', 'by', 'nosort')" 0; acl cat NON_exists
+        acl setuser u +get|a|b; acl setuser u +config|get|b; config set maxmemory-clients 101%
+        command getkeys migrate h 1 '' 0 5 auth keys keys k
+        command getkeys migrate h 1 '' 0 5 auth2 keys keys keys k
+    """,
     "multi": """
         exec; discard; multi; multi; watch a; exec; multi; get; discard; multi; get; set a b
         foo; exec; get a; multi; set a b; get a; incr a; exec; multi; exec x; multi; save; exec
@@ -127,6 +139,19 @@ SCRIPTS = {
 OF_OUR_OWN = {"auth": {"no_multi"}, "hello": {"no_multi"}, "replicaof": {"no_multi"},
               "slaveof": {"no_multi"}, "client|reply": {"no_multi"}}  # fmt: skip
 """Flags that Redis's commands do not have (docs/protocols/deviations.md)."""
+
+
+SINCE_7_2 = {
+    **{name: {"arity": -3} for name in (b"zrank", b"zrevrank")},
+    **{
+        name: {"flags": {"write", "blocking", *more.split()}}  # without noscript
+        for name, more in {
+            b"blpop": "", b"brpop": "", b"blmove": "denyoom", b"brpoplpush": "denyoom",
+            b"bzpopmin": "fast", b"bzpopmax": "fast",
+        }.items()
+    },
+}  # fmt: skip
+"""What later versions of Redis describe differently."""
 
 
 def described(entry: list[Any]) -> dict[str, Any]:
@@ -154,7 +179,8 @@ def test_every_command_is_described_as_redis_describes_it(
     assert len(shared) > 150
     for name in shared:
         ask = [b"COMMAND", b"INFO", name]
-        assert described(ours(client, ask)[0]) == described(redis.ask(*ask)[0]), name
+        expected = described(redis.ask(*ask)[0]) | SINCE_7_2.get(name, {})
+        assert described(ours(client, ask)[0]) == expected, name
 
 
 @pytest.mark.parametrize("script", SCRIPTS)

@@ -93,7 +93,7 @@ def _cat(context: Context, args: Args) -> Reply:
         return [name.encode() for name in CATEGORIES]
     wanted = _text(args[2]).lower()
     if wanted not in CATEGORIES:
-        raise CommandError(f"ERR Unknown category '{wanted}'")
+        raise CommandError(f"ERR Unknown category '{_text(args[2])}'")
     rows = [each for row in context.node.rows for each in (row, *row.subcommands)]
     return [row.name.encode() for row in rows if wanted in categories(row)]
 
@@ -152,8 +152,11 @@ def _log(context: Context, args: Args) -> Reply:
             b"context": entry.context.encode(),
             b"object": entry.object,
             b"username": _raw(entry.username),
-            b"age-seconds": max(0, context.now_ms - entry.at_ms) / 1000,
-            b"client-info": entry.client.encode(),
+            b"age-seconds": max(0, context.wall_ms - entry.at_ms) / 1000,
+            b"client-info": _raw(entry.client),
+            b"entry-id": entry.number,
+            b"timestamp-created": entry.created_ms,
+            b"timestamp-last-updated": entry.at_ms,
         }
         for entry in list(log)[:count]
     ]

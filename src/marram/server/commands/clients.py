@@ -159,7 +159,7 @@ def _kill(context: Context, args: Args) -> Reply:
         address = _shown(args[2])
         for session in context.node.clients:
             if session.address == address:
-                context.disconnect(session)
+                context.node.disconnect(session)
                 return OK
         raise CommandError("ERR No such client")
     wanted = _kill_filter(context, args)
@@ -169,7 +169,7 @@ def _kill(context: Context, args: Args) -> Reply:
         if wanted.matches(session) and not (wanted.skip_me and session is context.session)
     ]
     for session in victims:
-        context.disconnect(session)
+        context.node.disconnect(session)
     return len(victims)
 
 
@@ -242,8 +242,7 @@ def _unblock(context: Context, args: Args) -> Reply:
 
 
 def _lines(context: Context, sessions: Iterable[Session]) -> Verbatim:
-    now_ms = context.now_ms
-    lines = [session.describe(now_ms) + "\n" for session in sessions]
+    lines = [context.node.describe(session) + "\n" for session in sessions]
     return Verbatim("".join(lines).encode("utf-8", "surrogateescape"))
 
 

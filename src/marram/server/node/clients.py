@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import starmap
 from typing import Final
 
 from marram.foundation.env.api import Env
@@ -45,9 +46,11 @@ class Clients:
     """The open sessions by id, and their held commands."""
 
     def __init__(
-        self, env: Env, loop: Loop, resume: Resume, settle: Settle, on_change: Callable[[], None]
-    ) -> None:
-        """on_change: called when `paused` may have changed."""
+        self, env: Env, loop: Loop, resume: Resume, settle: Settle, on_change: Callable[[], None],
+        may_write: Callable[[Row, list[bytes]], bool],
+    ) -> None:  # fmt: skip
+        """on_change: called when `paused` may have changed. may_write: whether a call may write."""
+        self._may_write = may_write
         self._env = env
         self._loop = loop
         self._resume = resume
@@ -171,9 +174,9 @@ class Clients:
         if self.is_moving is not None and self.is_moving(session, row, args):
             return True
         if self._is_paused and row.name != _UNPAUSE:
-            if not self._pause_writes_only or row.may_write:
+            if not self._pause_writes_only or self._may_write(row, args):
                 return True
-            if row.name == "exec" and any(r.may_write for r, _ in session.queue or ()):
+            if row.name == "exec" and any(starmap(self._may_write, session.queue or ())):
                 return True
         if self._is_leaderless and (
             row.name == "exec" or (session.queue is None and (row.reveals or row.may_write))

@@ -22,9 +22,9 @@ from marram.storage.store.view import View
 if TYPE_CHECKING:
     from marram.server.node.node import Node
 
-COMPATIBLE_VERSION: Final = "7.0.15"
-"""The Redis version that the server announces. Clients choose by it which commands they send, and
-the tests compare with that version."""
+COMPATIBLE_VERSION: Final = "7.4.0"
+"""The Redis version that the server announces. Clients choose by it which commands they send, so
+the server has every command and option on data of that version (docs/protocols/deviations.md)."""
 
 
 class Context:
@@ -90,16 +90,6 @@ class Context:
             session.log_out(node.users.default)
         else:
             session.log_in(node.users.default)
-
-    def disconnect(self, session: Session) -> None:
-        """Disconnect a client once its replies so far are sent.
-
-        Another client's session ends at once, so that later commands no longer list it.
-        """
-        close = session.close
-        if session is not self.session:
-            self.node.close_session(session)
-        close()
 
     def push(self, message: Push) -> None:
         """Send the session a push message, in order with its replies."""

@@ -136,6 +136,13 @@ class Libraries:
             raise CommandError("ERR Function not found")
         return function
 
+    def only_reads(self, name: bytes) -> bool:
+        """Whether a function with this name exists, and has the flag no-writes."""
+        try:
+            return "no-writes" in self.find(name).flags
+        except CommandError:
+            return False
+
     def call(self, function: Function, command: Args, num_keys: int, *, reads_only: bool) -> Reply:
         """Run a function from find(). command: all arguments of FCALL. Raises CommandError."""
         scripts, lua = self._node.scripts, self._lua

@@ -13,7 +13,7 @@ returns to it through Loop.call_soon_threadsafe().
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Final, cast
 
 from marram.commands.spec import Command
 from marram.foundation.coding.batch import KEYSPACES, Batch, Change
@@ -35,7 +35,7 @@ from marram.server.node.parameters import Parameters
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.pipeline import Pipeline
 from marram.server.node.pubsub import Channels
-from marram.server.node.rows import Rows
+from marram.server.node.rows import Row, Rows
 from marram.server.node.scripts import Scripts
 from marram.server.node.session import Push, Session
 from marram.server.node.settings import Settings
@@ -101,8 +101,9 @@ class Node(Pipeline):
         Pipeline.__init__(self, store, settings, env, Rows(commands))
         self.loop: Loop = loop
         self.on_shutdown = None
+        self.session = cast(Session, None)  # until the first command
         on_change = self._update_needs_checks
-        self.clients = Clients(env, loop, self.resume, self.settle, on_change)
+        self.clients = Clients(env, loop, self.resume, self.settle, on_change, self._may_write)
         self.channels: Channels = Channels(settings)
         self.shard_channels: Channels = Channels(settings, b"s")
         self.transactions = Transactions(self, store)
@@ -167,10 +168,23 @@ class Node(Pipeline):
             self.snapshots.close_all(session)
             self.feeds.drop(session)
             self.waiting.drop(session)
-            if session in self.tracking.by_session:
-                self.tracking.set(session, None)
+            self.tracking.drop(session)
             self.monitors.drop(session)
             session.end()
+
+    def disconnect(self, session: Session) -> None:
+        """Disconnect a client once its replies so far are sent.
+
+        Another client's session ends at once, so that later commands no longer list it.
+        """
+        close = session.close
+        if session is not self.session:
+            self.close_session(session)
+        close()
+
+    def describe(self, session: Session) -> str:
+        """Return a session's line in CLIENT LIST."""
+        return session.describe(self.now_ms, *self.tracking.describe(session))
 
     def select(self, session: Session, keyspace: int) -> None:
         """Change the keyspace a session works in."""
@@ -216,6 +230,7 @@ class Node(Pipeline):
         """CONFIG RESETSTAT."""
         self.rows.reset()
         self.errors.clear()
+        self.users.denials.clear()
         self.traffic.reset()  # in place, because the listeners keep a reference
         self.clients.opened = 0
         self.peak_bytes = 0
@@ -267,6 +282,8 @@ class Node(Pipeline):
     def _settings_changed(self) -> None:
         settings = self.settings
         self.slowlog.resize(settings.slowlog_entries)
+        self.users.resize_log(settings.acl_log_entries)
+        self.tracking.trim()
         self.latency.threshold_ms = settings.latency_ms
         self.notices.choose(settings.notify)
         if settings.password is not self._password:
@@ -280,6 +297,14 @@ class Node(Pipeline):
                 if not session.authenticated:
                     self.logins.accept(session)
         self._update_needs_checks()
+
+    def _may_write(self, row: Row, args: list[bytes]) -> bool:
+        """Whether a call may write. A script or function with the flag no-writes does not."""
+        if not (row.is_script and row.may_write):
+            return row.may_write
+        if row.name == "fcall":
+            return not self.libraries.only_reads(args[1])
+        return not self.scripts.only_reads(args[1], is_text=row.name == "eval")
 
     def _upstream(self) -> str:
         """Return the primary's address as CONFIG shows it: "host port", or "" if there is none."""

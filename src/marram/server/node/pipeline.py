@@ -196,6 +196,9 @@ class Pipeline:
                     if started_ns:
                         self._measure(session, row, args, started_ns)
                     return reply  # type: ignore[no-any-return]
+                if self._watched and row.command.touch is not None:
+                    row.calls -= 1
+                    return self._execute_fully(session, args)
             elif row.lookup and (reply is None or row.many_keys):
                 row.count_misses(reply)
             if started_ns:
@@ -274,6 +277,7 @@ class Pipeline:
         if not session.user.is_free:
             denied = session.user.denies(row.command, args)
             if denied is not None:
+                session.last_row = row
                 self.users.note(session, denied, session.user.name)
                 return no_permission(denied)
         if self.scripts.is_busy and not _runs_during_script(row, args):
@@ -362,6 +366,8 @@ class Pipeline:
         denied = None if session.user.is_free else session.user.denies(row.command, args)
         if denied is None:
             return self.run(session, row, args)
+        row.rejected += 1
+        self.users.note(session, denied, session.user.name)
         return self._error(no_longer_permitted(denied))
 
     def run(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
@@ -369,6 +375,8 @@ class Pipeline:
         row.calls += 1
         session.last_row = row
         session.last_ms = self.now_ms
+        if self.needs_checks and row.is_script and self.monitors.sessions:
+            self.monitors.show(session, args, self._clock.wall_ms())  # before what it calls
         started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
         reply = self._call(session, row, args)
         session.last_row = row  # again, because EXEC's queued commands have overwritten it
@@ -383,10 +391,15 @@ class Pipeline:
         return reply
 
     def run_in_script(self, session: Session, row: Row, args: list[bytes]) -> Reply | Deferred:
-        """Run a script's command that passed the checks. It is timed as a part of the script."""
+        """Run a script's command that passed the checks."""
         row.calls += 1
         session.last_row = row
+        started_ns = ask(self._monotonic_ns) if row.timed or self._time_all else 0
         reply = self._call(session, row, args)
+        if started_ns:
+            self._measure(session, row, args, started_ns)
+        if self.needs_checks and self.tracking.by_session:
+            self.tracking.note_read(session, row, args)
         if self.needs_checks and self.monitors.sessions and row.shown:
             self.monitors.show(session, args, self._clock.wall_ms())
         return reply
@@ -410,6 +423,10 @@ class Pipeline:
                         self._write_if_possible(view, batch)
                     elif type(batch) is not Batch or batch.changes:
                         self._write(view, batch)
+                    elif row.command.touch is not None and (
+                        self._watched or self.tracking.by_session or self.notices.classes
+                    ):
+                        self._write(view, Batch(None, [row.command.touch(view, args)]))
                 if row.lookup:
                     row.count_misses(reply)
             if view.expired:
@@ -544,7 +561,10 @@ class Pipeline:
         return self._error(self.refusal(error))
 
     def _error(self, refusal: str) -> ErrorReply:
-        reply = ErrorReply(refusal)
+        return self.count_error(ErrorReply(refusal))
+
+    def count_error(self, reply: ErrorReply) -> ErrorReply:
+        """Count an error reply for INFO, and return it."""
         self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
         return reply
 
@@ -570,14 +590,16 @@ class Pipeline:
     ) -> None:
         """Mark a session as blocked until its deferred reply is there, and count that reply."""
         session.blocked = deferred
+        blocked_ns = ask(self._monotonic_ns) if started_ns else 0
 
         def over(reply: Any) -> None:
             session.blocked = None
             if type(reply) is ErrorReply:
                 row.failed += 1
-                self.errors[reply.code] = self.errors.get(reply.code, 0) + 1
-            if started_ns and row.measured_to_end:
-                self._measure(session, row, args, started_ns)
+                self.count_error(reply)
+            if started_ns:
+                waited_ns = 0 if row.measured_to_end else ask(self._monotonic_ns) - blocked_ns
+                self._measure(session, row, args, started_ns + waited_ns)
 
         deferred.on_done(over)
 

@@ -27,16 +27,32 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from marram.commands.glob import Glob
-from marram.commands.spec import Args, Command, flags
+from marram.commands.spec import Args, Command, CommandError, flags
 from marram.errors import Error
 from marram.foundation.coding.prefix import after_prefix
 from marram.server.commands.introspection import CATEGORIES, READ, WRITE, categories, needs
 
 _BOTH: Final = READ | WRITE
 
-_OTHERS: Final = flags("bgrewriteaof failover lolwut pfdebug pfselftest restore-asking")
-"""Commands that Redis has and this version lacks. Rules may name them."""
+_OTHERS: Final = flags("""
+    failover pfdebug pfselftest restore-asking module|load module|loadex module|unload
+    digest hotkeys increx msetex sflush trimslots xackdel xcfgset xdelex xidmprecord xnack
+    cluster|migration cluster|slot-stats cluster|syncslots
+    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset
+    arnext arop arring arscan arseek arset
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim
+    bitconvert bitrangeintarray bitroarop bless blmovem bzmove himport lmovem saddex sdiffcard
+    sexpire spersist spexpire spexpireat spttl sttl sunioncard zmove zmovemember
+    clusterscan commandlog delifeq client|capa client|import-source script|show cluster|flushslot
+    cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots
+    @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk
+    bgrewriteaof lolwut memory|malloc-stats cluster|myshardid
+""")
+"""Commands and categories of Redis 8 and Valkey 9 that this version lacks. Rules may name them, and
+the commands of modules, which have a dot in their names. Any other name is taken for a typo."""
 
+_OF_MODULE: Final = re.compile(r"[a-z_]+\.[a-z_]+(\|[a-z_]+)?")
+_BLANK: Final = re.compile(r"[\s\0]")
 _HASH: Final = re.compile("[0-9a-f]{64}")
 
 UNKNOWN: Final = "Unknown command or category name in ACL"
@@ -54,6 +70,9 @@ _BAD_HASH: Final = (
     "The password hash must be exactly 64 characters and contain only lowercase hexadecimal "
     "characters"
 )
+_NO_DATABASES: Final = (
+    "marram cannot restrict a user to some databases: remove the rule, and use key patterns"
+)
 _NO_FIRST: Final = "Allowing first-arg of a subcommand is not supported"
 
 
@@ -66,14 +85,21 @@ class RuleError(Error):
 
 
 class Denied(NamedTuple):
-    """Why a command may not run. kind: command, key or channel. name: the one that is denied."""
+    """Why a command may not run.
+
+    kind: command, key or channel. name: the one that is denied.
+    passed: how many of the command's keys or channels were allowed before it.
+    option: SORT's option whose pattern could name a key that is not allowed; otherwise "".
+    """
 
     kind: str
     name: bytes
+    passed: int = 0
+    option: str = ""
 
 
 class Pattern(NamedTuple):
-    """A key pattern of a selector. access: READ, WRITE or both. text: the glob."""
+    """A selector's pattern for keys or channels. access: READ, WRITE or both. text: the glob."""
 
     access: int
     text: str
@@ -103,8 +129,8 @@ class Selector:
     is_open: bool = False
     rules: tuple[str, ...] = ()
     keys: tuple[Pattern, ...] | None = ()
-    channels: tuple[str, ...] | None = ()
-    _known: dict[str, bool | tuple[bytes, ...]] = field(default_factory=dict, compare=False)
+    channels: tuple[Pattern, ...] | None = ()
+    _known: dict[str, bool | frozenset[bytes]] = field(default_factory=dict, compare=False)
 
     @property
     def is_free(self) -> bool:
@@ -124,7 +150,7 @@ class Selector:
     @property
     def channels_text(self) -> str:
         """The channel patterns, as ACL GETUSER shows them."""
-        return "&*" if self.channels is None else " ".join(f"&{name}" for name in self.channels)
+        return "&*" if self.channels is None else " ".join(f"&{p.text}" for p in self.channels)
 
     def __str__(self) -> str:
         reset = "" if self.channels is None else "resetchannels"
@@ -138,16 +164,22 @@ class Selector:
         if "no_auth" not in row.flags and not self._has_command(row, args):
             return Denied("command", row.name.encode())
         if self.keys is not None:
-            for index, access in needs(row, args):
+            keys = needs(row, args)
+            for passed, (index, access) in enumerate(keys):
                 if not self._has_key(args[index], access):
-                    return Denied("key", args[index])
-            usable = [p for p in self.keys if p.access == _BOTH or not row.writes]
+                    return Denied("key", args[index], passed)
+            # SORT only reads the keys that its patterns name, even if it stores the result.
+            access = _BOTH if row.writes and row.find_patterns is None else READ
             for start, stop in row.ranges(args):
-                if not any(p.access & READ and p.covers(start, stop) for p in usable):
-                    return Denied("key", start)
-        for name, is_pattern in _channels(row, args):
+                if not any(
+                    p.access & access == access and p.covers(start, stop) for p in self.keys
+                ):
+                    patterns = row.find_patterns(args) if row.find_patterns else []
+                    option, name = next((p for p in patterns if b"*" in p[1]), ("", start))
+                    return Denied("key", name, len(keys), option)
+        for passed, (name, is_pattern) in enumerate(_channels(row, args)):
             if not self.has_channel(name, is_pattern=is_pattern):
-                return Denied("channel", name)
+                return Denied("channel", name, passed)
         return None
 
     def _has_command(self, row: Command, args: Args) -> bool:
@@ -158,10 +190,10 @@ class Selector:
             return allowed
         return len(args) > 1 and args[1].lower() in allowed
 
-    def allows(self, row: Command) -> bool | tuple[bytes, ...]:
-        """Whether the rules allow a command; a tuple if only with one of these first arguments."""
+    def allows(self, row: Command) -> bool | frozenset[bytes]:
+        """Whether the rules allow a command; a set if only with one of these first arguments."""
         allowed: bool = self.is_open
-        first: tuple[bytes, ...] = ()
+        first: list[bytes] = []
         container = row.name.partition("|")[0]
         groups = categories(row)
         for rule in self.rules:
@@ -170,13 +202,13 @@ class Selector:
                 fits = name[1:] in groups
             elif "|" in name and "|" not in row.name and name.partition("|")[0] == row.name:
                 if not row.subcommands:
-                    first += (name.partition("|")[2].encode(),)
+                    first.append(_raw(name.partition("|")[2]))
                 continue
             else:
                 fits = name in (row.name, container)
             if fits:
-                allowed, first = rule[0] == "+", ()
-        return allowed or first or False
+                allowed, first = rule[0] == "+", []
+        return allowed or frozenset(first) or False
 
     def _has_key(self, key: bytes, access: int) -> bool:
         assert self.keys is not None
@@ -187,42 +219,8 @@ class Selector:
         if self.channels is None:
             return True
         if is_pattern:  # it must equal an allowed pattern; globs are not compared for inclusion
-            return name in (_raw(channel) for channel in self.channels)
-        return any(Glob(_raw(channel)).matches(name) for channel in self.channels)
-
-    # -- changing ----------------------------------------------------------------------------------
-
-    def changed(self, rule: str, find: Find) -> Selector:
-        """Return a copy with one more rule applied. Raises RuleError."""
-        word = rule.lower()
-        if word in _WHOLE:
-            return replace(self, **_WHOLE[word], _known={})
-        if rule[0] in "~%":
-            return replace(self, keys=_with_pattern(self.keys, rule))
-        if rule[0] == "&":
-            if self.channels is None:
-                raise RuleError(_ALL_CHANNELS)
-            name = _without_blanks(rule[1:])
-            return replace(self, channels=tuple(dict.fromkeys((*self.channels, name))))
-        if rule[0] in "+-" and len(rule) > 1:
-            _check_command(word, find)
-            kept = [old for old in self.rules if not f"{old[1:]}|".startswith(f"{word[1:]}|")]
-            return replace(self, rules=(*kept, word), _known={})
-        raise RuleError(SYNTAX)
-
-
-_WHOLE: Final[dict[str, dict[str, Any]]] = {
-    "allcommands": {"is_open": True, "rules": ()},
-    "+@all": {"is_open": True, "rules": ()},
-    "nocommands": {"is_open": False, "rules": ()},
-    "-@all": {"is_open": False, "rules": ()},
-    "allkeys": {"keys": None},
-    "~*": {"keys": None},
-    "resetkeys": {"keys": ()},
-    "allchannels": {"channels": None},
-    "&*": {"channels": None},
-    "resetchannels": {"channels": ()},
-}
+            return any(_raw(channel.text) == name for channel in self.channels)
+        return any(channel.glob.matches(name) for channel in self.channels)
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,7 +265,7 @@ class User:
             denied = selector.denies(row, args)
             if denied is None:
                 return None
-            if found is None or _RANK[denied.kind] > _RANK[found.kind]:
+            if found is None or _progress(denied) > _progress(found):
                 found = denied
         return found
 
@@ -285,54 +283,14 @@ class User:
 
     def set(self, rules: Sequence[str], find: Find) -> User:
         """Return a copy with all these rules applied, or raise RuleError, naming the bad one."""
-        user = self
+        draft = _UserDraft(self, find)
         for rule in _joined(rules):
             try:
-                user = user._changed(rule, find)
+                draft.apply(rule)
             except RuleError as error:
                 raise RuleError(f"Error in ACL SETUSER modifier '{rule}': {error}") from None
-        return user
+        return draft.build()
 
-    def _changed(self, rule: str, find: Find) -> User:
-        if not rule:
-            raise RuleError(SYNTAX)
-        change = _USER.get(rule.lower())
-        if change is not None:
-            return replace(self, **change)
-        if rule.lower() == "reset":
-            return User(self.name, sanitizes=True)
-        if rule.lower() == "clearselectors":
-            return replace(self, selectors=self.selectors[:1])
-        if rule[0] in "><#!":
-            return self._with_password(rule)
-        if rule[0] == "(":
-            added = Selector()
-            for word in rule[1:-1].split():
-                added = added.changed(word, find)
-            return replace(self, selectors=(*self.selectors, added))
-        return replace(self, selectors=(self.selectors[0].changed(rule, find), *self.selectors[1:]))
-
-    def _with_password(self, rule: str) -> User:
-        digest = rule[1:] if rule[0] in "#!" else digest_of(_raw(rule[1:]))
-        if rule[0] in "#!" and _HASH.fullmatch(digest) is None:
-            raise RuleError(_BAD_HASH)
-        if rule[0] in ">#":
-            kept = tuple(dict.fromkeys((*self.passwords, digest)))
-            return replace(self, passwords=kept, needs_password=True)
-        if digest not in self.passwords:
-            raise RuleError(_NO_PASSWORD)
-        return replace(self, passwords=tuple(old for old in self.passwords if old != digest))
-
-
-_RANK: Final = {"command": 1, "key": 2, "channel": 3}
-_USER: Final[dict[str, dict[str, Any]]] = {
-    "on": {"is_on": True},
-    "off": {"is_on": False},
-    "nopass": {"needs_password": False, "passwords": ()},
-    "resetpass": {"needs_password": True, "passwords": ()},
-    "sanitize-payload": {"sanitizes": True},
-    "skip-sanitize-payload": {"sanitizes": False},
-}
 
 EVERYTHING: Final = ("on", "nopass", "~*", "&*", "+@all")
 """The rules of a user that may do everything."""
@@ -351,17 +309,138 @@ def read_user(line: str, find: Find) -> User:
     return User(words[1]).set(words[2:], find)
 
 
+# -- applying rules --------------------------------------------------------------------------------
+
+
+class _SelectorDraft:
+    """A selector that rules are being applied to. A rule takes constant time."""
+
+    def __init__(self, selector: Selector, find: Find) -> None:
+        self._find = find
+        self._is_open = selector.is_open
+        self._keys = _by_text(selector.keys)
+        self._channels = _by_text(selector.channels)
+        self._rules: dict[str, str] = {}  # by the name that they are about, in order
+        self._parts: dict[str, list[str]] = {}  # for "config", the names such as "config|get"
+        for rule in selector.rules:
+            self._add_command(rule)
+
+    def apply(self, rule: str) -> None:
+        """Apply one rule. Raises RuleError."""
+        word = rule.lower()
+        if word in ("allcommands", "+@all", "nocommands", "-@all"):
+            self._is_open, self._rules, self._parts = word in ("allcommands", "+@all"), {}, {}
+        elif word in ("allkeys", "~*", "resetkeys"):
+            self._keys = {} if word == "resetkeys" else None
+        elif word in ("allchannels", "&*", "resetchannels"):
+            self._channels = {} if word == "resetchannels" else None
+        elif rule[0] in "~%":
+            _add_pattern(self._keys, _ALL_KEYS, *_key_pattern(rule))
+        elif rule[0] == "&":
+            _add_pattern(self._channels, _ALL_CHANNELS, _BOTH, rule[1:])
+        elif rule[0] in "+-" and len(rule) > 1:
+            _check_command(word, self._find)
+            self._add_command(word)
+        elif word == "resetdbs" or word.startswith("db="):
+            raise RuleError(_NO_DATABASES)
+        elif word != "alldbs":  # Valkey writes that into every line
+            raise RuleError(SYNTAX)
+
+    def build(self) -> Selector:
+        """Return the selector."""
+        keys, channels = (
+            None if patterns is None else tuple(patterns.values())
+            for patterns in (self._keys, self._channels)
+        )
+        return Selector(self._is_open, tuple(self._rules.values()), keys, channels)
+
+    def _add_command(self, rule: str) -> None:
+        """Add a rule at the end, in place of those about the same command and its parts."""
+        name = rule[1:]
+        for replaced in (name, *self._parts.pop(name, ())):
+            self._rules.pop(replaced, None)
+        self._rules[name] = rule
+        if "|" in name:
+            self._parts.setdefault(name.partition("|")[0], []).append(name)
+
+
+class _UserDraft:
+    """A user that rules are being applied to. A rule takes time in proportion to its length."""
+
+    def __init__(self, user: User, find: Find) -> None:
+        self._find = find
+        self._passwords: dict[str, None] = {}
+        self._start_from(user)
+
+    def apply(self, rule: str) -> None:
+        """Apply one rule, or one selector in parentheses. Raises RuleError."""
+        word = rule.lower()
+        if not rule:
+            raise RuleError(SYNTAX)
+        if word in _FLAGS:
+            self._flags |= _FLAGS[word]
+            if "needs_password" in _FLAGS[word]:
+                self._passwords = {}
+        elif word == "reset":
+            self._start_from(User(self._user.name, sanitizes=True))
+        elif word == "clearselectors":
+            self._more = []
+        elif rule[0] in "><#!":
+            self._change_passwords(rule)
+        elif rule[0] == "(":
+            added = _SelectorDraft(Selector(), self._find)
+            for part in rule[1:-1].split():
+                added.apply(part)
+            self._more.append(added.build())
+        else:
+            self._root.apply(rule)
+
+    def build(self) -> User:
+        """Return the user."""
+        selectors = (self._root.build(), *self._more)
+        passwords = tuple(self._passwords)
+        return replace(self._user, **self._flags, passwords=passwords, selectors=selectors)
+
+    def _start_from(self, user: User) -> None:
+        self._user = user
+        self._flags: dict[str, Any] = {}
+        self._passwords = dict.fromkeys(user.passwords)
+        self._root = _SelectorDraft(user.selectors[0], self._find)
+        self._more = list(user.selectors[1:])
+
+    def _change_passwords(self, rule: str) -> None:
+        digest = rule[1:] if rule[0] in "#!" else digest_of(_raw(rule[1:]))
+        if rule[0] in "#!" and _HASH.fullmatch(digest) is None:
+            raise RuleError(_BAD_HASH)
+        if rule[0] in ">#":
+            self._passwords[digest] = None
+            self._flags["needs_password"] = True
+        elif digest in self._passwords:
+            del self._passwords[digest]
+        else:
+            raise RuleError(_NO_PASSWORD)
+
+
+_FLAGS: Final[dict[str, dict[str, Any]]] = {
+    "on": {"is_on": True},
+    "off": {"is_on": False},
+    "nopass": {"needs_password": False},
+    "resetpass": {"needs_password": True},
+    "sanitize-payload": {"sanitizes": True},
+    "skip-sanitize-payload": {"sanitizes": False},
+}
+
+
 # -- private ---------------------------------------------------------------------------------------
+
+
+def _progress(denied: Denied) -> tuple[int, int]:
+    """How far a selector's checks got."""
+    return ("command", "key", "channel").index(denied.kind), denied.passed
 
 
 def _raw(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
-
-
-def _without_blanks(text: str) -> str:
-    if any(letter.isspace() for letter in text) or "\0" in text:
-        raise RuleError(SYNTAX)
-    return text
 
 
 def _joined(rules: Sequence[str]) -> list[str]:
@@ -381,43 +460,56 @@ def _joined(rules: Sequence[str]) -> list[str]:
     return joined
 
 
-def _with_pattern(keys: tuple[Pattern, ...] | None, rule: str) -> tuple[Pattern, ...]:
-    if keys is None:
-        raise RuleError(_ALL_KEYS)
-    access, text = _BOTH, rule[1:]
-    if rule[0] == "%":
-        letters, tilde, text = rule[1:].partition("~")
-        wanted = {"R": READ, "W": WRITE, "RW": _BOTH, "WR": _BOTH}.get(letters.upper())
-        if not tilde or wanted is None:
-            raise RuleError(SYNTAX)
-        access = wanted
-    _without_blanks(text)
-    if text in [pattern.text for pattern in keys]:
-        return tuple(p._replace(access=p.access | access) if p.text == text else p for p in keys)
-    return (*keys, Pattern(access, text, Glob(_raw(text))))
+def _by_text(patterns: tuple[Pattern, ...] | None) -> dict[str, Pattern] | None:
+    return None if patterns is None else {pattern.text: pattern for pattern in patterns}
+
+
+def _key_pattern(rule: str) -> tuple[int, str]:
+    """Parse "~text" or "%RW~text" into (access, text). Raises RuleError."""
+    if rule[0] == "~":
+        return _BOTH, rule[1:]
+    letters, tilde, text = rule[1:].partition("~")
+    access = {"R": READ, "W": WRITE, "RW": _BOTH, "WR": _BOTH}.get(letters.upper())
+    if not tilde or access is None:
+        raise RuleError(SYNTAX)
+    return access, text
+
+
+def _add_pattern(patterns: dict[str, Pattern] | None, if_all: str, access: int, text: str) -> None:
+    """Add a pattern, or more access to a known one. if_all: the error if all is allowed already."""
+    if patterns is None:
+        raise RuleError(if_all)
+    if _BLANK.search(text):
+        raise RuleError(SYNTAX)
+    if text in patterns:
+        access |= patterns[text].access
+    try:
+        patterns[text] = Pattern(access, text, Glob(_raw(text)))
+    except CommandError as error:
+        raise RuleError(str(error).removeprefix("ERR ")) from None
 
 
 def _check_command(rule: str, find: Find) -> None:
     """Raise RuleError unless the command or category in "+name" or "-@name" exists."""
     name = rule[1:]
+    first, bar, second = name.partition("|")
+    if name in _OTHERS or first in _OTHERS or _OF_MODULE.fullmatch(name):
+        return
     if name.startswith("@"):
         if name[1:] not in CATEGORIES:
             raise RuleError(UNKNOWN)
         return
-    first, bar, second = name.partition("|")
     row = find(_raw(first))
     if row is None:
-        if first not in _OTHERS:
-            raise RuleError(UNKNOWN)
-        return
+        raise RuleError(UNKNOWN)
     if not bar:
         return
+    subcommands = [sub.name for sub in row.subcommands]
     if "|" in second:
-        raise RuleError(_NO_FIRST)
+        raise RuleError(_NO_FIRST if name.rpartition("|")[0] in subcommands else UNKNOWN)
     if not second:
         raise RuleError(SYNTAX)
-    is_sub = any(sub.name == name for sub in row.subcommands)
-    if not is_sub and (row.subcommands or rule[0] == "-"):
+    if name not in subcommands and (subcommands or rule[0] == "-"):
         raise RuleError(UNKNOWN)
 
 

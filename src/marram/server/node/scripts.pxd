@@ -41,6 +41,7 @@ cdef class Scripts(Host):
     cdef bint _reads_only
     cdef bint _has_written
     cdef str _stop_reason
+    cdef str _call_error
     cdef long long _looks_at_ns
 
     @cython.locals(name=bytes, script=Script, count=Py_ssize_t)

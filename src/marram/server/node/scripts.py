@@ -130,6 +130,7 @@ class Scripts(Host):
         self._has_written = False  # its batch is open, so it can't be killed
         self._stop_reason = ""  # why it must stop; "" while it may go on
         self._looks_at_ns = 0
+        self._call_error: str | None = None  # of the running script's last command that failed
 
     # -- the cache ---------------------------------------------------------------------------------
 
@@ -142,6 +143,20 @@ class Scripts(Host):
     def exists(self, name: bytes) -> bool:
         """Whether a script with this SHA1 is cached."""
         return name.lower() in self._scripts
+
+    def only_reads(self, given: bytes, *, is_text: bool) -> bool:
+        """Whether a script, given as its text or as the SHA1 of a cached one, says no-writes."""
+        if not is_text:
+            script = self._scripts.get(given.lower())
+            return script is not None and script.running.only_reads
+        try:
+            return "no-writes" in (_without_shebang(given)[1] or ())
+        except CommandError:
+            return False
+
+    def num_cached(self) -> int:
+        """Return the number of cached scripts."""
+        return len(self._scripts)
 
     def flush(self) -> None:
         """Empty the cache, and discard the interpreter."""
@@ -203,7 +218,7 @@ class Scripts(Host):
         self, running: Running, lua: Lua, function: Any, command: Sequence[bytes], num_keys: int,
         reads_only: bool,
     ) -> Reply:  # fmt: skip
-        """Run a compiled script or function for the current session. Raises CommandError."""
+        """Run a compiled script or function for the current session."""
         # HOT: every script. What is rarely needed is computed only when it is.
         node, own, transactions = self._node, self._session, self._transactions
         caller = self.caller = node.session
@@ -214,15 +229,19 @@ class Scripts(Host):
         self._reads_only = reads_only or running.only_reads
         self._has_written = False
         self._stop_reason = ""
+        self._call_error = None
         self.running = running
         self.began_ns = 0
         node.session = own
         is_outermost = transactions.begin_script()
         try:
-            return lua.run_function(function, command, 3, 3 + num_keys)
+            reply: Any = lua.run_function(function, command, 3, 3 + num_keys)
+            if type(reply) is ErrorReply:
+                return self._failed(caller, reply.text, "")
+            return reply  # type: ignore[no-any-return]
         except ScriptError as error:
             place = f" script: {running.name.decode()}, on {error.at}." if error.at else ""
-            raise CommandError(f"{error}{place}") from None
+            return self._failed(caller, str(error), place)
         finally:
             if is_outermost:
                 transactions.end(caller)
@@ -264,6 +283,20 @@ class Scripts(Host):
 
     # -- private -----------------------------------------------------------------------------------
 
+    def _failed(self, caller: Session, text: str, place: str) -> ErrorReply:
+        """Count a script's error reply. One that it passes on from a command is counted already."""
+        assert caller.last_row is not None
+        caller.last_row.failed += 1
+        reply = ErrorReply(text + place)
+        return reply if text == self._call_error else self._node.count_error(reply)
+
+    def _refuse(self, row: Row | None, refusal: str) -> ErrorReply:
+        """Refuse a script's command without running it."""
+        if row is not None:
+            row.rejected += 1
+        self._call_error = refusal
+        return self._node.count_error(ErrorReply(refusal))
+
     def _of(self, text: bytes) -> Script:
         """Return the cached script, compiling it if it is new. Raises CommandError."""
         name = hashlib.sha1(text).hexdigest().encode()
@@ -298,12 +331,12 @@ class Scripts(Host):
         if row is None or row.subs:
             row = self._find(words)
             if row is None:
-                return ErrorReply("ERR Unknown Redis command called from script")
+                return self._refuse(None, "ERR Unknown Redis command called from script")
         count = len(words)
         if count < row.least or count > row.most:
-            return ErrorReply("ERR Wrong number of args calling Redis command from script")
+            return self._refuse(row, "ERR Wrong number of args calling Redis command from script")
         if row.no_script:
-            return ErrorReply("ERR This Redis command is not allowed from script")
+            return self._refuse(row, "ERR This Redis command is not allowed from script")
         refusal = node.check_keys(row, words)
         membership = node.replication.membership if node.is_member else None
         if membership is not None and membership.uses_foreign_key(row, words):
@@ -318,11 +351,13 @@ class Scripts(Host):
         ):
             refusal = self._begin_writing(row)
         if refusal:
-            return ErrorReply(refusal)
+            return self._refuse(row, refusal)
         if session.protocol != protocol:
             session.set_protocol(protocol)
         reply: Any = node.run_in_script(session, row, words)
         assert type(reply) is not Deferred, f"{row.name} waits, and may run in scripts"
+        if type(reply) is ErrorReply:
+            self._call_error = reply.text
         return reply  # type: ignore[no-any-return]
 
     def _find(self, words: list[bytes]) -> Row | None:

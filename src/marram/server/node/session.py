@@ -262,8 +262,8 @@ class Session:
         self.is_connected = _never
         self.blocked = None
 
-    def describe(self, now_ms: int) -> str:
-        """Return its line in CLIENT LIST, as in Redis 7.2. Values that marram lacks are 0."""
+    def describe(self, now_ms: int, tracking_flags: str, redirect: int) -> str:
+        """Return its line in CLIENT LIST, as in Redis 7.4. Values that marram lacks are 0."""
         unparsed, unsent = self.buffers()
         row = self.last_row
         multi = -1 if self.queue is None else len(self.queue)
@@ -275,7 +275,7 @@ class Session:
             "name": _text(self.name),
             "age": max(0, now_ms - self.created_ms) // 1000,
             "idle": max(0, now_ms - self.last_ms) // 1000,
-            "flags": self._flags(),
+            "flags": self._flags(tracking_flags),
             "db": self.keyspace,
             "sub": len(self.channels),
             "psub": len(self.patterns),
@@ -295,14 +295,14 @@ class Session:
             "events": "rw" if unsent else "r",
             "cmd": "NULL" if row is None else row.name,
             "user": self.user.name,
-            "redir": -1,
+            "redir": redirect,
             "resp": self.protocol,
             "lib-name": _text(self.lib_name),
             "lib-ver": _text(self.lib_version),
         }
         return " ".join(f"{name}={value}" for name, value in fields.items())
 
-    def _flags(self) -> str:
+    def _flags(self, tracking_flags: str) -> str:
         letters = ""
         if self.monitoring:
             letters += "O"
@@ -312,8 +312,11 @@ class Session:
             letters += "x"
         if self.blocked is not None:
             letters += "b"
+        letters += tracking_flags
         if self.touched:
             letters += "d"
+        if self.is_readonly:
+            letters += "r"
         if self.no_evict:
             letters += "e"
         if self.no_touch:

@@ -4,6 +4,9 @@ The server remembers which clients have read each key. When the key changes, eac
 invalidation and is forgotten until it reads the key again. In broadcast mode a client gets all
 changed keys with its prefixes instead. No invalidation is sent before the change is committed.
 
+A script's reads and writes count as its caller's. In broadcast mode, the changes of a whole EXEC or
+script share one message for each prefix.
+
 As in Redis, a key is tracked by its name alone, whatever its database. While no client uses
 tracking, it costs a command one truth test.
 
@@ -16,9 +19,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from marram.foundation.coding.batch import DELETE_RANGE, SWAP, Change
+from marram.foundation.coding.batch import DELETE_RANGE, OWN_KEYSPACE, SWAP, Change
 from marram.foundation.protocol.replies import Push
 
 if TYPE_CHECKING:
@@ -26,7 +30,6 @@ if TYPE_CHECKING:
     from marram.server.node.rows import Row
     from marram.server.node.session import Session
 
-_KEYS_MAX: Final = 1_000_000
 _READERS_SLACK: Final = 100  # prune a key's readers beyond this plus twice the tracking sessions
 _CHANNEL: Final = b"__redis__:invalidate"
 
@@ -62,24 +65,57 @@ class Tracking:
         self.by_session: Mapping[Session, TrackingOptions] = self._by_session
         self._node = node
         self._readers: dict[bytes, dict[int, None]] = {}  # the ids of the sessions that read a key
+        self._items = 0  # the sum of their numbers
+        self._ids: set[int] = set()  # of the open sessions that have tracking on, or once had
+        # The changed keys that broadcast() is to send, their writer, and their position.
+        self._changed: dict[bytes, None] = {}
+        self._changed_by: Session | None = None
+        self._changed_at = 0
 
     def set(self, session: Session, options: TrackingOptions | None) -> None:
-        """Turn tracking on for a session, or off with None."""
+        """Turn tracking on for a session, or off with None. The keys that it has read are kept."""
         if options is None:
             self._by_session.pop(session, None)
+            if not self._by_session:
+                self._changed, self._changed_by = {}, None
         else:
             self._by_session[session] = options
-        if not self.by_session:
-            self._readers.clear()
+            self._ids.add(session.id)
         self._node.expired_events.listen()
         self._on_change()
+
+    def drop(self, session: Session) -> None:
+        """Forget a session that has ended."""
+        if session.id in self._ids:
+            self._ids.remove(session.id)
+            self.set(session, None)
+            if not self._ids:
+                self.forget_all()
 
     def of(self, session: Session) -> TrackingOptions | None:
         """Return a session's tracking options, or None if tracking is off."""
         return self.by_session.get(session)
 
+    def describe(self, session: Session) -> tuple[str, int]:
+        """Return a session's tracking flags and its `redir`, as CLIENT LIST shows them."""
+        options = self.by_session.get(session)
+        if options is None:
+            return "", -1
+        is_broken = bool(options.redirect) and self._node.clients.get(options.redirect) is None
+        return "t" + "R" * is_broken + "B" * options.is_broadcast, options.redirect
+
+    def figures(self) -> dict[str, int]:
+        """Return the size of the table, by the names of INFO."""
+        prefixes = {prefix for options in self.by_session.values() for prefix in options.prefixes}
+        return {
+            "tracking_total_keys": len(self._readers),
+            "tracking_total_items": self._items,
+            "tracking_total_prefixes": len(prefixes),
+        }
+
     def note_read(self, session: Session, row: Row, args: list[bytes]) -> None:
-        """Remember the keys that a command has read, if the session may cache them."""
+        """Remember the keys that a command has read, if its client may cache them."""
+        session = self._client_of(session)
         options = self.by_session.get(session)
         if options is None or options.is_broadcast:
             return
@@ -87,24 +123,33 @@ class Tracking:
         in_transaction = session.queue is not None or self._node.transactions.execution is not None
         if not in_transaction and not row.name.startswith("client|"):
             options.caching = None  # CLIENT CACHING applies to one command, or one transaction
-        if row.writes or not row.has_keys or (options.is_opt_in and caching is not True):
+        if row.writes or row.is_script or not row.has_keys:
             return
-        if options.is_opt_out and caching is False:
+        if (options.is_opt_in and caching is not True) or (options.is_opt_out and caching is False):
             return
         for index in row.command.key_indexes(args):
             readers = self._readers.setdefault(args[index], {})
+            self._items += session.id not in readers
             readers[session.id] = None
-            if len(readers) > 2 * len(self.by_session) + _READERS_SLACK:
+            if len(readers) > 2 * len(self._ids) + _READERS_SLACK:
                 self._prune(readers)
-        while len(self._readers) > _KEYS_MAX:
-            self._invalidate_key(next(iter(self._readers)), None, 0)
+        self.trim()
+
+    def trim(self) -> None:
+        """Invalidate the keys that were read first, while there are more than the limit."""
+        excess = len(self._readers) - (self._node.settings.max_tracked_keys or len(self._readers))
+        if excess > 0:
+            for key in list(islice(self._readers, excess)):
+                self._invalidate_key(key, None, 0)
 
     def note_changes(
         self, changes: Iterable[Change], writer: Session | None, position: int
     ) -> None:
         """Send invalidations for changes that were written at `position`."""
         keys: dict[bytes, None] = {}
-        for kind, _, key, value, _, _ in changes:
+        for kind, keyspace, key, value, _, _ in changes:
+            if keyspace == OWN_KEYSPACE:
+                continue
             if kind == SWAP or (kind == DELETE_RANGE and not key and value is None):
                 self.forget_all(position)
             elif kind == DELETE_RANGE:
@@ -112,7 +157,7 @@ class Tracking:
                 keys.update(dict.fromkeys(inside))
             else:
                 keys[key] = None
-        self._invalidate(keys, writer, position)
+        self._invalidate(keys, writer and self._client_of(writer), position)
 
     def expired(self, keys: Iterable[tuple[int, bytes]]) -> None:
         """Schedule invalidations for expired keys that are about to be deleted."""
@@ -122,36 +167,51 @@ class Tracking:
     def forget_all(self, position: int = 0) -> None:
         """Invalidate every client's whole cache, once `position` is committed."""
         self._readers.clear()
+        self._items = 0
         for session, options in list(self.by_session.items()):
             self._send(session, options, None, position)
 
+    def broadcast(self) -> None:
+        """Send the changed keys to the sessions in broadcast mode."""
+        keys, self._changed = self._changed, {}
+        writer, self._changed_by = self._changed_by, None
+        for session, options in list(self.by_session.items()) if keys else ():
+            if options.is_broadcast and not (options.no_loop and session is writer):
+                for prefix in options.prefixes:
+                    found = [key for key in keys if key.startswith(prefix)]
+                    if found:
+                        self._send(session, options, found, self._changed_at)
+
     # -- private -----------------------------------------------------------------------------------
 
+    def _client_of(self, session: Session) -> Session:
+        """Return the caller for the session of a running script; otherwise the session itself."""
+        return session if session.id else self._node.scripts.caller or session
+
     def _prune(self, readers: dict[int, None]) -> None:
-        """Remove the readers that have disconnected or turned tracking off."""
-        active = {session.id for session in self.by_session}
-        for session_id in [each for each in readers if each not in active]:
+        """Remove the readers that have disconnected."""
+        for session_id in readers.keys() - self._ids:
             del readers[session_id]
+            self._items -= 1
 
     def _invalidate_expired(self, keys: dict[bytes, None]) -> None:
         self._invalidate(keys, None, self._node.store.last)
 
-    def _invalidate(self, keys: Iterable[bytes], writer: Session | None, position: int) -> None:
-        names = list(keys)
-        for key in names:
+    def _invalidate(self, keys: dict[bytes, None], writer: Session | None, position: int) -> None:
+        for key in keys:
             self._invalidate_key(key, writer, position)
-        for session, options in list(self.by_session.items()):
-            if options.is_broadcast and not (options.no_loop and session is writer):
-                for prefix in options.prefixes:
-                    found = [key for key in names if key.startswith(prefix)]
-                    if found:
-                        self._send(session, options, found, position)
+        self._changed |= keys
+        self._changed_by, self._changed_at = writer, position
+        if self._node.transactions.execution is None:  # or else it is sent at the end of that
+            self.broadcast()
 
     def _invalidate_key(self, key: bytes, writer: Session | None, position: int) -> None:
-        for session_id in self._readers.pop(key, ()):
+        readers = self._readers.pop(key, ())
+        self._items -= len(readers)
+        for session_id in readers:
             session = self._node.clients.get(session_id)
             options = None if session is None else self.by_session.get(session)
-            if session is None or options is None:
+            if session is None or options is None or options.is_broadcast:
                 continue
             if not (options.no_loop and session is writer):
                 self._send(session, options, [key], position)
@@ -173,7 +233,8 @@ class Tracking:
             message = Push([b"message", _CHANNEL, keys])
         else:
             return
-        if target is self._node.session:  # it must first get the reply to its running command
-            self._node.loop.call_soon_threadsafe(partial(target.push, message, position))
+        node = self._node
+        if target in (node.session, node.scripts.caller):  # the reply to its command comes first
+            node.loop.call_soon_threadsafe(partial(target.push, message, position))
         else:
             target.push(message, position)

@@ -165,6 +165,8 @@ class Transactions:
         if execution.writes:
             execution.writes = False
             self._node.depend_on(self._writer.end_unit())
+        if self._node.needs_checks:
+            self._node.tracking.broadcast()
         if not (execution.touched or execution.messages):
             self._spare = execution
             return

@@ -5,6 +5,10 @@ durable as data, every replica has them, and they survive a failover. With a use
 is used instead; changes then last until the server stops, unless ACL SAVE writes them to the file.
 Passwords are kept only as digests, in memory and in the store.
 
+The row is the text of a users file. A change overwrites the user's line with blanks and appends the
+new one, so the log gets only these bytes. The row is written whole once half of it is blank. Its
+last line is never blank, so every release reads it, as replicas must during an upgrade.
+
 The user "default" always exists. If it needs no password, new sessions are logged in as it.
 
 The password that a server was started with (--password, requirepass) is local to that server. The
@@ -17,15 +21,16 @@ Threading: the node's thread.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator, Sequence
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from marram.commands.spec import CommandError
 from marram.errors import InvalidArgument
-from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from marram.foundation.coding.batch import OWN_KEYSPACE, patch, put
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.env.layout import put_in_place, write_new
 from marram.server.node.rights import EVERYTHING, Denied, RuleError, User, read_user
@@ -40,6 +45,9 @@ _LOCAL_MARK: Final = "0" * 64
 """In the row, this marker precedes the writer's local password. No password has this digest."""
 _GROUPED_MS: Final = 60_000
 """Equal denials that are at most this far apart share one entry of ACL LOG."""
+_GROUPED_ENTRIES: Final = 10  # only so many of the newest entries are compared, as in Redis
+FILE_BYTES_MAX: Final = 16 << 20
+"""The longest users file; that is about 100,000 users."""
 
 NO_FILE: Final = (
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users "
@@ -52,17 +60,30 @@ NO_FILE: Final = (
 class AclLogEntry:
     """An entry of ACL LOG. context: toplevel, multi or lua. client: its line in CLIENT LIST."""
 
+    number: int
     reason: str
     context: str
     object: bytes
     username: str
+    created_ms: int
     at_ms: int
     client: str
     count: int = 1
 
 
+class _Line(NamedTuple):
+    """Where a user is in the row: the offset and the text of its line, with the line's end."""
+
+    at: int
+    text: bytes
+
+
 class Users:
-    """All users. log: the entries of ACL LOG, newest first."""
+    """All users.
+
+    log: the entries of ACL LOG, newest first.
+    denials: how many there were of each kind: auth, command, key and channel.
+    """
 
     def __init__(self, node: Node, path: str) -> None:
         """Load the users. Raises InvalidArgument if they can't be read.
@@ -70,11 +91,15 @@ class Users:
         path: the absolute path of the users file; "" to keep them in the store.
         """
         self.log: deque[AclLogEntry] = deque(maxlen=node.settings.acl_log_entries)
+        self.denials: Counter[str] = Counter()
+        self._next_entry = 0
         self._node = node
         self._path = path
         self._find = node.rows.lookup
         self._by_name: dict[str, User] = {}
         self._seen = b""  # the stored row, as last read or written
+        self._lines: dict[str, _Line] = {}  # of that row, by user
+        self._blank_bytes = 0  # of that row
         self._local_digest = ""  # the digest of this server's local password
         self._default = User(DEFAULT).set(EVERYTHING, self._find)  # unless the row or file has one
         self.member: User = User("(member)").set(EVERYTHING, self._find)
@@ -126,8 +151,11 @@ class Users:
         if not self._path:
             raise CommandError(NO_FILE)
         env, (directory, _, name) = self._node.env, self._path.rpartition("/")
+        text = b"".join(map(_line_of, self))
+        if len(text) > FILE_BYTES_MAX:
+            raise CommandError(f"ERR users_file {self._path}: {_too_long(len(text))}")
         try:
-            write_new(env, f"{self._path}.new", lambda _: _text(self._by_name))
+            write_new(env, f"{self._path}.new", lambda _: text)
             put_in_place(env, directory, f"{name}.new", name)
         except OSError as error:
             raise CommandError(f"ERR users_file {self._path}: {error.strerror}") from None
@@ -142,6 +170,7 @@ class Users:
 
     def change(self, name: str, rules: Sequence[str]) -> None:
         """Create or change a user; durable before the reply. Raises CommandError: no change."""
+        self.look()
         user = self._by_name.get(name) or User(name)
         try:
             user = user.set(rules, self._find)
@@ -149,7 +178,7 @@ class Users:
             raise CommandError(f"ERR {error}") from None
         self._check_round_trip(user)
         self._check_links(user)
-        self._store({**self._by_name, name: user})
+        self._store({name: user})
 
     def _check_links(self, user: User) -> None:
         """Raise CommandError if this change to "default" would lock out replicas or other nodes."""
@@ -175,9 +204,10 @@ class Users:
         """Remove users and close their sessions; return how many existed. Raises CommandError."""
         if DEFAULT in names:
             raise CommandError("ERR The 'default' user cannot be removed")
-        gone = {name for name in names if name in self._by_name}
+        self.look()
+        gone = {name: None for name in names if name in self._by_name}
         if gone:
-            self._store({name: user for name, user in self._by_name.items() if name not in gone})
+            self._store(gone)
         return len(gone)
 
     def look(self) -> None:
@@ -187,21 +217,30 @@ class Users:
 
     def note(self, session: Session, denied: Denied, username: str) -> None:
         """Record a denied command or login in ACL LOG."""
-        context = "toplevel" if session.queue is None else "multi"
-        context = context if session.id else "lua"
-        now_ms, client = self._node.now_ms, session.describe(self._node.now_ms)
-        for entry in self.log:
-            if (entry.reason, entry.context, entry.object, entry.username) == (
-                denied.kind, context, denied.name, username
-            ) and now_ms - entry.at_ms <= _GROUPED_MS:  # fmt: skip
+        node = self._node
+        if not session.id:
+            context, session = "lua", node.scripts.caller or session
+        elif session.queue is None and node.transactions.execution is None:
+            context = "toplevel"
+        else:
+            context = "multi"
+        self.denials[denied.kind] += 1
+        now_ms, client = node.store.clock.wall_ms(), node.describe(session)
+        what = denied.kind, context, denied.name, username
+        for at, entry in enumerate(islice(self.log, _GROUPED_ENTRIES)):
+            is_same = (entry.reason, entry.context, entry.object, entry.username) == what
+            if is_same and now_ms - entry.at_ms <= _GROUPED_MS:
                 entry.count += 1
                 entry.at_ms, entry.client = now_ms, client
-                self.log.remove(entry)
+                del self.log[at]
                 self.log.appendleft(entry)
                 return
-        self.log.appendleft(
-            AclLogEntry(denied.kind, context, denied.name, username, now_ms, client)
-        )
+        self.log.appendleft(AclLogEntry(self._next_entry, *what, now_ms, now_ms, client))
+        self._next_entry += 1
+
+    def resize_log(self, limit: int) -> None:
+        """Keep at most `limit` entries of ACL LOG from now on."""
+        self.log = deque(islice(self.log, limit), limit)
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -213,29 +252,69 @@ class Users:
                 continue
             user = users.get(session.user.name)
             if user is None:
-                session.close()
+                self._node.disconnect(session)
             elif user is not session.user:
                 session.set_user(user)
                 self._node.feeds.hurry(session)
                 if not _may_hear(session):
-                    session.close()
+                    self._node.disconnect(session)
 
-    def _store(self, users: dict[str, User]) -> None:
-        """Write these users to the store, unless there is a users file, and use them."""
+    def _store(self, changed: Mapping[str, User | None]) -> None:
+        """Write these users to the store, unless there is a users file, and use them.
+
+        changed: None for a user that is removed.
+        """
         if not self._path:
-            text = _text({**users, DEFAULT: self._marked(users[DEFAULT])})
-            self._node.append(self._node.session, [put(OWN_KEYSPACE, _ROW, text)])
-            self._seen = text
-        self._adopt(users)
+            # "default" is in every change: its local password may be new, and it ends the row.
+            self._write({**changed, DEFAULT: self._marked(changed.get(DEFAULT) or self.default)})
+        for name, user in changed.items():
+            if user is None:
+                del self._by_name[name]
+            else:
+                self._by_name[name] = user
+        self._adopt(self._by_name)
+
+    def _write(self, changed: Mapping[str, User | None]) -> None:
+        """Replace these users' lines in the row. Raises the store's errors, and changes nothing."""
+        old = [self._lines[name] for name in changed if name in self._lines]
+        new = {name: _line_of(user) for name, user in changed.items() if user is not None}
+        blank_bytes = self._blank_bytes + sum(len(line.text) for line in old)
+        at = len(self._seen)
+        if 2 * blank_bytes < at:
+            changes = [patch(OWN_KEYSPACE, _ROW, line.at, b" " * len(line.text)) for line in old]
+            changes.append(patch(OWN_KEYSPACE, _ROW, at, b"".join(new.values())))
+        else:
+            new = {n: line.text for n, line in self._lines.items() if n not in changed} | new
+            changes = [put(OWN_KEYSPACE, _ROW, b"".join(new.values()))]
+            at = blank_bytes = 0
+        self._node.append(self._node.session, changes)
+        self._seen, self._blank_bytes = self._row(), blank_bytes
+        for name in changed:
+            self._lines.pop(name, None)
+        for name, text in new.items():
+            self._lines[name] = _Line(at, text)
+            at += len(text)
 
     def _row(self) -> bytes:
         stored = self._node.store.engine.spaces[OWN_KEYSPACE].get(_ROW)
         return b"" if stored is None else entry_of(stored).value
 
     def _from_store(self) -> dict[str, User]:
+        """Read the row. Only the lines that have changed are parsed."""
+        known = {line.text: name for name, line in self._lines.items() if name != DEFAULT}
         self._seen = self._row()
-        lines = self._seen.decode("utf-8", "surrogateescape").splitlines()
-        return {user.name: self._unmarked(user) for user in map(self._read, lines)}
+        self._blank_bytes = len(self._seen)  # if it cannot be read, the next change replaces it
+        users: dict[str, User] = {}
+        lines: dict[str, _Line] = {}
+        end = 0
+        for padded in self._seen.splitlines(keepends=True):
+            text = padded.lstrip()
+            end += len(padded)
+            user = self._by_name.get(known.get(text, "")) or self._unmarked(self._read(text))
+            users[user.name], lines[user.name] = user, _Line(end - len(text), text)
+        self._lines = lines
+        self._blank_bytes = end - sum(len(line.text) for line in lines.values())
+        return users
 
     def _marked(self, user: User) -> User:
         """Put the marker before this server's local password, for writing the row."""
@@ -259,14 +338,16 @@ class Users:
         try:
             file = env.open(path)
             try:
+                if file.size() > FILE_BYTES_MAX:
+                    raise InvalidArgument(f"users_file {path}: {_too_long(file.size())}")
                 text = file.read(file.size(), 0)
             finally:
                 file.close()
         except OSError as error:
             raise InvalidArgument(f"users_file {path}: {error.strerror}") from None
         found: dict[str, User] = {}
-        for number, line in enumerate(text.decode("utf-8", "surrogateescape").splitlines(), 1):
-            if not line or line.startswith("#"):
+        for number, line in enumerate(text.splitlines(), 1):
+            if line.lstrip()[:1] in (b"", b"#"):
                 continue
             user = self._read(line, f"{self._path}:{number}: ")
             if user.name in found:
@@ -274,15 +355,17 @@ class Users:
             found[user.name] = user
         return found
 
-    def _read(self, line: str, where: str = "") -> User:
+    def _read(self, line: bytes, where: str = "") -> User:
         try:
-            return read_user(line, self._find)
+            return read_user(line.decode("utf-8", "surrogateescape"), self._find)
         except RuleError as error:
             raise InvalidArgument(f"{where}{error}") from None
 
 
 def no_permission(denied: Denied) -> str:
     """Return Redis's error for a denied command."""
+    if denied.option:
+        return f"ERR {denied.option} option of SORT denied due to insufficient ACL permissions."
     if denied.kind == "command":
         return f"NOPERM this user has no permissions to run the '{denied.name.decode()}' command"
     return (
@@ -292,6 +375,8 @@ def no_permission(denied: Denied) -> str:
 
 def no_longer_permitted(denied: Denied) -> str:
     """Return Redis's error for a queued command that is denied when EXEC runs it."""
+    if denied.option:
+        return no_permission(denied)
     why = {
         "command": "no permission to execute the command or subcommand",
         "key": "no permission to touch the specified keys",
@@ -305,6 +390,8 @@ def no_longer_permitted(denied: Denied) -> str:
 
 def no_permission_in_script(denied: Denied) -> str:
     """Return Redis's error for a denied command in a script."""
+    if denied.option:
+        return no_permission(denied)
     what = {
         "command": "run this command or subcommand",
         "key": "access at least one of the keys mentioned in the command arguments",
@@ -322,7 +409,10 @@ def _may_hear(session: Session) -> bool:
     )
 
 
-def _text(users: dict[str, User]) -> bytes:
-    """Serialize users, for the users file or the store's row."""
-    lines = [f"{users[name]}\n" for name in sorted(users)]
-    return "".join(lines).encode("utf-8", "surrogateescape")
+def _line_of(user: User) -> bytes:
+    """Serialize a user, for the users file or the store's row."""
+    return f"{user}\n".encode("utf-8", "surrogateescape")
+
+
+def _too_long(size: int) -> str:
+    return f"it has {size} bytes, and the limit is {FILE_BYTES_MAX}; remove some users or rules"

@@ -1,0 +1,149 @@
+"""What pauses, MONITOR, the slow log, statistics and tracking see of scripts and transactions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from marram.foundation.protocol.replies import OK, QUEUED
+from tests.server.node.harness import PENDING, Client, World
+
+READER = "#!lua flags=no-writes\nreturn 12"
+LIBRARY = """#!lua name=lib
+local register = redis.register_function
+register{function_name='reader', callback=function() return 12 end, flags={'no-writes'}}
+register('writer', function() return 13 end)
+register('late', function() register('more', function() end) end)
+"""
+
+
+def invalidated(client: Client) -> list[Any]:
+    """The keys of each invalidation since the last call."""
+    client.world.settle()
+    found = [message.items[1] for message in client.messages]
+    client.messages.clear()
+    return found
+
+
+def test_a_write_pause_lets_scripts_without_writes_run(world: World, client: Client) -> None:
+    client("FUNCTION", "LOAD", LIBRARY)
+    name = client("SCRIPT", "LOAD", READER)
+    client("CLIENT", "PAUSE", 60_000, "WRITE")
+    calls = [("EVAL", READER, 0), ("EVALSHA", name, 0), ("FCALL", "reader", 0)]
+    assert [client(*call) for call in calls] == [12] * 3
+    client("MULTI")
+    assert [client(*call) for call in calls] == [QUEUED] * 3
+    assert client("EXEC") == [12] * 3
+    for call in (
+        ("EVAL", "return 1"),
+        ("EVAL", "#!nonsense"),
+        ("EVALSHA", "0"),
+        ("FCALL", "writer"),
+    ):
+        assert world.client()(*call, 0) is PENDING
+
+
+def test_a_function_cannot_register_another(client: Client) -> None:
+    client("FUNCTION", "LOAD", LIBRARY)
+    assert "can only be called on FUNCTION LOAD" in client.error("FCALL", "late", 0)
+
+
+def test_a_blocking_command_in_a_script_returns_at_once(client: Client) -> None:
+    client("RPUSH", "list", "a")
+    script = "return redis.call('blpop', 'list', 0)"
+    assert [client("EVAL", script, 0) for _ in range(2)] == [[b"list", b"a"], None]
+
+
+def test_monitor_shows_a_script_before_what_it_calls(world: World, client: Client) -> None:
+    monitor = world.client()
+    monitor("MONITOR")
+    client("EVAL", "redis.call('get', 'k')", 0)
+    first, second = (message.text.split(" ", 1)[1] for message in monitor.messages)
+    assert first == f"""[0 {client.session.address}] "EVAL" "redis.call('get', 'k')" "0\""""
+    assert second == '[0 lua] "get" "k"'
+
+
+def test_the_slow_log_has_scripts_calls_and_blocked_commands(world: World, client: Client) -> None:
+    client("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    assert world.client()("BLPOP", "list", 0) is PENDING
+    world.advance(5000)
+    client("EVAL", "redis.call('rpush', 'list', 'a')", 0)
+    entries = client("SLOWLOG", "GET", 3)
+    assert [entry[3][0] for entry in entries] == [b"BLPOP", b"EVAL", b"rpush"]
+    assert entries[0][2] < 5_000_000, "the wait is not counted"
+
+
+def test_each_error_of_a_script_is_counted_once(world: World, client: Client) -> None:
+    client("SET", "k", "v")
+    for script in (
+        "return redis.error_reply('MINE no')",
+        "return redis.call('incr', 'k')",
+        "return redis.pcall('incr', 'k')",
+        "return redis.call('get')",
+        "error('no')",
+    ):
+        client.error("EVAL", script, 0)
+    assert world.node.errors == {"MINE": 1, "ERR": 4}
+    rows = {row.name: (row.failed, row.rejected) for row in world.node.rows.statistics()}
+    assert [rows[name] for name in ("eval", "incr", "get")] == [(5, 0), (2, 0), (0, 1)]
+
+
+def test_a_scripts_reads_and_writes_are_its_callers(world: World, client: Client) -> None:
+    caching = world.client(3)
+    caching("CLIENT", "TRACKING", "ON", "NOLOOP")
+    caching("EVAL", "redis.call('mget', 'own', 'read')", 1, "declared")
+    caching("EVAL", "redis.call('set', 'own', 1)", 0)
+    client("MSET", "declared", 1, "read", 1)
+    assert invalidated(caching) == [[b"read"]]
+
+
+def test_a_transaction_is_one_broadcast_for_each_prefix(world: World, client: Client) -> None:
+    caching, other = world.client(3), world.client(3)
+    other("CLIENT", "TRACKING", "ON")
+    caching("CLIENT", "TRACKING", "ON")
+    caching("GET", "a1")
+    caching("CLIENT", "TRACKING", "OFF")
+    caching("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "a", "PREFIX", "b")
+    client("MULTI")
+    for key in ("a1", "b1", "a2", "c"):
+        client("SET", key, 1)
+    client("EXEC")
+    assert invalidated(caching) == [[b"a1", b"a2"], [b"b1"]]
+    assert caching.positions == [world.store.last] * 2
+
+
+def test_reads_are_remembered_up_to_the_limit(world: World, client: Client) -> None:
+    caching = world.client(3)
+    caching("CLIENT", "TRACKING", "ON")
+    caching("MGET", "a", "b", "c")
+    caching("CLIENT", "TRACKING", "OFF")
+    caching("CLIENT", "TRACKING", "ON")
+    assert client("CONFIG", "SET", "tracking-table-max-keys", 2) is OK
+    assert invalidated(caching) == [[b"a"]]
+    caching("GET", "d")
+    assert invalidated(caching) == [[b"b"]]
+    assert list(world.node.tracking.figures().values()) == [2, 2, 0]
+    caching.close()
+    assert list(world.node.tracking.figures().values()) == [0, 0, 0]
+
+
+def test_client_info_shows_the_tracking_mode(world: World, client: Client) -> None:
+    target = world.client()
+    client("CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", target.session.id)
+    words = client("CLIENT", "INFO").data.split()
+    assert {b"flags=tB", b"redir=%d" % target.session.id} <= set(words)
+    target.close()
+    assert b"flags=tRB" in client("CLIENT", "INFO").data.split()
+
+
+def test_a_trim_that_removes_nothing_is_logged_only_for_observers(
+    world: World, client: Client
+) -> None:
+    client("RPUSH", "list", "a")
+    client("LTRIM", "list", 0, -1)
+    assert world.store.last == 1
+    listener = world.client()
+    listener("SUBSCRIBE", "__keyspace@0__:list")
+    client("CONFIG", "SET", "notify-keyspace-events", "Kl")
+    client("LTRIM", "list", 0, -1)
+    assert listener.messages[-1].items[2] == b"ltrim"
+    assert client("LLEN", "list") == 1

@@ -1,0 +1,192 @@
+"""ACL rules, the row that stores the users, the users file, and ACL LOG."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from marram.errors import InvalidArgument
+from marram.foundation.coding.batch import OWN_KEYSPACE, put
+from marram.foundation.coding.entry import entry_of
+from marram.foundation.env.layout import write_new
+from marram.foundation.protocol.replies import OK
+from marram.server.node import rights, users
+from marram.server.node.settings import Settings
+from tests.depth import SEED
+from tests.server.node.harness import Client, World
+from tests.server.node.replicas import Net, told
+from tests.simulated.disk import MemoryEnv
+
+
+def row_of(world: World) -> bytes:
+    return entry_of(world.store.engine.spaces[OWN_KEYSPACE].get(b"users")).value
+
+
+def as_user(world: World, *rules: str) -> Client:
+    """A client that is logged in as a new user with these rules."""
+    client = world.client()
+    assert client("ACL", "SETUSER", "ann", "reset", "on", "nopass", *rules) is OK
+    assert client("AUTH", "ann", "x") is OK
+    return client
+
+
+def with_file(text: bytes) -> World:
+    machine = MemoryEnv()
+    write_new(machine, "/users.acl", lambda _: text)
+    return World(settings=Settings(users_file="/users.acl"), machine=machine)
+
+
+# -- storing ---------------------------------------------------------------------------------------
+
+
+def test_the_row_always_reads_as_a_users_file_without_blank_lines(world: World) -> None:
+    """That is how 0.2 reads it, on a replica during an upgrade, or after a downgrade."""
+    client, rng = world.client(), random.Random(SEED)
+    for step in range(300):
+        name = rng.choice(["a", "b", "default", *map(str, range(step // 20))])
+        if rng.random() < 0.3 and name != "default":
+            client("ACL", "DELUSER", name)
+        else:
+            client("ACL", "SETUSER", name, "on" if name == "default" else f"~k{step}")
+        if rng.random() < 0.1:
+            world.node.users.load()
+        if world.store.last:
+            lines = row_of(world).decode().splitlines()
+            stored = [str(rights.read_user(line, world.node.rows.lookup)) for line in lines]
+            assert sorted(stored) == sorted(map(str, world.node.users))
+            assert len(row_of(world)) <= 3 * len("".join(stored)) + 100
+
+
+def test_a_change_logs_little_however_many_users_there_are() -> None:
+    world = World(engine="memory")
+    client = world.client()
+    old_row = b"".join(b"user u%d on nopass ~k +@all\n" % number for number in range(500))
+    world.node.append(client.session, [put(OWN_KEYSPACE, b"users", old_row)])  # as 0.2 wrote it
+    world.settle()
+    before = world.store.stats()["log"]["bytes"]
+    assert client("ACL", "SETUSER", "u7", "off") is OK
+    assert client("ACL", "DELUSER", "u8") == 1
+    world.settle()
+    assert 0 < world.store.stats()["log"]["bytes"] - before < 1000
+    assert row_of(world).startswith(old_row[:100])
+    assert len(client("ACL", "USERS")) == 500
+
+
+def test_a_replica_parses_only_the_users_that_changed() -> None:
+    net = Net()
+    primary, replica = net.world("a"), net.world("b", "a")
+    client = primary.client()
+    for name in "abcdefgh":
+        client("ACL", "SETUSER", name, "on", ">secret")
+    net.settle()
+    replica.node.tick()
+    kept = replica.node.users.get("a")
+    client("ACL", "SETUSER", "b", "off")
+    client("ACL", "DELUSER", "c")
+    net.settle()
+    replica.node.tick()
+    assert told(replica.client(), "ACL", "LIST") == told(client, "ACL", "LIST")
+    assert kept is not None
+    assert replica.node.users.get("a") is kept
+
+
+def test_rules_build_one_selector_however_many_they_are(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    built: list[Any] = []
+    real = rights.Selector
+    monkeypatch.setattr(rights, "Selector", lambda *parts: built.append(parts) or real(*parts))
+    rules = [f"{kind}{n}" for kind in ("%R~", "%W~", "&", "+select|", ">") for n in range(200)]
+    user = rights.User("ann").set(rules, world.node.rows.lookup)
+    assert len(built) == 1
+    assert user.selectors[0].keys_text == " ".join(f"~{n}" for n in range(200))
+    assert str(user.set(["-select", "resetpass"], world.node.rows.lookup)).endswith("-@all -select")
+
+
+# -- the users file --------------------------------------------------------------------------------
+
+
+def test_the_files_of_newer_servers_and_of_editors_are_read() -> None:
+    world = with_file(
+        b"user default on nopass sanitize-payload ~* &* alldbs +@all\r\n  \t \n  # a comment\n"
+        b"user ann on nopass ~a* alldbs -@all +get +xnack +@array +json.get -cluster|syncslots "
+        b"(~x resetchannels alldbs -@all +set)\n"
+    )
+    assert world.client()("ACL", "USERS") == [b"ann", b"default"]
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        (b"\nuser ann db=1,2", "users.acl:2: .* cannot restrict a user to some databases"),
+        (b"user ann -flushal", "Unknown command"),
+        (b"user ann ~" + b"x" * (2 << 20), "a pattern has at most"),
+        (b"#" * (users.FILE_BYTES_MAX + 1), "the limit is 16777216"),
+    ],
+    ids=["databases", "typo", "pattern", "size"],
+)
+def test_a_file_that_cannot_be_followed_is_refused(text: bytes, why: str) -> None:
+    with pytest.raises(InvalidArgument, match=why):
+        with_file(text)
+
+
+# -- checking --------------------------------------------------------------------------------------
+
+
+def test_the_patterns_of_sort_need_the_right_to_read_every_key(world: World) -> None:
+    world.client()("RPUSH", "list", "a")
+    ann = as_user(world, "+sort", "~list", "~out", "%R~*")
+    assert ann("SORT", "list", "BY", "weight*", "GET", "#") == [b"a"]
+    assert ann("SORT", "list", "GET", "name*", "ALPHA", "STORE", "out") == 1
+    ann = as_user(world, "+sort", "~list", "%W~*")
+    assert ann.error("SORT", "list", "BY", "nosort", "GET", "name*") == (
+        "ERR GET option of SORT denied due to insufficient ACL permissions."
+    )
+
+
+def test_an_operand_that_spells_an_option_hides_no_key(world: World) -> None:
+    ann = as_user(world, "+sort", "+migrate", "~list", "~ALPHA", "~KEYS")
+    assert ann.error("SORT", "list", "STORE", "secret", "GET", "STORE", "ALPHA").startswith(
+        "NOPERM"
+    )
+    assert (
+        ann("MIGRATE", "host", 1, "", 0, 5, "AUTH2", "keys", "pw", "KEYS", "list").text == "NOKEY"
+    )
+
+
+def test_a_client_that_loses_its_user_is_no_longer_listed(world: World, client: Client) -> None:
+    ann = as_user(world)
+    client("ACL", "DELUSER", "ann")
+    assert ann.closed
+    assert b"user=ann" not in client("CLIENT", "LIST").data
+
+
+# -- ACL LOG ---------------------------------------------------------------------------------------
+
+
+def test_the_log_names_the_context_and_the_real_client(world: World, client: Client) -> None:
+    ann = as_user(world, "+@all", "~a", "(+@all ~a ~b)")
+    ann.error("MGET", "a", "b", "c")
+    ann.error("EVAL", "return redis.call('get', 'c')", 0)
+    ann("MULTI")
+    ann("INCR", "a")
+    client("ACL", "SETUSER", "ann", "-incr", "clearselectors")
+    ann("EXEC")
+    entries = client("ACL", "LOG")[::-1]
+    assert [(each[b"entry-id"], each[b"context"], each[b"object"]) for each in entries] == [
+        (0, b"toplevel", b"c"), (1, b"lua", b"c"), (2, b"multi", b"incr"),
+    ]  # fmt: skip
+    for entry, command in zip(entries, (b"mget", b"eval", b"exec"), strict=True):
+        assert entry[b"client-info"].startswith(b"id=%d " % ann.session.id)
+        assert b" cmd=%b " % command in entry[b"client-info"]
+
+
+def test_the_log_keeps_as_many_entries_as_config_says(world: World, client: Client) -> None:
+    ann = as_user(world, "+get")
+    for key in range(9):
+        ann.error("GET", key)
+    client("CONFIG", "SET", "acllog-max-len", 3)
+    ann.error("GET", "last")
+    assert [each[b"object"] for each in client("ACL", "LOG")] == [b"last", b"8", b"7"]
