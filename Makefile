@@ -21,9 +21,9 @@ $(VENV)/.made:
 	    None if has("pip") or has("ensurepip") else \
 	    "$(PYTHON) can make no environment: apt install python3-venv")'
 	$(PYTHON) -m venv $(if $(findstring --python,$(PIP)),--without-pip) $(VENV)
-	@test -e $(BIN)/pip || printf '#!/bin/sh\nexec "%s" -m pip --python "%s" "$$@"\n' \
+	@test -e $(BIN)/pip || { printf '#!/bin/sh\nexec "%s" -m pip --python "%s" "$$@"\n' \
 	    "$$($(PYTHON) -c 'import sys; print(sys.executable)')" '$(abspath $(BIN))/python' \
-	    | install /dev/stdin $(BIN)/pip
+	    > $(BIN)/pip && chmod +x $(BIN)/pip; }
 	$(PIP) 'setuptools>=77'
 	@touch $@
 
