@@ -47,11 +47,11 @@ def test_each_benchmark_of_its_own_starts_as_its_first_lines_say():
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["server", "--only", "put"], "no work is called 'put'"),
+        (["server", "--only", "put"], "there is no row 'put'"),
         (["server", "--against", "oracle"], "not installed: oracle"),
-        (["embedded", "--engines", "oracle"], "no store is called 'oracle'"),
+        (["embedded", "--engines", "oracle"], "there is no store 'oracle'"),
         (["embedded", "--keys", "5"], "at least 100 keys"),
-        (["replication", "--only", "speed"], "no part is called speed"),
+        (["replication", "--only", "speed"], "there is no part speed"),
         (["replication", "--replicas", "0"], "1 to 8 replicas"),
     ],
 )
@@ -210,4 +210,4 @@ def test_what_is_no_result_is_told(cli, tmp_path):
     path = tmp_path / "other.json"
     path.write_text("{}")
     done = cli("plot", path)
-    assert (done.code, done.error) == (1, f"Error: {path}: this is no result of marram bench")
+    assert (done.code, done.error) == (1, f"Error: {path}: this is not a result of marram bench")

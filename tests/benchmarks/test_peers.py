@@ -113,7 +113,7 @@ def test_rows_are_chosen_by_pattern():
         "get-50", "get-50-p16", "memory",
     ]  # fmt: skip
     assert chosen_work([]) == WORK
-    with pytest.raises(InvalidArgument, match="no work is called 'put'"):
+    with pytest.raises(InvalidArgument, match="there is no row 'put'"):
         chosen_work(["put"])
 
 

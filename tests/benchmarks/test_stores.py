@@ -88,7 +88,7 @@ def test_a_package_that_is_missing_is_left_out_with_a_note(monkeypatch):
 
 
 def test_a_store_that_nobody_knows_is_refused():
-    with pytest.raises(InvalidArgument, match="no store is called 'oracle'"):
+    with pytest.raises(InvalidArgument, match="there is no store 'oracle'"):
         make_stores(64 * MIB, ["oracle"])
 
 

@@ -44,7 +44,7 @@ def test_the_rest_is_said_in_words() -> None:
     assert "memtable: 512 bytes of 1.0 KiB, 1 being flushed  " + "=" * 15 in text
     assert "amplification: 4.50 writing, 1.10 of space" in text
     assert "compactions: merge level 0; 3 done, 2.0 KiB read, 1.0 KiB written" in text
-    assert "debt: 3.0 MiB, holding writers back by 50%" in text
+    assert "debt: 3.0 MiB, delaying writers by 50%" in text
     assert "writers held back: 2 times, 1,500 ms in all" in text
 
 

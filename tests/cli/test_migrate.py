@@ -180,4 +180,4 @@ def test_a_shelf_and_a_dbm_are_told_apart_by_their_values(cli, tmp_path):
     place = ("--dir", tmp_path / "d", "--allow-pickle", "--value", "json")
     cli.ok("migrate", tmp_path / "shelf", *place)
     assert contents(tmp_path / "d") == {b"k": b"\x80 no pickle", b"s": b'[1,"two"]'}
-    assert b"is no store of diskcache" in cli("migrate", tmp_path / "none", *place).err
+    assert b"is not a store of diskcache" in cli("migrate", tmp_path / "none", *place).err

@@ -507,7 +507,7 @@ def test_a_user_without_info_names_the_database(cli, guarded, tmp_path):
 def test_a_wrong_or_missing_password_is_one_line_without_it(cli, guarded, tmp_path):
     at = guarded.url.removeprefix("redis://")
     for url, said in (
-        (f"redis://{at}", "wants a password"),
+        (f"redis://{at}", "needs a password"),
         (f"redis://:wrong-one@{at}", "refused AUTH: WRONGPASS"),
         (f"redis://nobody:wrong-one@{at}", "refused AUTH: WRONGPASS"),
     ):
@@ -521,7 +521,7 @@ def test_a_marram_with_a_password_is_read_too(cli, tmp_path, monkeypatch):
     with serving(tmp_path, password="secret") as running:
         at = ":".join(map(str, running.address()))
         done = cli("import", f"redis://{at}", "--dir", tmp_path / "d")
-        assert (done.code, "wants a password" in done.error) == (1, True)
+        assert (done.code, "needs a password" in done.error) == (1, True)
         monkeypatch.setenv("MARRAM_PASSWORD", "secret")
         cli.ok("put", "k", "v", "--connect", at)
         cli.ok("import", f"redis://:secret@{at}", "--dir", tmp_path / "d")
@@ -550,7 +550,7 @@ def test_tls_proves_who_is_there_unless_told_not_to(cli, source, tmp_path, monke
     cli.ok("import", url, "--dir", tmp_path / "e", *proof)
     assert contents(tmp_path / "e") == pairs
     done = cli("import", url, "--dir", tmp_path / "f", "--cacert", keys / "ca.key")
-    assert "of no use" in done.error
+    assert "cannot be used" in done.error
     # To a plain Redis a TLS greeting is a line that does not end: it waits, and so would we.
     monkeypatch.setattr("marram.cli.imports.redis_source._CONNECT_TIMEOUT_S", 0.5)
     for scheme, port, said in (
@@ -609,7 +609,7 @@ START = (b"+OK\r\n", INFO, b"+OK\r\n", b":1\r\n")
         ((b"HTTP/1.1 400 Bad Request\r\n\r\n",), "is not a Redis: a reply cannot start with b'H'"),
         ((b"SSH-2.0-OpenSSH\r\n",), "is not a Redis"),
         ((b"\x15\x03\x03\x00\x02\x02\x50\r\n",), "write rediss://"),
-        ((b"",), "the server closed it; if it wants TLS, write rediss://"),
+        ((b"",), "the server closed it; if it needs TLS, write rediss://"),
         ((b"+OK\r\n", b"-LOADING Redis is loading\r\n"), "refused INFO: LOADING Redis is loading"),
         ((b"+OK\r\n", b"-ERR \x1b[2J\r\n"), "refused INFO: ERR ?[2J"),
         ((b"+OK\r\n", b":5\r\n"), "answered INFO in a way that Redis does not"),
@@ -691,8 +691,8 @@ def test_nobody_there_is_one_line(cli, tmp_path):
         (["redis://h", "--db", "x"], "a number, or all"),
         (["redis://h", "-n", "2"], "--keyspace is for one database"),
         (["redis://h/16"], "choose one with --keyspace"),
-        (["redis://h", "--insecure"], "go with rediss://"),
-        (["redis://h", "--cacert", __file__], "go with rediss://"),
+        (["redis://h", "--insecure"], "need rediss://"),
+        (["redis://h", "--cacert", __file__], "need rediss://"),
         (["redis://h", "--batch", "0"], "--batch"),
         (["redis://h", "--batch", "10001"], "--batch"),
         (["redis://h", "--connect", "h:1", "--engine", "lsm"], "--engine is for a directory"),

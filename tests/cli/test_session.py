@@ -125,7 +125,7 @@ ANSWERS = [
     ("PUT k", ["Error: PUT takes a key and a value"]),
     (
         "PUT k a b",
-        ["Error: PUT takes a key and a value; put a value with blanks in quotes: 'a b'"],
+        ["Error: PUT takes a key and a value; put a value with spaces in quotes: 'a b'"],
     ),
     ("DELETE", ["Error: DELETE takes a key"]),
     ("INCR a", ["(integer) 2"]),

@@ -158,7 +158,7 @@ def test_a_lost_race_is_shown_and_loses_nothing(page: Any, server: Client) -> No
     page.get_by_role("button", name="Save").click()
     page.locator(".notice pre >> text=theirs").wait_for()
     assert server.ask(b"GET", b"k") == b"theirs"
-    page.get_by_role("button", name="Save all the same").click()
+    page.get_by_role("button", name="Save anyway").click()
     page.locator("pre.value >> text=mine").wait_for()
     assert server.ask(b"GET", b"k") == b"mine\r\n"  # with the line ends it had
     assert server.ask(b"TTL", b"k") > 0
@@ -254,7 +254,7 @@ def test_who_needs_a_password_is_asked_and_sees_what_she_may(browser: Any, tmp_p
         page.keyboard.press("Enter")
         page.locator("pre.value >> text=hers").wait_for()
         page.goto("/#/keys?key=other")
-        page.locator("text=You have no right").first.wait_for()
+        page.locator("text=You have no permission").first.wait_for()
         page.goto("/#/overview")
-        page.locator("text=You have no right").first.wait_for()
+        page.locator("text=You have no permission").first.wait_for()
         context.close()

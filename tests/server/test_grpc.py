@@ -128,7 +128,7 @@ def test_positions_that_do_not_come_and_replicas_that_are_not_there(kv: KVStub) 
     wait = [("x-marram-wait-ms", "20")]
     code, text, _ = refusal(lambda: kv.Get(GetRequest(key=b"k", at_least="1-9"), metadata=wait))
     assert code is StatusCode.DEADLINE_EXCEEDED
-    assert "did not come to 1-9" in text
+    assert "did not reach 1-9" in text
     code, _, about = refusal(
         lambda: kv.Put(PutRequest(key=b"k"), metadata=[*wait, ("x-marram-acks", "1")])
     )

@@ -516,7 +516,7 @@ def test_another_port_of_marram_is_no_frame_port(servers: Servers, name: str) ->
         running = following(servers, *primary.address(name))
         # RESP takes the request for a line that is not whole yet, and waits.
         said = trouble(running) if name == "http" else silent(running)
-        assert "no frame port of a marram server" in said or "says nothing" in said
+        assert "no frame port of a marram server" in said or "is silent" in said
         keeps_its_data(running)
 
 
@@ -538,7 +538,7 @@ def test_a_redis_server_is_no_marram_server(servers: Servers, tmp_path: Path) ->
     with redis_process(tmp_path) as redis:
         running = following(servers, "127.0.0.1", redis.port)
         said = silent(running)
-        assert "says nothing" in said or "no frame port" in said or "closed" in said
+        assert "is silent" in said or "no frame port" in said or "closed" in said
         keeps_its_data(running)
         assert redis.client.ping()
 
@@ -564,7 +564,7 @@ def listening(answer: Callable[[socket.socket], None]) -> Iterator[int]:
 def test_a_silent_socket_is_given_up(servers: Servers) -> None:
     with listening(lambda sock: sock.recv(1) and sock.recv(1) and read_all(sock)) as port:
         running = following(servers, "127.0.0.1", port)
-        assert silent(running) == "SILENT: the upstream says nothing"
+        assert silent(running) == "SILENT: the upstream is silent"
         keeps_its_data(running)
 
 

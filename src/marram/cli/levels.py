@@ -120,7 +120,7 @@ def _compaction(lsm: Mapping[str, Any]) -> Iterator[str]:
     debt = lsm.get("compaction_debt_bytes", 0)
     throttle = lsm.get("throttle", 0)
     yield f"  debt: {size_text(debt) if debt else 'none'}" + (
-        f", holding writers back by {throttle:.0%}" if throttle else ""
+        f", delaying writers by {throttle:.0%}" if throttle else ""
     )
     if compaction.get("error"):
         yield f"  compactions failed: {line_text(str(compaction['error']))}"

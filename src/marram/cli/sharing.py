@@ -119,6 +119,6 @@ def _owner_target(directory: str, engine: str | None) -> Target:
             found = owner.stats()["engine"]
         if found != engine:
             raise InvalidArgument(
-                f"{directory} holds a store of engine {found!r}, not {engine!r}; leave out --engine"
+                f"{directory} has the engine {found!r}, not {engine!r}; leave out --engine"
             )
     return target

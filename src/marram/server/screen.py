@@ -95,7 +95,7 @@ def _about_lsm(figures: dict[str, Any] | None) -> list[str]:
     ]
     debt, throttle = figures.get("compaction_debt_bytes", 0), figures.get("throttle", 0.0)
     if debt:
-        out.append(f"         {_size(debt)} to compact; writers are held back {throttle:.0%}")
+        out.append(f"         {_size(debt)} to compact; writers are delayed {throttle:.0%}")
     return out
 
 

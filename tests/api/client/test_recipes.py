@@ -266,7 +266,7 @@ def test_a_taken_lock_is_waited_for_in_time_and_its_object_is_not_reentrant(db):
         assert other.acquire(timeout_s=0.05) is False
         assert (other.token, other.key) == (0, b"")
         assert queue_of(db, "a%2F%7Bb%7D") == [lock.key]
-        with pytest.raises(marram.InvalidArgument, match="taken by this very object"):
+        with pytest.raises(marram.InvalidArgument, match="already held by this object"):
             lock.acquire()
         with db.lock("a"), db.lock("b"):
             pass

@@ -133,7 +133,7 @@ def test_a_read_modify_write_takes_until_its_second_reply():
 
 def test_a_silent_server_ends_the_run_with_an_error():
     for load in (load_of(requests=50), load_of(requests=50, rate=10)):
-        with pytest.raises(ConnectionLost, match="said nothing for 30 s"):
+        with pytest.raises(ConnectionLost, match="sent nothing for 30 s"):
             simulate(load, silent_after=5)
 
 

@@ -224,7 +224,7 @@ SENT: dict[str, Callable[[Any], bool]] = {
 }  # fmt: skip
 
 ENDED = {f"a link ends: {why}": why for why in (
-    "GAP: batch", "GAP: rows", "GAP: the rows", "the disk is full", "the upstream says nothing",
+    "GAP: batch", "GAP: rows", "GAP: the rows", "the disk is full", "the upstream is silent",
     "another role", "another epoch", "no connection", "a second greeting", "in state login",
     "in state streaming", "while the link is tail",
 )}  # fmt: skip

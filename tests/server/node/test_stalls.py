@@ -177,7 +177,7 @@ def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
     monkeypatch.setattr(world.store.checkpointer, "_last_error", "no space left")
     world.advance(LOOK_MS)
     refusal = client.result().text
-    assert refusal.startswith("MISCONF what is in memory cannot be flushed: no space left")
+    assert refusal.startswith("MISCONF the memtable cannot be flushed: no space left")
     world.node.tick()
     assert client.error("SET", "k", "w") == refusal
     assert client("GET", "k") == b"v"
@@ -191,7 +191,7 @@ def test_what_cannot_be_flushed_is_refused_and_not_waited_for(
 def test_compactions_that_failed_are_not_waited_for(world: World, pressed: Pressed) -> None:
     pressed.error = "no space left"
     begin(world, pressed)
-    assert "compactions cannot go on: no space" in world.client().error("SET", "k", "w")
+    assert "compactions cannot continue: no space" in world.client().error("SET", "k", "w")
 
 
 def test_a_failed_store_answers_as_it_always_does(world: World, pressed: Pressed) -> None:

@@ -54,7 +54,7 @@ def test_damage_is_told_with_its_place() -> None:
     ):
         with pytest.raises(InvalidArgument, match="damaged at byte"):
             list(read_file(io.BytesIO(damaged)))
-    with pytest.raises(InvalidArgument, match="no RDB file"):
+    with pytest.raises(InvalidArgument, match="not an RDB file"):
         list(read_file(io.BytesIO(b"SQLite format 3")))
 
 

@@ -319,7 +319,7 @@ def test_a_background_checkpoint_that_fails_is_tried_again_after_longer_and_long
             env.advance(1000)
         assert tries == [0, 1, 3, 7, 15, 31, 63, 127, 191]
         assert len(caplog.records) == len(tries)
-        assert "next try is in 64 s" in caplog.records[-1].message
+        assert "retrying in 64 s" in caplog.records[-1].message
         figures = store.stats()["checkpoint"]
         assert figures["last_error"] == (str(error) or "MemoryError")
         assert figures["pause_s"] == 64

@@ -496,7 +496,7 @@ def places_of(after: str | Position | None) -> Places | None:
     if after is None or after == "":
         return None
     if isinstance(after, PartPosition):
-        raise Unsupported("this position is of one shard; a watch needs one of all: db.position")
+        raise Unsupported("this position covers one shard, not all; start from db.position")
     if isinstance(after, Positions):
         after = after.text
     elif isinstance(after, tuple) and len(after) == 2:

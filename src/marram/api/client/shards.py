@@ -326,4 +326,4 @@ def per_shard_error(what: str) -> CrossSlot:
 
 def cross_shard_error(what: str) -> CrossSlot:
     """Return the error for an operation that several shards would have to do together."""
-    return CrossSlot(f"{what}: keys that belong together share a {{tag}}")
+    return CrossSlot(f"{what}: give keys that belong together a common {{tag}}")

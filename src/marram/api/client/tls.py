@@ -58,7 +58,7 @@ def _context(tls: Tls, *stamps: tuple[int, ...]) -> ssl.SSLContext:
             context.load_cert_chain(tls.cert, tls.key)
     except OSError as error:
         files = ", ".join(name for name in (tls.ca, tls.cert, tls.key) if name)
-        raise InvalidArgument(f"{files}: of no use for TLS: {reason(error)}") from error
+        raise InvalidArgument(f"{files}: cannot be used for TLS: {reason(error)}") from error
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if tls.insecure:
         context.check_hostname = False

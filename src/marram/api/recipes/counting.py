@@ -22,7 +22,7 @@ def added(stored: bytes | None, by: int) -> int:
     count = check_step(by)
     if stored is not None:
         if not _INTEGER.fullmatch(stored):
-            raise InvalidArgument(f"the key holds no integer but {stored[:40]!r}")
+            raise InvalidArgument(f"the key's value is not an integer: {stored[:40]!r}")
         count += int(stored)
     if not -(2**63) <= count < 2**63:
         raise InvalidArgument("the sum has more than 64 bits; nothing was changed")

@@ -159,7 +159,7 @@ class AsyncJob(Generic[V]):
             await self._lease.end()
 
     def _lost(self) -> JobLost:
-        return JobLost(f"job {self.id} is not held any more, or is over")
+        return JobLost(f"job {self.id} has expired, or was ended already")
 
     def __repr__(self) -> str:
         return (

@@ -72,7 +72,7 @@ class AsyncLock:
         Raises InvalidArgument if this object already has the lock.
         """
         if self.key:
-            raise InvalidArgument(f"lock {self.name!r} is taken by this very object")
+            raise InvalidArgument(f"lock {self.name!r} is already held by this object")
         timeout = renamed("timeout", timeout, NOT_GIVEN, timeout_s)
         time_left = countdown(self._timeout if timeout is NOT_GIVEN else timeout)
         queue: list[bytes] = []
@@ -111,7 +111,7 @@ class AsyncLock:
         finally:
             await self._lease.end()
         if not was_held:
-            raise LockLost(f"lock {self.name!r} was not held to the end")
+            raise LockLost(f"lock {self.name!r} was lost before its release")
 
     async def __aenter__(self) -> Self:
         if not await self.acquire():

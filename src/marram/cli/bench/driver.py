@@ -152,7 +152,7 @@ class Connection(asyncio.Protocol):
             if stop == len(kinds):
                 answered.append(waiting.popleft())
         if count:
-            self._fail(ConnectionLost(f"{self._name} sent more replies than requests came"))
+            self._fail(ConnectionLost(f"{self._name} sent more replies than it got requests"))
             return
         for sent in answered:
             self._complete(sent)

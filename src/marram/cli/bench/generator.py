@@ -384,7 +384,7 @@ async def _watch(
             before, moved_ns = tally.done, now_ns
         elif now_ns - moved_ns > load.silence_s * SECOND_NS and not pace.ended.done():
             name = load.endpoint.target.address
-            raise ConnectionLost(f"{name} said nothing for {load.silence_s:g} s")
+            raise ConnectionLost(f"{name} sent nothing for {load.silence_s:g} s")
         seconds = (now_ns - started_ns) / SECOND_NS
         timeline.append((seconds, tally.done))
         if progress is not None:

@@ -150,4 +150,4 @@ def _log(directory: str) -> str:
 def last_error_line(directory: str) -> str:
     """The last line that the process in `directory` wrote to stderr."""
     lines = Path(_log(directory)).read_text(errors="replace").strip().splitlines()
-    return lines[-1] if lines else "it said nothing"
+    return lines[-1] if lines else "it printed nothing"

@@ -73,7 +73,7 @@ def kind_of(path: str) -> str:
                 return "sqlitedict"
     if dbm.whichdb(path):
         return "dbm"
-    raise InvalidArgument(f"{path} is no store of diskcache, sqlitedict, shelve or dbm")
+    raise InvalidArgument(f"{path} is not a store of diskcache, sqlitedict, shelve or dbm")
 
 
 def read(path: str, table: str | None = None) -> Iterator[Item]:

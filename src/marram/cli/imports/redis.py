@@ -134,7 +134,7 @@ def import_(
     if location.directory is None and engine is not None:
         raise click.UsageError(ENGINE_IS_THE_SERVERS)
     if any(tls.values()) and not where.tls:
-        raise click.UsageError("--cacert, --cert, --key and --insecure go with rediss://")
+        raise click.UsageError("--cacert, --cert, --key and --insecure need rediss://")
     tally = Tally()
     outcome: dict[str, Any] = {"cluster": False}
     try:

@@ -127,7 +127,7 @@ class RedisSource:
     def __init__(self, url: RedisUrl, tls: Tls) -> None:
         """Connect, and log in where the URL has a password. Raises InvalidArgument: see Tls."""
         self.address: str = url.address
-        self._hint = "" if url.tls else "; if it wants TLS, write rediss://"
+        self._hint = "" if url.tls else "; if it needs TLS, write rediss://"
         self._heard = False
         self._reads: dict[str, str] = {}  # the command for each type, once one is to be read
         self._parser = ReplyParser()
@@ -271,7 +271,7 @@ class RedisSource:
             return ProtocolError(f"{self.address} answered {name} in a way that Redis does not")
         if reply.code == "NOAUTH":
             return ServerError(
-                f"{self.address} wants a password: write it into the URL, "
+                f"{self.address} needs a password: write it into the URL, "
                 "set REDISCLI_AUTH, or use --ask-redis-password"
             )
         return ServerError(f"{self.address} refused {name}: {line_text(reply.text)}")

@@ -89,7 +89,7 @@ def shell(
 
     PUT GET DELETE SCAN STATS CHECKPOINT HELP QUIT, and every Redis command that marram supports.
 
-    Words are separated by blanks and taken literally; quotes matter at the start of a word only:
+    Words are separated by spaces and taken literally; quotes matter at the start of a word only:
     "a b\\n\\xff" or 'a b'.
     """
     from marram.cli.shell.backends import Embedded, Remote
@@ -149,7 +149,7 @@ def _run_interactive(backend: Backend, keyspace: int) -> None:
         try:
             session.execute(line)
         except KeyboardInterrupt:
-            printer.error("interrupted; the command may or may not have been done")
+            printer.error("interrupted; the command may or may not have run")
         if session.finished:
             break
     printer.lines([backend.goodbye])

@@ -144,7 +144,7 @@ def _double_quoted(line: str, start: int) -> Word:
             value += _ESCAPES[escape].encode()
             at += 2
         elif escape:
-            raise BadLine(f"\\{escape} is no escape; write \\\\ for a backslash", at)
+            raise BadLine(f"\\{escape} is not an escape; write \\\\ for a backslash", at)
         else:
             break
     raise BadLine("this quote is not closed", start)
@@ -152,7 +152,7 @@ def _double_quoted(line: str, start: int) -> Word:
 
 def _closed(line: str, start: int, stop: int, value: bytes) -> Word:
     if stop < len(line) and line[stop] not in _BLANKS:
-        raise BadLine("a blank belongs after a closing quote", stop)
+        raise BadLine("a closing quote must be followed by a space", stop)
     return Word(value, start, stop)
 
 

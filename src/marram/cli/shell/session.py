@@ -250,7 +250,7 @@ class Session:
     def _is_sure(self, name: str) -> bool:
         if self._confirm is None:
             return True
-        return self._confirm(f"{name} {DANGEROUS[name]}. Go on? [y/N] ")
+        return self._confirm(f"{name} {DANGEROUS[name]}. Continue? [y/N] ")
 
     # -- showing -----------------------------------------------------------------------------------
 
@@ -317,4 +317,4 @@ def _overview() -> list[str]:
     for group, names in groups.items():
         text = f"{group}: {' '.join(names)}"
         lines += wrap(text, _HELP_COLUMNS, initial_indent="  ", subsequent_indent="    ")
-    return [*lines, "", '  HELP command or HELP group says more. Quotes: "a b", \'a b\', "\\xff".']
+    return [*lines, "", '  More: HELP command, HELP group. Quotes: "a b", \'a b\', "\\xff".']

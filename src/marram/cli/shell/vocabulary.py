@@ -155,7 +155,7 @@ def put_command(args: Sequence[bytes]) -> list[bytes]:
         return [b"SET", args[1], args[2]]
     if len(args) == 5 and args[3].upper() in (b"TTL", b"EX"):
         return [b"SET", args[1], args[2], b"EX", args[4]]
-    raise InvalidArgument("PUT takes a key and a value; put a value with blanks in quotes: 'a b'")
+    raise InvalidArgument("PUT takes a key and a value; put a value with spaces in quotes: 'a b'")
 
 
 def delete_command(args: Sequence[bytes]) -> list[bytes]:

@@ -294,7 +294,7 @@ class Follower:
         """Stop following: the node is promoted, follows another upstream, or shuts down."""
         effects: list[Effect] = []
         if self.state not in (State.WAITING, State.STOPPED):
-            effects = [*self._abort(), Close("this server follows no longer")]
+            effects = [*self._abort(), Close("this server is no longer a replica")]
         self.state = State.STOPPED
         return effects
 
@@ -307,7 +307,7 @@ class Follower:
         if now_ns - self.heard_ns > self._options.silence_ns:
             if self.state is State.CONNECTING:
                 return self._end("no connection in time", now_ns, None)
-            return self._refuse(Code.SILENT, "the upstream says nothing", now_ns)
+            return self._refuse(Code.SILENT, "the upstream is silent", now_ns)
         if self.state in _SENDS_HEARTBEATS and now_ns >= self._heartbeat_due_ns:
             if self.state is State.PREPARING:
                 self._heartbeat_due_ns = now_ns + self._options.heartbeat_ns

@@ -268,6 +268,6 @@ def _python() -> str:
         if is_python(path) and not getattr(sys, "frozen", False):
             return path
     raise Unsupported(
-        f"{sys.executable or 'this program'} is no Python that could run the owner of a shared "
+        f"{sys.executable or 'this program'} is not a Python that can run the owner of a shared "
         "directory: run `marram serve`, and connect()"
     )

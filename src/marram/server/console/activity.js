@@ -13,20 +13,20 @@ export function Activity() {
   if (!data) return error ? html`<${Problem} error=${error} />` : null;
   const [commands, slow, clients] = data;
   return html`<div class="view"><${Problem} error=${error} />
-    <${Panel} title="Clients" note="of Redis's protocol and of frames">
+    <${Panel} title="Clients" note="on Redis's protocol and the framed one">
       <${Part} reply=${clients} of=${clientRows} label="Clients" empty="No clients are connected."
         columns=${[["Address"], ["Name"], ["User"], ["Connected", "number"], ["Idle", "number"],
           ["Last command"], ["Actions", "mute"]]}
         last=${(client) => html`<button class="quiet" onClick=${() => setEnding(client)}>End</button>`} /><//>
-    <${Panel} title="Slow commands" note="the newest 50; CONFIG SET slowlog-log-slower-than says what is slow"
+    <${Panel} title="Slow commands" note="the newest 50; slowlog-log-slower-than sets the threshold"
       actions=${slow.length > 0 && html`<button class="quiet"
         onClick=${async () => { await ask("SLOWLOG", "RESET"); again(); }}>Clear</button>`}>
       <${Part} reply=${slow} of=${slowRows} label="Slow commands" empty="No command was slow."
         columns=${[["When"], ["Took", "number"], ["Command", "code"], ["Client"]]} /><//>
     <${Panel} title="Commands" note="since the start">
-      <${Part} reply=${commands} of=${commandRows} label="Commands" empty="None ran yet."
+      <${Part} reply=${commands} of=${commandRows} label="Commands" empty="No command has run yet."
         columns=${[["Command"], ["Calls", "number"], ["Failed", "number"], ["Mean time", "number"]]} /><//>
-    ${ending && html`<${FormDialog} title=${`End the connection of ${ending.addr}?`} verb="End it"
+    ${ending && html`<${FormDialog} title=${`Close the connection of ${ending.addr}?`} verb="Disconnect"
       isDangerous onClose=${() => setEnding(null)}
       save=${async () => { await ask("CLIENT", "KILL", "ID", ending.id); again(); }}>
       <p>The client may connect again at once.</p><//>`}</div>`;

@@ -29,7 +29,7 @@ export function useChange() {
 export function ChangeDialog({ title, verb = "Save", isDangerous, plan, onClose, onDone, children }) {
   const { save, lost } = useChange();
   return html`<${FormDialog} title=${title} isDangerous=${isDangerous} onClose=${onClose}
-      verb=${lost ? `${verb} all the same` : verb}
+      verb=${lost ? `${verb} anyway` : verb}
       save=${async (form) => {
         await save(plan((name) => form.get(name).replaceAll("\r\n", "\n")));
         onDone();
@@ -40,5 +40,5 @@ export function ChangeDialog({ title, verb = "Save", isDangerous, plan, onClose,
 }
 
 function described(reply) {
-  return reply === null ? "not there" : shown(reply).slice(0, 200) || "empty";
+  return reply === null ? "missing" : shown(reply).slice(0, 200) || "empty";
 }

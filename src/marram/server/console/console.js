@@ -60,7 +60,7 @@ export function Console() {
   const isOpen = split(line) === null;
   return html`<div class="console">
     <div class="turns" role="log" aria-label="Replies" tabindex="0">
-      ${!turns.length && html`<p class="empty">Any command, with your rights; each line is a session of its own.</p>
+      ${!turns.length && html`<p class="empty">Any command, with your permissions; each line is a session of its own.</p>
         <p class="tries">${TRY.map((text) => html`<button key=${text} onClick=${() => run(text)}>${text}</button>`)}</p>`}
       ${turns.map((turn, index) => html`<div class="turn" key=${index}>
         <p><b>›</b> ${turn.text} <small class="faint">${span(turn.ms)}</small></p>

@@ -74,11 +74,11 @@ function Databases({ now, keyspaces = {}, onChoose }) {
 /** On a server that follows another one: where changes are made. */
 function Follower({ stats }) {
   const leader = stats?.replication.upstream?.primary.http;
-  return leader ? html`<p class="note follows">This server follows another one: changes are made at${" "}
+  return leader ? html`<p class="note follows">This server is a replica: make changes at${" "}
     <a href=${`${location.protocol}//${leader}/${location.hash}`}>${leader}</a>.</p>` : null;
 }
 
-/** What keys begin with, up to the next : or /. */
+/** Key prefixes, up to the next : or /. */
 function Groups({ prefix, onChoose }) {
   const [groups, setGroups] = useState([]);
   useEffect(() => {
@@ -89,7 +89,7 @@ function Groups({ prefix, onChoose }) {
   const length = bytesOf(prefix).length;
   const parent = length ? bytesOf(prefix).slice(0, lastBreak(bytesOf(prefix))) : null;
   if (!groups.length && !parent) return null;
-  return html`<nav class="groups" aria-label="What keys begin with">
+  return html`<nav class="groups" aria-label="Key prefixes">
     ${parent && html`<button class="quiet" onClick=${() => onChoose(wireOf(parent))}>
       ${parent.length ? `← ${shown(wireOf(parent))}` : "← all"}</button>`}
     ${groups.map((group) => html`<button key=${idOf(group)} onClick=${() => onChoose(group)}>
@@ -184,7 +184,7 @@ function List({ prefix, chosen, total, onChoose }) {
             onClick=${() => onChoose(key)}>
           <span class=${`badge ${type}`}>${KIND_NAMES[type] ?? type}</span>
           <span class="name">${shown(key)}</span>
-          ${ttl > 0 && html`<small title="until it is gone">${span(ttl).split(" ")[0]}</small>`}</li>`;
+          ${ttl > 0 && html`<small title="time to live">${span(ttl).split(" ")[0]}</small>`}</li>`;
       })}
       <li role="presentation" style=${{ height: `${(read.keys.length - last) * ROW_PX}px` }}></li>
     </ul>
@@ -193,12 +193,12 @@ function List({ prefix, chosen, total, onChoose }) {
 
 const FIRST = {
   string: ["Value", (key, text) => ["SET", key, text]],
-  hash: ["Fields, a line each: name=value", (key, text) => ["HSET", key, ...assigned(text)]],
-  list: ["Elements, a line each", (key, text) => ["RPUSH", key, ...lines(text)]],
-  set: ["Members, a line each", (key, text) => ["SADD", key, ...lines(text)]],
-  "sorted set": ["Members, a line each: member=score",
+  hash: ["Fields, one per line: name=value", (key, text) => ["HSET", key, ...assigned(text)]],
+  list: ["Elements, one per line", (key, text) => ["RPUSH", key, ...lines(text)]],
+  set: ["Members, one per line", (key, text) => ["SADD", key, ...lines(text)]],
+  "sorted set": ["Members, one per line: member=score",
     (key, text) => ["ZADD", key, ...lines(text).flatMap((line) => splitLast(line).reverse())]],
-  stream: ["The first entry, a line each: name=value", (key, text) => ["XADD", key, "*", ...assigned(text)]],
+  stream: ["The first entry, one per line: name=value", (key, text) => ["XADD", key, "*", ...assigned(text)]],
 };
 
 function NewKey({ prefix, onClose, onDone }) {
@@ -207,7 +207,7 @@ function NewKey({ prefix, onClose, onDone }) {
   function plan(form) {
     name.current = form("name");
     const ms = form("span").trim() ? readSpan(form("span")) : 0;
-    if (ms === null) throw new Error(`"${form("span")}" is no length of time: 90, 10m, 2h and 1d 12h are`);
+    if (ms === null) throw new Error(`"${form("span")}" is not a duration, such as 90, 10m, 2h or 1d 12h`);
     const commands = [FIRST[type][1](name.current, form("value"))];
     if (ms) commands.push(["PEXPIRE", name.current, ms]);
     return { checks: [[["TYPE", name.current], "none"]], commands };
@@ -219,7 +219,7 @@ function NewKey({ prefix, onClose, onDone }) {
       onChange=${(event) => setType(event.target.value)}>
       ${Object.keys(FIRST).map((each) => html`<option key=${each} value=${each}>${each}</option>`)}</select></label>
     <${Field} name="value" label=${FIRST[type][0]} rows="5" />
-    <${Field} name="span" label="Keep it for" placeholder="for good" hint="90, 10m, 2h, 1d 12h" /><//>`;
+    <${Field} name="span" label="Time to live" placeholder="no expiry" hint="90, 10m, 2h, 1d 12h" /><//>`;
 }
 
 function splitLast(line) {

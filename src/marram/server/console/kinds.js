@@ -110,7 +110,7 @@ export const KINDS = {
     }),
     columns: [["Entry", "code"], ["Fields", "code"]],
     cells: ([id, flat]) => [id, pairs(flat)],
-    fields: [["fields", "Fields, a line each: name=value", 5]],
+    fields: [["fields", "Fields, one per line: name=value", 5]],
     add: (key, form) => ({
       commands: [["XADD", key, "*", ...assigned(form("fields"))]],
     }),

@@ -21,8 +21,8 @@ const VIEWS = [
 ];
 const THEMES = { auto: "light", light: "dark", dark: "auto" };
 const KEYS = [
-  ["1 … 6", "a view"], ["/", "search keys"], ["↑ ↓ PgUp PgDn", "go through keys"],
-  ["Enter", "to the value"], ["e", "edit the value"], ["r", "reload it"], ["n", "new key"],
+  ["1 … 6", "switch the view"], ["/", "search keys"], ["↑ ↓ PgUp PgDn", "select a key"],
+  ["Enter", "focus the value"], ["e", "edit the value"], ["r", "reload it"], ["n", "new key"],
   ["Escape", "close, or back to the list"], ["?", "this help"],
 ];
 
@@ -51,7 +51,7 @@ function App() {
     <${Side} view=${view} stats=${stats} login=${login} onHelp=${() => setHelping(true)}
       onLogOut=${() => { logIn(null); setLogin(login + 1); setAsking(true); }} />
     <main id="main" class=${view}><h1>${title}</h1>
-      ${stats.error?.status === 0 && html`<${Notice}>The server does not answer. This page goes on asking.<//>`}
+      ${stats.error?.status === 0 && html`<${Notice}>The server does not answer. Retrying.<//>`}
       <${View} key=${`${view} ${login}`} stats=${stats} params=${place.params} /></main>
     ${isHelping && html`<${Dialog} title="Keyboard" onClose=${() => setHelping(false)}>
       <dl class="keyboard">${KEYS.map(([key, what]) => html`<div key=${key}>

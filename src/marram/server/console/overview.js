@@ -12,7 +12,7 @@ const KEPT = 900;
 export function Overview({ stats }) {
   const samples = useRecent();
   if (stats.error && !stats.data) return html`<${Problem} error=${stats.error} />`;
-  if (!stats.data || !samples.data) return html`<p class="empty">One moment …</p>`;
+  if (!stats.data || !samples.data) return html`<p class="empty">Loading …</p>`;
   const now = stats.data, recent = samples.data, times = recent.time_ms;
   const last = (name) => recent[name].at(-1);
   const problems = problemsOf(now);
@@ -34,11 +34,11 @@ export function Overview({ stats }) {
         { name: "all", values: recent.commands_per_s, color: "green" },
         { name: "errors", values: recent.errors_per_s, color: "red" }]} />
       <${Chart} title="Commit to disk" times=${times} write=${span}
-        hint="How long a group of writes took to be written and synced" lines=${[
+        hint="The time to write and sync a commit group" lines=${[
         { name: "mean", values: recent.sync_mean_ms, color: "green" },
         { name: "p99", values: recent.sync_p99_ms, color: "sand" }]} />
-      <${Chart} title="Longest wait for the server" times=${times} write=${span}
-        hint="How long a request waited at most before the server looked at it"
+      <${Chart} title="Event loop delay" times=${times} write=${span}
+        hint="The longest time that a request waited for the server"
         lines=${[{ name: "wait", values: recent.loop_delay_ms, color: "green" }]} />
       <${Chart} title="Processor" times=${times} write=${(cores) => `${short(cores * 100)} %`}
         hint="100 % is one core" lines=${[{ name: "cpu", values: recent.cpu_cores, color: "green" }]} />

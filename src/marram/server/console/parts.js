@@ -74,7 +74,7 @@ export function Notice({ kind = "bad", children }) {
 export function Problem({ error }) {
   if (!error) return null;
   if (error.code === "forbidden") {
-    return html`<${Notice} kind="warning">You have no right to see this: ${error.message}<//>`;
+    return html`<${Notice} kind="warning">You have no permission to see this: ${error.message}<//>`;
   }
   const leader = error.primary;
   const there = leader && `${location.protocol}//${leader}/${location.hash}`;

@@ -24,12 +24,12 @@ export function Storage({ stats }) {
   return html`<div class="view"><${Problem} error=${work.error} />
     ${work.done && html`<${Notice} kind="good">${work.done}<//>`}
     <div class="pair">
-      <${Panel} title="Log" note="what a restart reads again"
+      <${Panel} title="Log" note="what a restart replays"
         actions=${button("Checkpoint", () => request("POST", "/v1/checkpoint"))}>
         <${Facts} rows=${[
           ["Size", size(log.bytes)],
           ["Batches", count(log.batches)],
-          ["Batches a group", log.groups ? (log.batches / log.groups).toFixed(1) : "–",
+          ["Batches per sync", log.groups ? (log.batches / log.groups).toFixed(1) : "–",
             "How many writes shared one sync"],
           ["Sync, mean", sync.count ? span(sync.mean_us / 1000) : "–"],
           ["Sync, longest", sync.count ? span(sync.max_us / 1000) : "–"],
@@ -41,14 +41,14 @@ export function Storage({ stats }) {
           ["Since the start", count(checkpoint.count)],
           ["Failed", count(checkpoint.failures)],
           ["Generation", count(stats.data.generation)],
-          ["Replayed at the start", `${count(recovery.replayed_batches)} batches`],
-          ["Cut at the start", size(recovery.cut_bytes), "The torn end of a crash"],
+          ["Replayed at startup", `${count(recovery.replayed_batches)} batches`],
+          ["Truncated at startup", size(recovery.cut_bytes), "An incomplete write that a crash left"],
         ]} /><//>
     </div>
     ${lsm && html`<${Tables} lsm=${lsm} button=${button} />`}
     <${Panel} title="Databases">
       <${Table} label="Databases" columns=${[["Number"], ["Keys", "number"],
-        ["With a deadline", "number"], ["Keys and values", "number"]]}
+        ["Expiring", "number"], ["Keys and values", "number"]]}
         rows=${Object.entries(keyspaces).map(([number, space]) =>
           [number, count(space.keys), count(space.volatile_keys), size(space.data_bytes)])} /><//></div>`;
 }
@@ -80,7 +80,7 @@ function Tables({ lsm, button }) {
         ]} /><//>
       <${Panel} title="Memory" note=${`${size(memory.bytes)} of ${size(memory.limit_bytes)}`}>
         <${Facts} rows=${[
-          ["Waits to be flushed", size(memtable.bytes)],
+          ["Memtables", size(memtable.bytes)],
           ...[["Blocks", lsm.block_cache], ["Rows", lsm.row_cache], ["Tables", lsm.table_cache]]
             .map(([name, cache]) => [`${name} cached`, html`${size(cache.bytes)}
               ${cache.hits + cache.misses > 0 &&

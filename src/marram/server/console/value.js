@@ -24,8 +24,8 @@ export function Value({ name, onGone, onBack }) {
   return html`<div class="part">${bar}<header class="key-head"><h2><code>${shown(name)}</code></h2>
       ${type !== "none" && html`<p><span class=${`badge ${type}`}>${type}</span>
         ${total !== null && html`<span>${type === "string" ? size(total) : many(total, "element")}</span>`}
-        ${bytes !== null && html`<span title="What it takes, about">${size(bytes)} held</span>`}
-        <span>${left === null ? "stays for good" : html`gone in ${span(Math.max(0, left))}
+        ${bytes !== null && html`<span title="Estimated memory use">${size(bytes)} used</span>`}
+        <span>${left === null ? "does not expire" : html`expires in ${span(Math.max(0, left))}
           <small class="faint"> at ${moment(expires)}</small>`}</span></p>`}
       <span class="actions"><button class="quiet" data-key="r" onClick=${again}>Refresh</button>
         ${type !== "none" && html`<button class="quiet" onClick=${() => setOpen("deadline")}>Deadline</button>
@@ -36,11 +36,11 @@ export function Value({ name, onGone, onBack }) {
           total=${total} onChange=${again} />`
       : KINDS[type] ? html`<${Elements} key=${data.at} name=${name} type=${type} total=${total}
           onChange=${again} />`
-      : html`<p class="empty">This page cannot show a value of this type.</p>`}
-    ${open === "deadline" && html`<${ChangeDialog} title="Deadline" onDone=${again} onClose=${close}
+      : html`<p class="empty">The console cannot show a value of this type.</p>`}
+    ${open === "deadline" && html`<${ChangeDialog} title="Time to live" onDone=${again} onClose=${close}
         plan=${(form) => deadlinePlan(name, expires, form("span"))}>
-      <${Field} name="span" label="Keep it for" placeholder="for good"
-        hint="90, 10m, 2h, 1d 12h; leave it empty to keep it for good" /><//>`}
+      <${Field} name="span" label="Time to live" placeholder="no expiry"
+        hint="90, 10m, 2h, 1d 12h; leave it empty for no expiry" /><//>`}
     ${open === "delete" && html`<${ChangeDialog} title="Delete this key?" verb="Delete" isDangerous
         onDone=${onGone} onClose=${close}
         plan=${() => ({ checks: [[["TYPE", name], type]], commands: [["DEL", name]] })}>
@@ -60,7 +60,7 @@ async function load(name) {
 
 function deadlinePlan(name, expires, text) {
   const ms = text.trim() ? readSpan(text) : 0;
-  if (ms === null) throw new Error(`"${text}" is no length of time: 90, 10m, 2h and 1d 12h are`);
+  if (ms === null) throw new Error(`"${text}" is not a duration, such as 90, 10m, 2h or 1d 12h`);
   return {
     checks: [[["PEXPIRETIME", name], expires]],
     commands: [ms ? ["PEXPIRE", name, ms] : ["PERSIST", name]],
@@ -91,7 +91,7 @@ function Text({ name, value, total, onChange }) {
   if (draft !== null) {
     return html`<div class="part"><div class="bar"><span class="note">Ctrl+Enter saves, Escape stops</span>
         <button onClick=${() => setDraft(null)}>Cancel</button>
-        <button class="main" onClick=${submit}>${lost ? "Save all the same" : "Save"}</button></div>
+        <button class="main" onClick=${submit}>${lost ? "Save anyway" : "Save"}</button></div>
       <${Problem} error=${error} />
       ${lost && html`<${Notice} kind="warning">Another client changed it first, and nothing was saved. It is now:
         <pre>${lost[0] === null ? "(deleted)" : shown(lost[0]).slice(0, 2000)}</pre>

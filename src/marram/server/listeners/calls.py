@@ -173,7 +173,7 @@ class Calls:
         login = _login_in(header)
         if login is None:
             if logins.required:
-                raise _unauthorized("this server wants a password (Basic or Bearer)")
+                raise _unauthorized("this server needs a password (Basic or Bearer)")
             return self._node.users.default
         user = logins.find(*login)
         if user is None and not self._node.users.has(login[0]):
@@ -214,7 +214,7 @@ class Calls:
             reply = await _reply_of(reply)
         self.raise_for(reply)
         if not reply:
-            message = f"this server is at {self._node.store.position}, and did not come to " + (
+            message = f"this server is at {self._node.store.position}, and did not reach " + (
                 f"{epoch}-{sequence} in {timeout_ms} ms"
             )
             raise Refused(504, "behind", message)

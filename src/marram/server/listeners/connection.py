@@ -88,7 +88,7 @@ READ_AHEAD_BYTES: Final = 64 << 10  # of requests, read while stalled
 LOG_FAILED: Final = (
     "the log failed before this was known to be durable: it may or may not have happened"
 )
-_UNREAD_OUTPUT: Final = "its unread output passed the limit"
+_UNREAD_OUTPUT: Final = "its unread output exceeded the limit"
 CLOSE_GRACE_S: Final = 10  # for the client to read its last replies
 LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
 DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading

@@ -84,7 +84,7 @@ class Backups:
             self._failures += 1
             self._last_error = str(error) or type(error).__name__
             pause_s = min(pause_s, RETRY_S)
-            _logger.error("a backup failed, the next try is in %d s: %s", pause_s, self._last_error)
+            _logger.error("a backup failed, retrying in %d s: %s", pause_s, self._last_error)
         finally:
             self._due_ns = started_ns + pause_s * 10**9
             self._is_running = False

@@ -15,7 +15,7 @@ from marram.storage.engines.contract import Range
 from marram.storage.store.store import Store
 
 NO_TABLES = "the memory engine has no tables to compact"
-PAUSED = "compactions are paused; COMPACT RESUME lets them go on"
+PAUSED = "compactions are paused; COMPACT RESUME resumes them"
 
 
 class Compaction:

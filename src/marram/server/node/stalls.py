@@ -129,6 +129,6 @@ def _failure(store: Store) -> str:
     lsm: dict[str, Any] = store.engine.stats().get("lsm", {})
     if lsm.get("memtable", {}).get("frozen"):
         error = store.checkpointer.stats()["last_error"]
-        return f"what is in memory cannot be flushed: {error}" if error else ""
+        return f"the memtable cannot be flushed: {error}" if error else ""
     error = lsm.get("compaction", {}).get("error")
-    return f"compactions cannot go on: {error}" if error else ""
+    return f"compactions cannot continue: {error}" if error else ""

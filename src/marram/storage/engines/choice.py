@@ -73,7 +73,7 @@ def load(
     found = engine_of(env, directory, generation)
     if options.engine not in (None, found):
         raise InvalidArgument(
-            f"{directory} holds a store of engine {found!r}, not {options.engine!r}; "
+            f"{directory} holds a store with engine {found!r}, not {options.engine!r}; "
             "`marram convert` makes a copy with another engine"
         )
     if found == LSM:

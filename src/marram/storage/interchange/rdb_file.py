@@ -140,7 +140,7 @@ def read_file(stream: BinaryIO) -> Iterator[Row | Library | OtherKey]:
         head = b""
     match = _HEAD.fullmatch(head)
     if match is None:
-        raise InvalidArgument("it is no RDB file: it does not begin with REDIS and a version")
+        raise InvalidArgument("it is not an RDB file: it does not begin with REDIS and a version")
     reader.version = int(match[1])
     try:
         yield from _read(reader)

@@ -183,7 +183,7 @@ class Checkpointer:
             pass  # the log has everything
         except Exception:  # it would be lost with the thread
             _logger.error(
-                "a background checkpoint failed, the next try is in %d s: %s",
+                "a background checkpoint failed, retrying in %d s: %s",
                 self._pause_s, self._last_error,
             )  # fmt: skip
         finally:

@@ -187,7 +187,7 @@ def watch_clocks(env: Env, directory: str, clock: StoreClock) -> None:
     try:
         write_ahead(env, directory, ahead_ms)
     except (OSError, Corruption) as error:
-        _logger.warning("that could not be noted: once reopened, keys may expire early: %s", error)
+        _logger.warning("that could not be saved: once reopened, keys may expire early: %s", error)
 
 
 def _standing() -> int:

@@ -35,7 +35,7 @@ def save_diverged(store: Store, after: int) -> str | None:
         return None
     if base is None or newest.sequence <= first_after:
         _logger.warning(
-            "batches %d to %d are not in the history of the primary, and could not be set aside: "
+            "batches %d to %d are not in the history of the primary, and could not be saved: "
             "they are not in the log any more", after + 1, newest.sequence,
         )  # fmt: skip
         return None
@@ -58,7 +58,7 @@ def save_diverged(store: Store, after: int) -> str | None:
         log.close()
     missing = "" if first_after == after else f" (those up to {first_after} are not in the log)"
     _logger.warning(
-        "batches %d to %d are not in the history of the primary and were set aside%s: %s",
+        "batches %d to %d are not in the history of the primary and were saved%s: %s",
         after + 1, newest.sequence, missing, path,
     )  # fmt: skip
     return path

@@ -543,7 +543,7 @@ class LogTail:
         scan = self._scan
         if (scan.epoch, scan.sequence, scan.chain) != base:
             error = Corruption(
-                f"the log ends at batch {scan.sequence}, and the next one goes on from elsewhere",
+                f"the log ends at batch {scan.sequence}, and the next one does not follow it",
                 scan.file.path, scan.end,
             )  # fmt: skip
             self._history._drop_damaged(self._log, error)

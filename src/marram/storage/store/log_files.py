@@ -145,7 +145,7 @@ class LogFiles:
                 if error.errno not in SPACE_ERRORS:
                     group_commit.fail(error)
                     group_commit.check_not_failed()
-                raise StoreFull(f"no room to note an epoch: {error}") from error
+                raise StoreFull(f"no room to save an epoch: {error}") from error
             try:
                 log.mark(positions.last_written, epoch, self._clock.now_ms())
                 self._sync_file(log)

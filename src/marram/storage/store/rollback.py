@@ -44,7 +44,7 @@ def truncate(store: Store, after: int, *, is_committed: bool = True) -> str | No
     if not 0 <= after <= store.last:
         raise InvalidArgument(f"position {after} is not one of 0 to {store.last}")
     generations = store.generations
-    with generations.held(), store.refusing("batches that were not committed are taken back"):
+    with generations.held(), store.refusing("batches that were not committed are rolled back"):
         store.sync()  # whatever the durability: the new log says that the old one is on disk
         if after < generations.position:
             raise LogGone(
@@ -81,7 +81,7 @@ def _cut_logs(store: Store, after: int, is_committed: bool) -> None:
         group_commit.give_log(error=error if is_begun else None)
         group_commit.check_not_failed()
         if isinstance(error, OSError) and error.errno in SPACE_ERRORS:
-            raise StoreFull(f"no room to take batches back: {error}") from error
+            raise StoreFull(f"no room to roll batches back: {error}") from error
         raise
     store.logs.close_ended(old)
 

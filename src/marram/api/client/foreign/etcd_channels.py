@@ -65,13 +65,13 @@ _PAUSE_MAX_S: Final = 1.0
 
 _MEANINGS: Final[tuple[tuple[str, type[Error], str], ...]] = (
     ("too many operations", InvalidArgument,
-     "etcd takes 128 operations in a transaction, if its --max-txn-ops says nothing else: the keys "
+     "etcd takes 128 operations in a transaction, unless --max-txn-ops allows more: the keys "
      "that are written, and those that a transaction has read; split it"),
     ("too large lease TTL", InvalidArgument, "etcd takes a ttl of 9,000,000,000 seconds at most"),
     ("too large", InvalidArgument,
-     "etcd takes 1.5 MiB at once, if its --max-request-bytes says nothing else; split it"),
+     "etcd takes 1.5 MiB at once, unless --max-request-bytes allows more; split it"),
     ("larger than max", InvalidArgument,
-     "etcd takes 1.5 MiB at once, if its --max-request-bytes says nothing else; split it"),
+     "etcd takes 1.5 MiB at once, unless --max-request-bytes allows more; split it"),
     ("has been compacted", LogGone,
      "etcd has compacted what it held at that position: begin with a new snapshot"),
     ("lease not found", Conflict, "the ttl was over before the key was written; nothing changed"),
@@ -114,7 +114,7 @@ def refusal(error: grpc.RpcError, *, writes: bool) -> Error:
 def _closed(*, writes: bool) -> Error:
     """The exception for a call that ended because its handle was closed."""
     closed = "the handle was closed meanwhile"
-    return OutcomeUnknown(f"{closed}; what was written is in doubt") if writes else Closed(closed)
+    return OutcomeUnknown(f"{closed}; the write may have happened") if writes else Closed(closed)
 
 
 class EtcdChannels:
@@ -185,7 +185,7 @@ class EtcdChannels:
         if self._is_closed:
             raise Closed("the handle was closed")
         if self._pid != posix_env().pid():
-            raise Forked("this handle is the parent process's: connect() again after fork()")
+            raise Forked("this handle belongs to the parent: connect() again after fork()")
 
     def close(self) -> None:
         """Close the connections; idempotent."""
@@ -267,5 +267,5 @@ def _credentials(tls: Tls) -> grpc.ChannelCredentials:
             for path in (tls.ca, tls.key, tls.cert)
         ]
     except OSError as error:
-        raise InvalidArgument(f"a certificate or key is of no use: {reason(error)}") from error
+        raise InvalidArgument(f"cannot use a certificate or key: {reason(error)}") from error
     return grpc.ssl_channel_credentials(*files)

@@ -131,7 +131,7 @@ def chosen_work(names: Sequence[str]) -> tuple[Work, ...]:
     for name in names:
         if not any(fnmatch(work.name, name) for work in WORK):
             known = ", ".join(work.name for work in WORK)
-            raise InvalidArgument(f"no work is called {name!r}; there are {known}")
+            raise InvalidArgument(f"there is no row {name!r}; there are {known}")
     return tuple(
         work for work in WORK if not names or any(fnmatch(work.name, name) for name in names)
     )

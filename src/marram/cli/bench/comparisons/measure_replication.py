@@ -88,7 +88,7 @@ class Plan:
         unknown = set(self.parts) - set(PARTS)
         if unknown:
             known = ", ".join(PARTS)
-            raise InvalidArgument(f"no part is called {', '.join(unknown)}; there are {known}")
+            raise InvalidArgument(f"there is no part {', '.join(unknown)}; there are {known}")
 
     def quick(self) -> Plan:
         """A tenth of everything, once: to see that it works."""

@@ -29,7 +29,7 @@ ABOUT = ("cpu", "cpus", "file_system", "kernel", "python", "command", "started",
 def check(result: Any) -> dict[str, Any]:
     """Return `result` if it is valid. Raises InvalidArgument with the reason otherwise."""
     if not isinstance(result, dict) or "marram_bench" not in result:
-        raise InvalidArgument("this is no result of marram bench")
+        raise InvalidArgument("this is not a result of marram bench")
     if result["marram_bench"] != FORMAT:
         raise InvalidArgument(f"a result of format {result['marram_bench']}; this reads {FORMAT}")
     kind = result.get("kind")

@@ -368,7 +368,7 @@ def make_stores(memory_bytes: int, wanted: Sequence[str]) -> tuple[list[Store], 
     names = [*(f"marram-{engine}" for engine in ENGINES), *(kind.name for kind in OTHERS)]
     for name in wanted:
         if name not in names:
-            raise InvalidArgument(f"no store is called {name!r}; there are {', '.join(names)}")
+            raise InvalidArgument(f"there is no store {name!r}; there are {', '.join(names)}")
     made: list[Store] = [Marram(memory_bytes, engine) for engine in ENGINES]
     notes = []
     for kind in OTHERS:

@@ -180,7 +180,7 @@ class _Connection(HttpToolsProtocol):
         """The request can be answered."""
         if self.parser.should_upgrade():
             if self.parser.get_method() == b"CONNECT":
-                self._refuse(400, "bad_request", "this server is no proxy")
+                self._refuse(400, "bad_request", "this is not a proxy")
             return  # _Parser feeds the request again, without the offer
         url = self.url
         if len(url) > _PARSED_URL_BYTES:
