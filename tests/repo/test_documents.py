@@ -113,15 +113,22 @@ def test_the_resp_document_lists_every_command() -> None:
     check(RESP, "commands", command_tables())
 
 
-def test_the_pages_about_http_and_grpc_list_every_error_code() -> None:
+@pytest.mark.parametrize(
+    ("page", "sources"),
+    [
+        ("protocols/http.md", "calls.py http/*.py"),
+        ("protocols/grpc.md", "calls.py grpc.py"),
+        ("errors.md", "calls.py http/*.py grpc.py"),
+    ],
+)
+def test_the_pages_list_every_error_code(page: str, sources: str) -> None:
     listeners = ROOT / "src" / "marram" / "server" / "listeners"
     used = re.compile(r'(?:Refused\(|: \()\d{3}, "(\w+)"')
-    for page, sources in (("http", ("calls.py", "http/*.py")), ("grpc", ("calls.py", "grpc.py"))):
-        text = (ROOT / "docs" / "protocols" / f"{page}.md").read_text()
-        files = [path for source in sources for path in listeners.glob(source)]
-        codes = {code for path in files for code in used.findall(path.read_text())}
-        assert len(codes) > 10
-        assert {code for code in codes if f"`{code}`" not in text} == set()
+    text = (ROOT / "docs" / page).read_text()
+    files = [path for source in sources.split() for path in listeners.glob(source)]
+    codes = {code for path in files for code in used.findall(path.read_text())}
+    assert len(codes) > 10
+    assert {code for code in codes if f"`{code}`" not in text} == set()
 
 
 def test_the_page_about_etcd_lists_what_it_refuses() -> None:
