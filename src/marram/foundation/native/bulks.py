@@ -1,4 +1,4 @@
-"""Encoding many RESP bulk strings at once. Nearly every long reply consists of them.
+"""Encoding and decoding many RESP bulk strings at once. Nearly every long reply consists of them.
 
 A collection can return its elements as Bulks, already encoded. Compiled, no Python object is then
 created for any element.
@@ -17,6 +17,7 @@ ARRAY, SET, MAP = range(3)
 """The RESP3 type of a Bulks. The items of a MAP are keys and values in turn."""
 
 _HEADS: Final = tuple(b"$%d\r\n" % size for size in range(BULK_BYTES))
+_SIZES: Final = {head: size for size, head in enumerate(_HEADS)}
 
 
 class Bulks:
@@ -54,3 +55,20 @@ def write_bulks(out: list[bytes], items: list[Any], at: int) -> int:
             return place
         out.append(_HEADS[len(item)] + item + b"\r\n")
     return len(items)
+
+
+def read_bulks(items: list[Any], data: bytes, at: int, most: int, max_bytes: int) -> int:
+    """Append the bulk strings that follow one another at data[at:]; return where it stopped.
+
+    It stops after `most` strings, and before anything but a complete, well-formed string of at most
+    max_bytes. Compiled, it reads strings of up to 9 digits of length; here, below BULK_BYTES.
+    """
+    for _ in range(most):
+        start = data.find(b"\n", at, at + 8) + 1
+        size = _SIZES.get(data[at:start], -1) if start else -1
+        stop = start + size
+        if not 0 <= size <= max_bytes or data[stop : stop + 2] != b"\r\n":
+            break
+        items.append(data[start:stop])
+        at = stop + 2
+    return at

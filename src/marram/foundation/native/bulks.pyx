@@ -70,3 +70,27 @@ cpdef Py_ssize_t write_bulks(list out, list items, Py_ssize_t at) except -1:
     if stop > at:
         out.append(_written(items, at, stop, total))
     return stop
+
+
+def read_bulks(list items not None, bytes data not None, Py_ssize_t at, Py_ssize_t most,
+               Py_ssize_t max_bytes):
+    cdef const char* text = PyBytes_AS_STRING(data)  # it ends with a NUL, which stops the digits
+    cdef Py_ssize_t end = PyBytes_GET_SIZE(data), start, size
+    while most > 0 and 0 <= at < end and text[at] == 36:  # $
+        start, size = at + 1, 0
+        while 48 <= text[start] <= 57 and start - at < 10:
+            size = 10 * size + text[start] - 48
+            start += 1
+        if start == at + 1 or (text[at + 1] == 48 and start > at + 2):  # no digit; a leading zero
+            break
+        if size > max_bytes or size + 4 > end - start:
+            break
+        if text[start] != 13 or text[start + 1] != 10:
+            break
+        start += 2
+        if text[start + size] != 13 or text[start + size + 1] != 10:
+            break
+        items.append(PyBytes_FromStringAndSize(text + start, size))
+        at = start + size + 2
+        most -= 1
+    return at

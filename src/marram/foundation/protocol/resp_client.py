@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from marram.errors import InvalidArgument, InvalidType, ProtocolError
+from marram.foundation.native.bulks import read_bulks, write_bulks
 from marram.foundation.protocol.partial import PartialBytes
 from marram.foundation.protocol.replies import (
     OK,
@@ -38,6 +39,7 @@ _BULK, _BULK_ERROR, _VERBATIM = b"$!="
 _AGGREGATES: Final = frozenset((_ARRAY, _MAP, _SET, _PUSH, _ATTRIBUTE))
 _BULKS: Final = frozenset((_BULK, _BULK_ERROR, _VERBATIM))
 
+_MANY_ARGUMENTS: Final = 8  # with more, one call of compiled code is faster than the loop
 _TABLE_SIZE: Final = 1024
 _BULK_LINES: Final = tuple(b"$%d\r\n" % n for n in range(_TABLE_SIZE))
 _BULK_SIZES: Final = {b"%d" % n: n for n in range(_TABLE_SIZE)}
@@ -79,6 +81,8 @@ def encode_command(args: Sequence[bytes]) -> bytes:
     if not args:
         raise InvalidArgument("a command has at least a name")
     parts = [b"*%d\r\n" % len(args)]
+    if len(args) > _MANY_ARGUMENTS and type(args) is list:  # HOT: load()
+        args = args[write_bulks(parts, args, 0) :]
     for arg in args:
         if not isinstance(arg, bytes):
             raise InvalidType(f"a command's arguments are bytes, not {type(arg).__name__}")
@@ -182,6 +186,8 @@ class ReplyParser:
         end = len(data)
         window = self._limits.max_line_bytes + 2
         while at < end:
+            if self._open and self._open[-1].missing > 2:
+                at = self._read_run(self._open[-1], data, at)
             stop = data.find(_CRLF, at, at + window)
             if stop < 0:
                 if end - at >= window:
@@ -203,6 +209,14 @@ class ReplyParser:
             if read is None:
                 raise ProtocolError(f"a reply cannot start with {bytes((kind,))!r}")
             self._deliver(read(text), replies)
+
+    def _read_run(self, aggregate: _Aggregate, data: bytes, at: int) -> int:
+        """Read a run of bulk strings at once, but never an aggregate's last element. HOT: scans."""
+        items, had = aggregate.items, len(aggregate.items)
+        stop = read_bulks(items, data, at, aggregate.missing - 1, self._limits.max_bulk_bytes)
+        aggregate.missing -= len(items) - had
+        self._count(stop - at)
+        return stop
 
     def _count(self, size_bytes: int) -> None:
         self._reply_bytes += size_bytes
