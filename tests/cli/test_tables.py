@@ -113,11 +113,14 @@ def test_convert_there_and_back(cli: Cli, store: Path, tmp_path: Path) -> None:
         cli.ok("convert", "--dir", there, "--to", back, "--engine", "lsm", "--json")
     )
     assert reported == {
-        "ok": True, "target": str(back), "engine": "lsm", "keys": 101,
+        "ok": True, "target": str(back), "engine": "lsm", "keys": 101, "compression": "none",
         "position": {"epoch": 1, "sequence": 4},
     }  # fmt: skip
     assert cli.ok("dump", "--dir", there) == cli.ok("dump", "--dir", back) == dump
     assert cli("convert", "--dir", there, "--to", back, "--engine", "lsm").code == 1
+    small = tmp_path / "small"
+    assert "or both" in cli("convert", "--dir", there, "--to", small).error
+    assert "with zlib" in cli.ok("convert", "--dir", there, "--to", small, "--compression", "zlib")
     assert cli("convert", "--dir", store, "--to", tmp_path / "x", "--engine", "lsm").code == 1
     assert cli("convert", "--dir", store, "--to", tmp_path / "x", "--engine", "heap").code == 2
 

@@ -27,7 +27,7 @@ from marram.cli.options import (
 from marram.cli.progress import Callback
 from marram.cli.render import size_text
 from marram.cli.sharing import needing_the_store
-from marram.foundation.options import ENGINES
+from marram.foundation.options import AUTO, COMPRESSIONS, ENGINES
 
 if TYPE_CHECKING:
     from marram.api.client.sync import RemoteDB
@@ -131,11 +131,15 @@ def _tables(lsm: dict[str, Any]) -> str:
 @directory_options
 @click.option("--to", "target", required=True, metavar="NEWDIR", type=click.Path(file_okay=False),
               help="The copy's directory, new or empty.")  # fmt: skip
-@click.option("--engine", required=True, type=click.Choice(ENGINES), metavar="|".join(ENGINES),
-              help="The copy's engine.")  # fmt: skip
+@click.option("--engine", type=click.Choice(ENGINES), metavar="|".join(ENGINES),
+              help="The copy's engine; by default the store's.")  # fmt: skip
+@click.option("--compression", type=click.Choice(COMPRESSIONS), metavar="|".join(COMPRESSIONS),
+              help="The copy's compression; by default the store's.")  # fmt: skip
 @json_option
-def convert(location: Location, target: str, engine: str, as_json: bool) -> None:
-    """Copy the store in --dir to NEWDIR with another engine.
+def convert(
+    location: Location, target: str, engine: str | None, compression: str | None, as_json: bool
+) -> None:
+    """Copy the store in --dir to NEWDIR with another engine or compression.
 
     The copy has the same keys, values, expiry times, keyspaces and position. The store in --dir
     must not be open, and is not changed. The copy gets a new identity, because the two stores may
@@ -144,18 +148,22 @@ def convert(location: Location, target: str, engine: str, as_json: bool) -> None
     from marram.foundation.env import posix_env
     from marram.storage.tools.convert import convert as convert_store
 
+    if engine is None and compression is None:
+        raise click.UsageError("give --engine, --compression, or both")
     assert location.directory is not None
     path = os.path.abspath(target)
     advice = "convert a copy that `marram backup` has made"
     with needing_the_store(location.directory, advice), progress.show("convert") as on_progress:
         done = convert_store(
-            posix_env(), os.path.abspath(location.directory), path, engine, on_progress
-        )
+            posix_env(), os.path.abspath(location.directory), path, engine, on_progress,
+            compression=compression or AUTO,
+        )  # fmt: skip
     if as_json:
         print_json(
-            {"ok": True, "target": path, "engine": engine, "keys": done.keys,
-             "position": done.position._asdict()}
+            {"ok": True, "target": path, "engine": done.engine, "keys": done.keys,
+             "compression": done.compression, "position": done.position._asdict()}
         )  # fmt: skip
     else:
         keys = f"{done.keys:,} key{'' if done.keys == 1 else 's'}"
-        click.echo(f"OK ({path} is of engine {engine}: {keys}, position {done.position})")
+        how = "" if done.compression == "none" else f", compressed with {done.compression}"
+        click.echo(f"OK ({path} is of engine {done.engine}{how}: {keys}, position {done.position})")

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from marram.errors import InvalidArgument, UnsupportedFormat
 
+AUTO: Final = "auto"
 ENGINES = ("memory", "lsm")
 DURABILITIES = ("sync", "interval", "none")
 COMPRESSIONS = ("none", "zlib", "zstd")
@@ -31,6 +32,10 @@ EVICTIONS = (
 
 KIB = 1024
 MIB = 1024 * KIB
+_SIZE_SHIFTS: Final = {
+    "": 0, "b": 0, "k": 10, "kb": 10, "kib": 10, "m": 20, "mb": 20, "mib": 20,
+    "g": 30, "gb": 30, "gib": 30,
+}  # fmt: skip
 INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
 
@@ -40,7 +45,7 @@ class Declaration:
 
     default: the default value. Its type is the option's type; None stands for "auto".
     help: starts in lower case and has no final period. Write another option as `its_name`.
-    unit: of a number. "bytes" makes the server accept values such as "64mb".
+    unit: of a number. With "bytes" it accepts values such as "64mb".
     minimum, maximum: the inclusive bounds of a number. The default maximum fits compiled code.
     choices: the allowed values of a string; empty for any.
     secret: keep the value out of messages and repr().
@@ -103,6 +108,7 @@ def declarations(cls: type[Any]) -> dict[str, Declaration]:
 class Options:
     """How a store behaves. open() takes the same names as keyword arguments.
 
+    A size may be text, such as "64mb"; the units are powers of 1024.
     Raises InvalidArgument for a value that is out of bounds, or not one of the choices.
     """
 
@@ -156,8 +162,9 @@ class Options:
         unit="seconds", server_default=86_400, server_maximum=10**9,
     )
     compression: str = option(
-        "none", "how the blocks of checkpoints and tables are compressed. zstd needs Python 3.14 "
-        "or the package backports.zstd, wherever the store is opened", choices=COMPRESSIONS,
+        AUTO, "how new checkpoints and tables are compressed. The store remembers it: with auto it "
+        "keeps its method, and a new store has none. zstd needs Python 3.14 or the package "
+        "backports.zstd, wherever the store is opened", choices=(AUTO, *COMPRESSIONS),
     )
     mapped_log: bool = option(
         True, "with `durability` interval or none: write the log through a memory mapping, if the "
@@ -218,7 +225,7 @@ class Options:
         for name, declared in _DECLARED.items():
             value = getattr(self, name)
             if declared.is_number:
-                _check_bounds(name, value, declared.minimum, declared.maximum)
+                object.__setattr__(self, name, _number(name, value, declared))
             elif declared.choices and value != declared.default:
                 _check_choice(name, value, declared.choices)
         if self.compression == "zstd":
@@ -274,11 +281,35 @@ def _check_zstd(name: str) -> None:
         raise InvalidArgument(f"{name} 'zstd': {error}") from error
 
 
-def _check_bounds(name: str, value: float, minimum: float, maximum: float) -> None:
+def read_size(text: str) -> int:
+    """Parse a number of bytes. Raises ValueError.
+
+    >>> read_size("1000"), read_size("64mb"), read_size("2 GiB")
+    (1000, 67108864, 2147483648)
+    """
+    word = text.lower()
+    unit = word.lstrip("0123456789")
+    digits = word.removesuffix(unit)
+    if unit.lstrip() not in _SIZE_SHIFTS or not 0 < len(digits) <= 18:
+        raise ValueError(f"{text!r} is not a size")
+    return int(digits) << _SIZE_SHIFTS[unit.lstrip()]
+
+
+def _number(name: str, given: Any, declared: Declaration) -> float:
+    """Return the value of a numeric option, in the option's type. A size may be text."""
+    value, minimum, maximum = given, declared.minimum, declared.maximum
+    if declared.unit == "bytes" and isinstance(given, str):
+        try:
+            value = read_size(given)
+        except ValueError:
+            raise InvalidArgument(
+                f'{name} must be bytes, such as 1048576 or "64mb", not {given!r}'
+            ) from None
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not value >= minimum:
         raise InvalidArgument(f"{name} must be a number of at least {minimum}, not {value!r}")
     if value > maximum:
         raise InvalidArgument(f"{name} must be at most {maximum}, not {value!r}")
+    return int(value) if type(declared.default) is int else value
 
 
 def closest(word: str, known: Iterable[str]) -> str | None:

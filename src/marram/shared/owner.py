@@ -33,7 +33,7 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from importlib import import_module
 from typing import Any, Final
 
@@ -155,7 +155,7 @@ class Owner:
 
     async def _start_server(self, config: ServerConfig) -> Server:
         """Open the store and start a server. Wait for a previous owner that is exiting."""
-        self._write_info(self._options.engine)
+        self._write_info()
         now = asyncio.get_running_loop().time
         began = seen_shared = now()
         has_renewed = False
@@ -177,7 +177,8 @@ class Owner:
                 await asyncio.sleep(_PAUSE_S)
             else:
                 self._listener.close()  # the server has its own copy, and closes that when it ends
-                self._write_info(server.store.engine.name)
+                self._options = replace(server.store.options, engine=server.store.engine.name)
+                self._write_info()
                 least_s = _LINGER_OPENINGS * (now() - tried)
                 self._linger_s = max(self._linger_s, least_s)
                 self._hand_back_s = max(self._hand_back_s, least_s)
@@ -190,7 +191,7 @@ class Owner:
             posix_env().remove(path)
         self._lock.close()
         self._lock = LockFile(path)
-        self._write_info(self._options.engine)
+        self._write_info()
 
     async def _wait_for_end(self, server: Server) -> bool:
         """Wait until it is time to exit; return whether this owner then holds owner.lock."""
@@ -231,9 +232,9 @@ class Owner:
                     server.node.snapshots.is_refusing = True
                     return True
 
-    def _write_info(self, engine: str | None) -> None:
+    def _write_info(self) -> None:
         """Write this owner's options and version into owner.lock, for place.py."""
-        self._lock.write(encode_info({**asdict(self._options), "engine": engine}))
+        self._lock.write(encode_info(asdict(self._options)))
 
     def _report(self, text: bytes) -> None:
         with suppress(BrokenPipeError):  # the starter was killed

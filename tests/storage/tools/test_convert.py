@@ -10,7 +10,7 @@ from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.position import Position
 from marram.foundation.options import Options
 from marram.storage.store.store import Store
-from marram.storage.tools.convert import Converted, convert
+from marram.storage.tools.convert import convert
 from marram.storage.tools.verify import verify_directory
 from tests.simulated.disk import MemoryEnv
 
@@ -79,7 +79,7 @@ def test_the_copy_holds_the_same_rows_at_the_same_position(engine: str) -> None:
 
     done = convert(env, "/source", "/copy", OTHER[engine], lambda *both: seen.append(both))
 
-    assert done == Converted(position, len(wanted))
+    assert done[:2] == (position, len(wanted))
     assert not any(row[1] == b"soon" for row in wanted)
     assert {(5, b"type", b"v", 0, TYPE_STRING + 7)} <= set(wanted)
     assert seen

@@ -13,6 +13,7 @@
     upgrade/       an earlier release's files, converted to the current formats (store/upgrade.py)
     copying        marks an unfinished copy, which is not a store yet (store/directory.py)
     clock          how far the store's clock is ahead of the wall clock, ms; 0 if missing (clock.py)
+    compression    how new checkpoints and tables are compressed (storage/store/compression.py)
     diverged-E-F-T.log  batches F to T of epoch E that the primary lacks (store/diverged.py)
     owner.sock, owner.lock, owner.log  files of the process that shares the store (marram/shared)
     owner.touches  counters that show other processes when a key has changed (key_versions.py)
@@ -42,6 +43,8 @@ MEMBER = "member"
 NEW_MEMBER = "newMember"
 CLOCK = "clock"
 NEW_CLOCK = "newClock"
+COMPRESSION = "compression"
+NEW_COMPRESSION = "newCompression"
 TABLES = "tables"
 UPGRADE = "upgrade"
 COPYING = "copying"
@@ -56,7 +59,7 @@ LEFT_BY_SYSTEM = frozenset((LOST_FOUND, ".DS_Store"))
 
 _NAMES = frozenset(
     {LOCK, VERSION, NEW_VERSION, NEW_LOG, TABLES, ROLE, NEW_ROLE, MEMBER, NEW_MEMBER, CLOCK,
-     NEW_CLOCK, COPYING, UPGRADE}
+     NEW_CLOCK, COMPRESSION, NEW_COMPRESSION, COPYING, UPGRADE}
 )  # fmt: skip
 _MAGICS = (b"marramLG", b"marramMF", b"marramST", b"marramBL")  # of logs, manifests, tables, blobs
 _COPY_SIZE = 1024 * 1024
@@ -126,7 +129,8 @@ def numbered(names: list[str]) -> dict[str, list[int]]:
 
 def unfinished(names: list[str]) -> list[str]:
     """The names in a listing that a crash left half-finished. The next open removes them."""
-    return [name for name in names if name in (NEW_VERSION, NEW_LOG, NEW_CLOCK, COPYING)]
+    left = (NEW_VERSION, NEW_LOG, NEW_CLOCK, NEW_COMPRESSION, COPYING)
+    return [name for name in names if name in left]
 
 
 def is_later(data: bytes) -> bool:
@@ -181,15 +185,20 @@ def switch_version(env: Env, directory: str) -> None:
 def read_number(env: Env, directory: str, name: str) -> int:
     """Read a file that contains only a number. Raises FileNotFoundError, Corruption."""
     path = f"{directory}/{name}"
-    file = env.open(path)
-    try:
-        text = file.read(32, 0)
-    finally:
-        file.close()
+    text = read_start(env, path)
     match = _NUMBER.match(text)
     if match is None:
         raise Corruption(f"the number is {text!r}", path, 0)
     return int(match[1])
+
+
+def read_start(env: Env, path: str) -> bytes:
+    """Read the first 32 bytes of a file, which is all of a number or a word. Raises OSError."""
+    file = env.open(path)
+    try:
+        return file.read(32, 0)
+    finally:
+        file.close()
 
 
 def size_of(env: Env, path: str) -> int:

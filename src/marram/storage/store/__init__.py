@@ -32,6 +32,7 @@ Checkpoints and opening:
     retention.py       removes old logs
     disk_reserve.py    keeps disk space for the next checkpoint
     directory.py       creates and empties a store's directory
+    compression.py     the file that remembers how blocks are compressed
     recovery.py        opening: from the files to a map
     upgrade.py         stores of earlier releases; formats_0_1.py has the formats of 0.1
 

@@ -37,6 +37,7 @@ from marram.storage.log.format import FILE_HEADER_SIZE, LogHeader
 from marram.storage.log.reader import LogReader, ends_before, read_header
 from marram.storage.log.writer import LogWriter
 from marram.storage.store.clock import read_ahead
+from marram.storage.store.compression import with_compression, write_compression
 
 _logger = logging.getLogger("marram.recovery")
 
@@ -90,6 +91,8 @@ def write_first_generation(
     options.engine: the new store's; None for the memory engine.
     epoch, closed_ms: as for start_first_log().
     """
+    options = with_compression(env, directory, options)
+    write_compression(env, directory, options.compression)
     engines.write_first(env, directory, options, origin, slices)
     start_first_log(env, directory, origin, epoch, closed_ms)
 

@@ -44,6 +44,7 @@ from marram.storage.log.tail import Frame
 from marram.storage.store import recovery
 from marram.storage.store.checkpointer import Checkpointer
 from marram.storage.store.clock import StoreClock, watch_clocks
+from marram.storage.store.compression import with_compression, write_compression
 from marram.storage.store.directory import prepare_directory
 from marram.storage.store.eviction import Eviction, Rules, rules_of
 from marram.storage.store.expiry import Expiry
@@ -163,6 +164,7 @@ class Store:
             if writes:
                 invalidate_all(env, directory)
             note = lock.read_note()
+            options = with_compression(env, directory, options)
             if not recovery.is_store(env, directory):
                 if note is not None:  # left from a store whose files were removed
                     lock.forget_note()
@@ -174,6 +176,8 @@ class Store:
                 env, note = readable(env, directory, note)
             recovered = recovery.recover(env, directory, note, options)
             if not options.read_only:
+                with contextlib.suppress(OSError):  # a full disk must not keep the store closed
+                    write_compression(env, directory, options.compression)
                 lock.write_owner()
         except BaseException as error:
             lock.release()

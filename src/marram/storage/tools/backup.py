@@ -38,6 +38,7 @@ from marram.storage.log.format import LOG, LogHeader
 from marram.storage.log.reader import FrameReader, mark_before
 from marram.storage.log.writer import GROW_MAX, LogWriter
 from marram.storage.store.clock import write_ahead
+from marram.storage.store.compression import write_compression
 from marram.storage.store.directory import new_directory
 from marram.storage.store.recovery import log_headers, start_first_log, write_first_generation
 from marram.storage.store.store import Store
@@ -76,6 +77,7 @@ def backup(
     store.check_open()
     with store.until_moved(), new_directory(store.env, target) as env:
         write_ahead(env, target, store.clock.ahead_ms)
+        write_compression(env, target, store.options.compression)
         if store.engine.name == engines.LSM:
             return _link_tables(env, store, target, progress, previous)
         return _write_rows(env, store, target, progress)

@@ -1,4 +1,4 @@
-"""Convert a closed store to the other engine, by writing a copy of it.
+"""Convert a closed store to another engine or compression, by writing a copy of it.
 
 The source is only read: its torn tail is not truncated, and no file is removed. The copy has what
 opening the source would recover: the same keys, values, deadlines, types and keyspaces, at the same
@@ -17,6 +17,7 @@ Threading: one thread, which holds the source's lock.
 from __future__ import annotations
 
 import contextlib
+from dataclasses import replace
 from typing import NamedTuple
 
 from marram.errors import Corruption, InvalidArgument, NotAStore
@@ -25,12 +26,13 @@ from marram.foundation.coding.position import Position
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import CloseNote, DirectoryLock
-from marram.foundation.options import Options
+from marram.foundation.options import AUTO, Options
 from marram.storage.engines import choice as engines
 from marram.storage.engines.contract import Engine, Origin, Progress, rows_of
 from marram.storage.engines.sstable.block import Row
 from marram.storage.store import recovery
 from marram.storage.store.clock import StoreClock, read_ahead, write_ahead
+from marram.storage.store.compression import with_compression
 from marram.storage.store.directory import new_directory
 from marram.storage.store.upgrade import readable
 
@@ -38,21 +40,25 @@ _NO_LOCK = contextlib.nullcontext()
 
 
 class Converted(NamedTuple):
-    """The copy's position, and its number of keys in all keyspaces but the server's own."""
+    """What the copy is. keys: in all keyspaces but the server's own."""
 
     position: Position
     keys: int
+    engine: str
+    compression: str
 
 
 def convert(
-    env: Env, source: str, target: str, engine: str, progress: Progress | None = None
-) -> Converted:
-    """Copy the store in `source` to the new or empty directory `target`, with engine `engine`.
+    env: Env, source: str, target: str, engine: str | None, progress: Progress | None = None,
+    *, compression: str = AUTO,
+) -> Converted:  # fmt: skip
+    """Copy the store in `source` to the new or empty directory `target`; both are absolute paths.
 
-    Both are absolute paths. Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError;
-    InvalidArgument if the source already has that engine, or the target is not empty.
+    engine, compression: the copy's; None and "auto" for the source's.
+    Raises Locked, NotAStore, Corruption, UnsupportedFormat, OSError; InvalidArgument if the source
+    has that engine and no compression is given, or the target is not empty.
     """
-    options = Options(engine=engine)
+    options = Options(engine=engine, compression=compression)
     if not env.exists(source):
         raise NotAStore(f"{source} does not exist")
     if not recovery.is_store(env, source):
@@ -60,7 +66,13 @@ def convert(
     lock = DirectoryLock.acquire(env, source, write=False)
     try:
         reading, note = readable(lock.env, source, lock.read_note())
-        found, origin, epoch = _read(reading, source, note, engine)
+        current = engines.engine_of(reading, source, layout.read_version(reading, source))
+        if engine in (None, current) and compression == AUTO:
+            raise InvalidArgument(
+                f"{source} is of engine {current!r} already; `marram backup` makes a plain copy"
+            )
+        options = with_compression(reading, source, replace(options, engine=engine or current))
+        found, origin, epoch = _read(reading, source, note)
         try:
             with new_directory(lock.env, target) as both:
                 write_ahead(both, target, read_ahead(both, source))
@@ -71,16 +83,9 @@ def convert(
         lock.release()
 
 
-def _read(
-    env: Env, directory: str, note: CloseNote | None, other: str
-) -> tuple[Engine, Origin, int]:
+def _read(env: Env, directory: str, note: CloseNote | None) -> tuple[Engine, Origin, int]:
     """Recover a store without writing to it; return its engine, its position and its epoch."""
     generation = layout.read_version(env, directory)
-    current = engines.engine_of(env, directory, generation)
-    if current == other:
-        raise InvalidArgument(
-            f"{directory} is of engine {current!r} already; `marram backup` makes a plain copy"
-        )
     numbers = layout.numbered(env.list_dir(directory))["logfile"]
     logs = [number for number in numbers if number >= generation]
     if not logs or logs[0] != generation:
@@ -125,4 +130,6 @@ def _write(
         recovery.write_first_generation(env, target, options, own, map(counted, slices), epoch)
     finally:
         engine.release(pin)
-    return Converted(Position(origin.epoch, origin.sequence), keys)
+    assert options.engine is not None
+    position = Position(origin.epoch, origin.sequence)
+    return Converted(position, keys, options.engine, options.compression)

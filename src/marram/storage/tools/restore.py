@@ -148,7 +148,7 @@ def _copy_store(
     if cut is not None:
         headers = headers[: headers.index(cut.header) + 1]
     names = [f"checkpoint.{generation}", *[f"logfile.{header.number}" for header in headers]]
-    names += [layout.CLOCK] if env.exists(f"{source}/{layout.CLOCK}") else []
+    names += [name for name in (layout.CLOCK, layout.COMPRESSION) if env.exists(f"{source}/{name}")]
     if tables is not None:
         make_folder(env, layout.tables_path(target), target)
         names += [f"{layout.TABLES}/{name}" for name in tables]

@@ -26,6 +26,7 @@ from marram.storage.engines.sstable.reader import Table
 from marram.storage.log.format import LogHeader
 from marram.storage.log.reader import LogReader, read_header
 from marram.storage.store.clock import read_ahead
+from marram.storage.store.compression import read_compression
 from marram.storage.store.recovery import check_last, check_origin
 from marram.storage.store.store import Store
 from marram.storage.store.upgrade import readable
@@ -133,6 +134,7 @@ class _Verifier:
         try:
             generation = layout.read_version(self._env, self._directory)
             read_ahead(self._env, self._directory)
+            read_compression(self._env, self._directory)
         except FileNotFoundError:
             if self._env.exists(f"{self._directory}/{layout.COPYING}"):
                 report.problems.append(f"{self._directory}: a copy that is not finished")
