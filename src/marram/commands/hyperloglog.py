@@ -21,7 +21,6 @@ from marram.commands.registers import (
     highest,
     is_dense,
     is_sketch,
-    register_of,
     registers_of,
 )
 from marram.commands.spec import Args, Command, CommandError, Events, Reply
@@ -40,10 +39,9 @@ def pfadd(view: View, args: Args) -> Reply:
     """PFADD key [element [element ...]]."""
     entry = _sketch_at(view, args[1])
     sketch = Sketch(EMPTY if entry is None else entry.value)
-    was_dense, has_changed = is_dense(sketch.data), entry is None
+    was_dense = is_dense(sketch.data)
     try:
-        for element in args[2:]:
-            has_changed |= sketch.raise_to(*register_of(element))
+        has_changed = sketch.add(args[2:]) or entry is None
     except Damaged:
         raise CommandError(_DAMAGED) from None
     if not has_changed:

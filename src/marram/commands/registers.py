@@ -27,14 +27,22 @@ Threading: a Sketch is for one thread; the rest are pure functions.
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
+from collections.abc import Iterable
 from math import inf, sqrt
 from typing import Final
 
 from marram.errors import Error
+from marram.foundation.thresholds import DEFAULT_THRESHOLDS
+
+if False:  # seen by the compiler only
+    import cython
+else:
+    from marram.foundation import interpreted as cython
 
 REGISTERS: Final = 1 << 14
+_REGISTERS = REGISTERS  # like the other names in registers.pxd, a C variable when compiled
 _HASH_BITS: Final = 50  # the bits of a hash that remain after 14 have chosen the register
-_HEADER_BYTES: Final = 16
+_HEADER_BYTES = 16
 _DENSE_BYTES: Final = _HEADER_BYTES + REGISTERS * 6 // 8
 _MAGIC: Final = b"HYLL"
 _DENSE, _SPARSE = 0, 1
@@ -46,15 +54,14 @@ _STALE: Final = 0x80
 EMPTY: Final = _MAGIC + bytes((_SPARSE, 0, 0, 0)) + bytes(8) + b"\x7f\xff"
 
 _LONG_ZEROS, _VALUE = 0x40, 0x80  # the first opcodes of their kinds
-_SPARSE_VALUE_MAX: Final = 32
-_SPARSE_BYTES_MAX: Final = 3000  # Redis's default for hll-sparse-max-bytes
-_RUN_MAX: Final = 4  # the longest run of a value other than zero
-_ZEROS_MAX: Final = 64  # the longest run of zeros that fits in one byte
-_JOINED_OPCODES: Final = 5  # how many opcodes are examined for runs to join
+_SPARSE_VALUE_MAX = 32
+_RUN_MAX = 4  # the longest run of a value other than zero
+_ZEROS_MAX = 64  # the longest run of zeros that fits in one byte
+_JOINED_OPCODES = 5  # how many opcodes are examined for runs to join
 
-_SEED: Final = 0xADC83B19
-_FACTOR: Final = 0xC6A4A7935BD1E995
-_WORD: Final = (1 << 64) - 1
+_SEED = 0xADC83B19
+_FACTOR = 0xC6A4A7935BD1E995
+_WORD = (1 << 64) - 1
 _ALPHA: Final = 0.721347520444481703680  # 1 / (2 ln 2)
 
 
@@ -74,26 +81,29 @@ def is_dense(value: bytes | bytearray) -> bool:
     return value[4] == _DENSE
 
 
-def register_of(element: bytes) -> tuple[int, int]:
-    """Hash an element; return its register, and the value that the register must at least have."""
-    hashed = _hash(element)
-    rest = hashed >> 14 | 1 << _HASH_BITS
-    return hashed % REGISTERS, (rest & -rest).bit_length()
-
-
 def _hash(data: bytes) -> int:
     """MurmurHash64A, as on little-endian machines."""
     size = len(data)
     found = _SEED ^ (size * _FACTOR & _WORD)
     whole = size & ~7
     for at in range(0, whole, 8):
-        word = int.from_bytes(data[at : at + 8], "little") * _FACTOR & _WORD
+        word = _word(data, at, at + 8) * _FACTOR & _WORD
         word = (word ^ word >> 47) * _FACTOR & _WORD
         found = (found ^ word) * _FACTOR & _WORD
     if whole < size:
-        found = (found ^ int.from_bytes(data[whole:], "little")) * _FACTOR & _WORD
+        found = (found ^ _word(data, whole, size)) * _FACTOR & _WORD
     found = (found ^ found >> 47) * _FACTOR & _WORD
     return found ^ found >> 47
+
+
+def _word(data: bytes, start: int, stop: int) -> int:
+    """Up to eight bytes as a little-endian number."""
+    if not cython.compiled:
+        return int.from_bytes(data[start:stop], "little")
+    word = 0
+    for place in range(stop - 1, start - 1, -1):
+        word = word << 8 | data[place]
+    return word
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -109,16 +119,24 @@ def registers_of(value: bytes) -> bytes:
     """The registers of a HyperLogLog, a byte each. Raises Damaged."""
     if is_dense(value):
         return b64encode(value[: _HEADER_BYTES - 1 : -1])[::-1].translate(_VALUES_OF_DIGITS)
-    found = bytearray()
-    at, end = _HEADER_BYTES, len(value)
-    while at < end and len(found) <= REGISTERS:
-        run, size = _RUNS[value[at]], 1
-        if not run:
-            span, size = _run_at(value, at)
-            run = bytes(span)
-        found += run
-        at += size
-    if at != end or len(found) != REGISTERS:
+    found = bytearray(_REGISTERS)
+    at, end, first = _HEADER_BYTES, len(value), 0
+    while at < end and first < _REGISTERS:
+        opcode = value[at]
+        at += 1
+        if opcode >= _VALUE:
+            span = (opcode & 3) + 1
+            for index in range(first, min(first + span, _REGISTERS)):
+                found[index] = (opcode >> 2 & 31) + 1
+        elif opcode < _LONG_ZEROS:
+            span = opcode + 1
+        elif at < end:
+            span = ((opcode & 0x3F) << 8 | value[at]) + 1
+            at += 1
+        else:
+            raise Damaged("a run is cut short")
+        first += span
+    if at != end or first != _REGISTERS:
         raise Damaged("the runs are not of 16384 registers")
     return bytes(found)
 
@@ -128,36 +146,18 @@ _HIGH_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
 def highest(first: bytes, second: bytes) -> bytes:
     """The maximum of each pair of registers."""
-    # All at once, as integers of 16 KiB: a loop over the registers takes a hundred times longer.
-    ours, theirs = int.from_bytes(first, "little"), int.from_bytes(second, "little")
-    no_less = (ours | _HIGH_BITS) - theirs & _HIGH_BITS
+    assert len(first) == len(second) == _REGISTERS
+    if cython.compiled:
+        found = bytearray(_REGISTERS)
+        ours, theirs, higher = first, second, found
+        for index in range(_REGISTERS):
+            higher[index] = max(ours[index], theirs[index])
+        return bytes(found)
+    # All at once, as integers of 16 KiB: interpreted, the loop takes a hundred times longer.
+    left, right = int.from_bytes(first, "little"), int.from_bytes(second, "little")
+    no_less = (left | _HIGH_BITS) - right & _HIGH_BITS
     chosen = no_less - (no_less >> 7)
-    return (theirs ^ (ours ^ theirs) & chosen).to_bytes(REGISTERS, "little")
-
-
-def _run_at(data: bytes | bytearray, at: int) -> tuple[int, int]:
-    """Return (number of registers, size in bytes) of the run at `at`. Raises Damaged."""
-    opcode = data[at]
-    if opcode >= _VALUE:
-        return (opcode & 3) + 1, 1
-    if opcode < _LONG_ZEROS:
-        return opcode + 1, 1
-    if at + 1 == len(data):
-        raise Damaged("a run is cut short")
-    return ((opcode & 0x3F) << 8 | data[at + 1]) + 1, 2
-
-
-def _content(opcode: int) -> bytes:
-    """The value of a run's registers, as one byte."""
-    return bytes(((opcode >> 2 & 31) + 1 if opcode >= _VALUE else 0,))
-
-
-_RUNS: Final = [
-    b"" if _LONG_ZEROS <= opcode < _VALUE else _content(opcode) * _run_at(bytes((opcode,)), 0)[0]
-    for opcode in range(256)
-]
-"""The registers of a run, by its opcode; empty for the opcodes that have a second byte."""
-_SPANS: Final = list(map(len, _RUNS))
+    return (right ^ (left ^ right) & chosen).to_bytes(REGISTERS, "little")
 
 
 def cached(value: bytes) -> int | None:
@@ -169,7 +169,11 @@ def cached(value: bytes) -> int | None:
 
 def estimate(registers: bytes) -> int:
     """Estimate the number of distinct elements from the registers; in [0, 2**63]."""
-    counts = [registers.count(value) for value in range(_HASH_BITS + 2)]
+    counts = []
+    for value in range(_HASH_BITS + 2):  # each pass is about half as long as the one before
+        rest = registers.translate(None, bytes((value,)))
+        counts.append(len(registers) - len(rest))
+        registers = rest
     total = REGISTERS * _tau((REGISTERS - counts[_HASH_BITS + 1]) / REGISTERS)
     for value in range(_HASH_BITS, 0, -1):
         total = (total + counts[value]) * 0.5
@@ -216,12 +220,30 @@ class Sketch:
     start.
     """
 
-    __slots__ = ("_near", "data", "touched")
+    __slots__ = ("_at", "_before_at", "_before_first", "_first", "_sparse_bytes", "data", "touched")
 
-    def __init__(self, value: bytes) -> None:
+    def __init__(
+        self, value: bytes, sparse_bytes: int = DEFAULT_THRESHOLDS.sparse_sketch_bytes
+    ) -> None:
+        """sparse_bytes: the length beyond which the sparse form is converted to the dense one."""
         self.data: bytearray = bytearray(value)
         self.touched: set[int] = set()
-        self._near = (_HEADER_BYTES, 0)  # where _find() may begin: a run's offset, first register
+        self._sparse_bytes = sparse_bytes
+        # The offset and first register of the run that _find() found last, and of the one before.
+        self._at = self._before_at = _HEADER_BYTES
+        self._first = self._before_first = 0
+
+    def add(self, elements: Iterable[bytes]) -> bool:
+        """Add elements; return whether a register changed. Raises Damaged."""
+        has_changed = False
+        for element in elements:
+            # 14 bits of the hash choose the register. The rest give the position of their lowest 1.
+            hashed = _hash(element)
+            rest, value = hashed >> 14, 1
+            while not rest & 1 and value <= 50:
+                rest, value = rest >> 1, value + 1
+            has_changed |= self.raise_to(hashed & 0x3FFF, value)
+        return has_changed
 
     def make_dense(self) -> None:
         """Convert to the dense encoding. Raises Damaged."""
@@ -234,28 +256,31 @@ class Sketch:
 
     def raise_all(self, registers: bytes) -> None:
         """Set the registers to these values, none of which may be lower. Raises Damaged."""
-        for index, value in enumerate(registers):
-            if is_dense(self.data):
-                self._fill(registers)
-                return
+        for index in range(_REGISTERS):
+            value = registers[index]
             if value:
+                if is_dense(self.data):
+                    self._fill(registers)
+                    return
                 self.raise_to(index, value)
 
     def raise_to(self, index: int, value: int) -> bool:
         """Raise a register to at least `value`; return whether it changed. Raises Damaged."""
-        if not is_dense(self.data):
-            if value <= _SPARSE_VALUE_MAX:
-                found = self._raise_in_run(index, value)
-                if found is not None:
-                    return found
+        data = self.data
+        if data[4]:  # sparse
+            found = self._raise_in_run(index, value) if value <= _SPARSE_VALUE_MAX else -1
+            if found >= 0:
+                return found > 0
             self.make_dense()
         at, shift = _HEADER_BYTES + index * 6 // 8, index * 6 % 8
-        pair = int.from_bytes(self.data[at : at + 2], "little")  # one byte for the last register
+        pair = data[at] | data[at + 1] << 8 if shift > 2 else data[at]
         before = pair >> shift & 63
         if before >= value:
             return False
         pair ^= (before ^ value) << shift
-        self.data[at : at + 2] = pair.to_bytes(len(self.data[at : at + 2]), "little")
+        data[at] = pair & 0xFF
+        if shift > 2:
+            data[at + 1] = pair >> 8
         self.touched.add(at)
         return True
 
@@ -264,42 +289,54 @@ class Sketch:
         self.data[4] = _DENSE
         self.data[_HEADER_BYTES:] = packed[::-1]
 
-    def _raise_in_run(self, index: int, value: int) -> bool | None:
-        """raise_to() for the sparse form. Return None if the string would become too long."""
-        data = self.data
-        at, first, before = self._find(index)
-        self._near = before
+    def _raise_in_run(self, index: int, value: int) -> int:
+        """raise_to() for the sparse form: 1 or 0, or -1 if the string would become too long."""
+        span = self._find(index)
+        data, at, first = self.data, self._at, self._first
         opcode = data[at]
-        span, size = _run_at(data, at)
-        if _content(opcode)[0] >= value:
-            return False
-        runs = _run(opcode, index - first) + bytes((_VALUE | value - 1 << 2,))
-        runs += _run(opcode, first + span - 1 - index)
-        if len(runs) > size and len(data) + len(runs) - size > _SPARSE_BYTES_MAX:
-            return None
+        if opcode >= _VALUE and (opcode >> 2 & 31) + 1 >= value:
+            return 0
+        size = 2 if _LONG_ZEROS <= opcode < _VALUE else 1
+        runs = bytearray()
+        _add_run(runs, opcode, index - first)
+        runs.append(_VALUE | value - 1 << 2)
+        _add_run(runs, opcode, first + span - 1 - index)
+        if len(runs) > size and len(data) + len(runs) - size > self._sparse_bytes:
+            return -1
         data[at : at + size] = runs
-        self._join(before[0])
-        return True
+        self._join(self._before_at)
+        return 1
 
-    def _find(self, index: int) -> tuple[int, int, tuple[int, int]]:
-        """Find the run that contains a register. Raises Damaged.
+    def _find(self, index: int) -> int:
+        """Find the run that contains a register, and return its span. Raises Damaged.
 
-        Return its offset, its first register, and these two for the previous run. The first run
-        counts as its own predecessor.
+        The first run counts as its own predecessor.
         """
-        # HOT: there may be 3000 runs.
-        data, spans = self.data, _SPANS
-        end = len(data)
-        at, first = before, before_first = self._near
-        if at < end and index < first + _run_at(data, at)[0]:
-            at, first = before, before_first = _HEADER_BYTES, 0  # the previous run is needed too
+        # HOT: there may be 3000 runs. A change keeps the start of the run before the one found, so
+        # the next search can begin there, unless it is for a register in that run or before it.
+        data = self.data
+        end = len(self.data)
+        at, first = self._before_at, self._before_first
+        if index < self._first or (
+            at < end and data[at] >= _VALUE and index <= first + (data[at] & 3)
+        ):
+            at, first = _HEADER_BYTES, 0
+        before_at, before_first = at, first
         while at < end:
-            span, size = spans[data[at]], 1
-            if not span:
-                span, size = _run_at(data, at)
+            opcode, size = data[at], 1
+            if opcode >= _VALUE:
+                span = (opcode & 3) + 1
+            elif opcode < _LONG_ZEROS:
+                span = opcode + 1
+            elif at + 1 < end:
+                span, size = ((opcode & 0x3F) << 8 | data[at + 1]) + 1, 2
+            else:
+                break
             if index < first + span:
-                return at, first, (before, before_first)
-            before, before_first = at, first
+                self._at, self._first = at, first
+                self._before_at, self._before_first = before_at, before_first
+                return span
+            before_at, before_first = at, first
             at, first = at + size, first + span
         raise Damaged("a register is in no run")
 
@@ -319,12 +356,14 @@ class Sketch:
             at += 2 if _LONG_ZEROS <= opcode < _VALUE else 1
 
 
-def _run(opcode: int, count: int) -> bytes:
-    """Encode a run of `count` registers with the same value as the run of `opcode`."""
+def _add_run(runs: bytearray, opcode: int, count: int) -> None:
+    """Append a run of `count` registers with the same value as the run of `opcode`."""
     if count == 0:
-        return b""
+        return
     if opcode >= _VALUE:
-        return bytes((opcode & ~3 | count - 1,))
-    if count <= _ZEROS_MAX:
-        return bytes((count - 1,))
-    return bytes((_LONG_ZEROS | count - 1 >> 8, count - 1 & 0xFF))
+        runs.append(opcode & ~3 | count - 1)
+    elif count <= _ZEROS_MAX:
+        runs.append(count - 1)
+    else:
+        runs.append(_LONG_ZEROS | count - 1 >> 8)
+        runs.append(count - 1 & 0xFF)
