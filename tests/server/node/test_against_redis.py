@@ -124,6 +124,7 @@ SCRIPTS = {
         acl setuser u +get|a|b; acl setuser u +config|get|b; config set maxmemory-clients 101%
         command getkeys migrate h 1 '' 0 5 auth keys keys k
         command getkeys migrate h 1 '' 0 5 auth2 keys keys keys k
+        debug error 'MINE no'; debug protocol bignum; debug protocol attrib; lolwut version x
     """,
     "multi": """
         exec; discard; multi; multi; watch a; exec; multi; get; discard; multi; get; set a b

@@ -29,9 +29,19 @@ from marram.commands.spec import (
 )
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.native.packed import KEY_BYTES
-from marram.foundation.protocol.replies import OK, Push, SetReply, Simple, Verbatim
+from marram.foundation.protocol.replies import (
+    OK,
+    ErrorReply,
+    Push,
+    SetReply,
+    Simple,
+    Unframed,
+    Verbatim,
+    wire_to_text,
+)
 from marram.server.node import info
 from marram.server.node.context import Context
+from marram.server.node.process import usage
 
 # -- SLOWLOG ---------------------------------------------------------------------------------------
 
@@ -195,6 +205,14 @@ _LITTLE_BYTES: Final = 64 << 20
 _ODD_RATIO: Final = 3
 
 
+def _memory_malloc_stats(context: Context, args: Args) -> Reply:
+    used = usage(context.node.env)
+    return Verbatim(
+        b"allocator: python\nresident bytes: %d\nvirtual bytes: %d\nbytes of the store: %d\n"
+        % (used.resident_bytes, used.virtual_bytes, context.node.store.engine.memory_bytes())
+    )
+
+
 def _memory_purge(context: Context, args: Args) -> Reply:
     return OK  # Python's allocator already returns what memory it can
 
@@ -216,7 +234,7 @@ _SECONDS: Final = re.compile(rb"[0-9]{1,6}(\.[0-9]{1,9})?")
 
 
 def _debug(context: Context, args: Args) -> Reply:
-    """DEBUG SLEEP|OBJECT|RELOAD|SET-ACTIVE-EXPIRE|PROTOCOL|HELP."""
+    """DEBUG SLEEP|ERROR|OBJECT|RELOAD|SET-ACTIVE-EXPIRE|PROTOCOL|HELP."""
     name = args[1].upper()
     run = _DEBUGS.get((name, len(args)))
     if run is None:
@@ -232,6 +250,10 @@ def _debug_sleep(context: Context, args: Args) -> Reply:
         raise CommandError("ERR value is not a valid float")
     duration_ms = round(float(args[2]) * 1000)
     return context.node.upkeep.sleep(duration_ms, lambda _: OK) if duration_ms else OK
+
+
+def _debug_error(context: Context, args: Args) -> Reply:
+    return ErrorReply(wire_to_text(args[2]))
 
 
 def _debug_object(context: Context, args: Args) -> Reply:
@@ -265,6 +287,8 @@ def _debug_protocol(context: Context, args: Args) -> Reply:
             raise CommandError("ERR RESP2 is not supported by this command")
         context.push(Push([b"server-cpu-usage", 42]))
         return b"Some real reply following the push reply"
+    if name in _ONLY_IN_RESP3 and context.session.protocol == 3:
+        return Unframed(_ONLY_IN_RESP3[name] % _SAMPLES[name])
     if name not in _SAMPLES:
         raise CommandError(
             "ERR Wrong protocol type name. Please use one of the following: "
@@ -277,13 +301,19 @@ _SAMPLES: Final[dict[bytes, Reply]] = {
     b"string": b"Hello World",
     b"integer": 12345,
     b"double": 3.141,
+    b"bignum": b"1234567999999999999999999999999999999",
     b"null": None,
     b"array": [0, 1, 2],
     b"set": SetReply([0, 1, 2]),
     b"map": {0: False, 1: True, 2: False},
+    b"attrib": b"Some real reply following the attribute",
     b"verbatim": Verbatim(b"This is a verbatim\nstring"),
     b"true": True,
     b"false": False,
+}
+_ONLY_IN_RESP3: Final = {  # types that no other command replies with, so the encoder lacks them
+    b"bignum": b"(%b\r\n",
+    b"attrib": b"|1\r\n$14\r\nkey-popularity\r\n*2\r\n$7\r\nkey:123\r\n:90\r\n$39\r\n%b\r\n",
 }
 
 
@@ -293,6 +323,7 @@ def _debug_help(context: Context, args: Args) -> Reply:
 
 _DEBUGS: Final = {
     (b"SLEEP", 3): _debug_sleep,
+    (b"ERROR", 3): _debug_error,
     (b"OBJECT", 3): _debug_object,
     (b"RELOAD", 2): _debug_reload,
     (b"SET-ACTIVE-EXPIRE", 3): _debug_set_active_expire,
@@ -301,6 +332,8 @@ _DEBUGS: Final = {
 }
 _DEBUG_HELP: Final = (
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "ERROR <text>",
+    "    Replies with this error.",
     "OBJECT <key>",
     "    Describes the value at a key.",
     "PROTOCOL <type>",
@@ -377,6 +410,9 @@ ROWS: Final[tuple[Command, ...]] = (
             _row("memory|doctor", _memory_doctor, 2, "", since="4.0.0",
                  summary="Reports on memory, in words.",
                  tips="nondeterministic_output request_policy:all_shards response_policy:special"),
+            _row("memory|malloc-stats", _memory_malloc_stats, 2, "", since="4.0.0",
+                 summary="Gives the sizes of the process and of the store, as text.",
+                 tips="nondeterministic_output request_policy:all_shards response_policy:special"),
             _row("memory|purge", _memory_purge, 2, "", since="4.0.0",
                  summary="Accepted; Python gives memory back by itself.",
                  tips="request_policy:all_shards response_policy:all_succeeded"),
@@ -390,7 +426,7 @@ ROWS: Final[tuple[Command, ...]] = (
     Command(
         "debug", _debug, -2, flags("admin noscript loading stale"), "server",
         "For tests of servers and clients; off unless the operator allows it.", control=True,
-        support=Support.PARTIAL, note="SLEEP, OBJECT, RELOAD, SET-ACTIVE-EXPIRE, PROTOCOL, HELP.",
+        support=Support.PARTIAL, note="SLEEP, ERROR, OBJECT, RELOAD, SET-ACTIVE-EXPIRE, PROTOCOL.",
         args=(one_of("subcommand", *(word(name.decode()) for name, _ in _DEBUGS)),
               Arg("argument", optional=True)),
     ),

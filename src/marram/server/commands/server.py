@@ -1,6 +1,6 @@
 """Commands about the server: INFO, CONFIG, TIME, SAVE, CHECKPOINT, COMPACT, BACKUP, SHUTDOWN, ...
 
-SAVE and BGSAVE make a checkpoint. Acknowledged writes are durable without them.
+SAVE, BGSAVE and BGREWRITEAOF make a checkpoint. Acknowledged writes are durable without them.
 
 Not here: SLOWLOG, LATENCY, MEMORY, MONITOR and DEBUG (diagnostics.py), INFO's text
 (server/node/info.py), and CONFIG's parameters (server/node/parameters.py).
@@ -24,12 +24,14 @@ from marram.commands.spec import (
     Reply,
     Support,
     flags,
+    integer,
 )
 from marram.foundation.protocol.replies import NO_REPLY, OK, Simple, Verbatim
 from marram.server.commands import absent, diagnostics
 from marram.server.node import info
-from marram.server.node.context import Context
+from marram.server.node.context import COMPATIBLE_VERSION, Context
 from marram.storage.store.counting import Counted, count_at_once
+from marram.version import __version__
 
 if TYPE_CHECKING:
     from marram.storage.tools.verify import Report
@@ -54,6 +56,13 @@ def _dbsize(context: Context, args: Args) -> Reply:
     if context.in_transaction or count_at_once(context.node.store, counted) is not None:
         return context.view.count()
     return context.node.upkeep.count(counted)
+
+
+def _lolwut(context: Context, args: Args) -> Reply:
+    """LOLWUT [VERSION version]: the version line of Redis's reply, without a picture."""
+    if len(args) > 2 and args[1].upper() == b"VERSION":
+        integer(args[2])
+    return Verbatim(f"marram {__version__}, as Redis ver. {COMPATIBLE_VERSION}\n".encode())
 
 
 def _randomkey(context: Context, args: Args) -> Reply:
@@ -159,6 +168,14 @@ def _bgsave(context: Context, args: Args) -> Reply:
     return Simple("Background saving started")
 
 
+def _bgrewriteaof(context: Context, args: Args) -> Reply:
+    """BGREWRITEAOF. A checkpoint does what it is for: it makes the log short again."""
+    if context.node.upkeep.start_checkpoint():
+        return Simple("Background append only file rewriting started")
+    context.node.upkeep.checkpoint(None)  # after the one that is running
+    return Simple("Background append only file rewriting scheduled")
+
+
 def _lastsave(context: Context, args: Args) -> Reply:
     """LASTSAVE."""
     return context.node.upkeep.last_save_s
@@ -242,6 +259,11 @@ ROWS: Final[tuple[Command, ...]] = (
         tips="request_policy:all_shards response_policy:agg_sum",
     ),
     Command(
+        "lolwut", _lolwut, -1, flags("readonly fast"), "server", "Gives the version.",
+        since="5.0.0", control=True, support=Support.PARTIAL, note="Draws no picture.",
+        args=(Arg("version", "integer", "VERSION", True),),
+    ),
+    Command(
         "randomkey", _randomkey, 1, flags("readonly"), "generic",
         "Gives a key picked at random.", control=True,
         tips="nondeterministic_output request_policy:all_shards",
@@ -255,6 +277,10 @@ ROWS: Final[tuple[Command, ...]] = (
         "bgsave", _bgsave, -1, flags("admin noscript no_async_loading"), "server",
         "Starts a checkpoint in the background.", control=True,
         args=(optional(word("SCHEDULE")),),
+    ),
+    Command(
+        "bgrewriteaof", _bgrewriteaof, 1, flags("admin noscript no_async_loading"), "server",
+        "Starts a checkpoint in the background, or schedules one.", control=True,
     ),
     Command(
         "lastsave", _lastsave, 1, flags("loading stale fast"), "server",
