@@ -17,6 +17,7 @@ from marram.foundation.protocol.replies import ErrorReply, Simple
 from marram.foundation.protocol.resp import encode
 from marram.server.app import Server
 from marram.server.listeners.connection import (
+    DRAIN_IDLE_S,
     HELD_HIGH_BYTES,
     OUT_HIGH_BYTES,
     WRITE_HIGH_BYTES,
@@ -569,13 +570,28 @@ def test_a_client_that_sends_no_more_still_gets_its_replies(
 
 
 @pytest.mark.parametrize("is_early", [True, False])
-def test_a_client_that_sends_no_more_stops_blocking(running: Running, is_early: bool) -> None:
-    with running.connect() as client:
-        client.send(wire(b"SET", b"k", b"v") + wire(b"WAIT", b"1", b"0") + wire(b"GET", b"k"))
-        if not is_early:
+def test_a_client_that_sends_no_more_while_it_is_blocked_gets_no_reply_to_that(
+    running: Running, is_early: bool
+) -> None:
+    for blocking in (wire(b"WAIT", b"1", b"0"), wire(b"BLPOP", b"list", b"0")):
+        with running.connect() as client:
+            client.send(wire(b"SET", b"k", b"v") + blocking + wire(b"GET", b"k"))
+            if not is_early:
+                fence(running)
+            client.socket.shutdown(socket.SHUT_WR)
+            assert client.rest() == b"+OK\r\n"
+
+
+def test_a_client_can_finish_sending_a_value_that_is_refused(running: Running) -> None:
+    with running.connect() as admin:
+        admin.ask(b"CONFIG", b"SET", b"proto-max-bulk-len", b"1mb")
+        with running.connect() as client:
+            client.send(wire(b"SET", b"k", bytes(24 * MIB)))  # more than the sockets buffer
+            assert client.rest() == b"-ERR Protocol error: invalid bulk length\r\n"
             fence(running)
-        client.socket.shutdown(socket.SHUT_WR)
-        assert client.rest() == b"+OK\r\n:0\r\n$1\r\nv\r\n"
+            running.tick(DRAIN_IDLE_S + 1)  # it neither sends nor closes
+            while running.call(lambda server: len(server.clients.connections)) > 1:
+                running.tick(1)
 
 
 def test_half_closed_with_much_to_get(running: Running) -> None:

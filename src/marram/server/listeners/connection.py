@@ -21,6 +21,7 @@ empty; when the last reason is cleared, _resume() continues with _todo and _unre
                left bytes in _unread
     LAST       finish() is called (see 3)                  bytes arrive, and it is the only reason
     CLOSING    the connection is to close (see 3)          never
+    DRAINING   with CLOSING, after a protocol error        the server stops
 
 2. Reading. While stalled, a connection reads only a little ahead, which bounds the memory that a
 client can occupy. But many clients send a whole pipeline before they read the first reply. Then
@@ -37,13 +38,16 @@ both sides would wait for each other, so the connection reads on, up to a hard l
 3. Closing. Unless it is aborted, a connection sends the replies that it has before it closes.
 
     state           event                                               next state
-    open            close_when_sent(): QUIT, protocol error, idle       CLOSING
+    open            close_when_sent(): QUIT, CLIENT KILL, idle          CLOSING
+    open            close_after_error(): a protocol error               DRAINING
     open            finish(): the server stops, or no longer leads      LAST
     open            finish() while DEFERRED; this unblocks the command  _is_finishing
     open            the client closes its sending side                  _eof
     LAST            one more request has run, or LAST_REQUEST_S passed  CLOSING
     _is_finishing   the deferred reply is there                         CLOSING
     _eof            all requests have run, and all replies are out      closed
+    _eof            a command blocks; it gets no reply, as in Redis     CLOSING
+    DRAINING        the client closes, or is silent for DRAIN_IDLE_S    CLOSING
     CLOSING         all replies are out, or CLOSE_GRACE_S passed        closed
     any             abort(), or the socket fails                        closed
 
@@ -79,6 +83,7 @@ HELD: Final = 4  # too many replies wait for commits
 TURN: Final = 8  # it has had its share of this turn of the loop
 CLOSING: Final = 16  # it will close once its replies are out
 LAST: Final = 32  # it will close after the reply to the next request, if one comes soon
+DRAINING: Final = 64  # it discards the rest of a refused request before it closes
 
 WRITE_HIGH_BYTES: Final = 256 << 10  # of replies in the transport's buffer
 HELD_HIGH_BYTES: Final = 1 << 20  # of replies that wait for commits
@@ -90,6 +95,7 @@ LOG_FAILED: Final = (
 )
 _UNREAD_OUTPUT: Final = "its unread output exceeded the limit"
 CLOSE_GRACE_S: Final = 10  # for the client to read its last replies
+DRAIN_IDLE_S: Final = 2  # a client that is silent for this long has sent all of its request
 LAST_REQUEST_S: Final = 0.02  # for a request that was in flight when the server began to stop
 DEADLOCK_CHECK_S: Final = 0.05  # a client that reads no byte for this long counts as not reading
 _READ_BYTES: Final = 256 << 10  # of _unread, parsed and run in one go
@@ -303,7 +309,7 @@ class Connection(PendingReplies):
         """The client sends no more; it still gets its replies."""
         self._eof = True
         if not self.stalled & CLOSING:
-            self._node.clients.give_up(self.session)
+            self._end_wait()
         self._close_if_done()
         return not self._is_encrypted  # TLS has no half-closed connections
 
@@ -398,6 +404,8 @@ class Connection(PendingReplies):
         """
         if self.stalled & DEFERRED:
             self._end_with_reply()
+        elif self.stalled & DRAINING:
+            self._stop_draining()
         elif not self.stalled & CLOSING:
             self.stalled |= LAST
             _cork(self.transport)
@@ -406,9 +414,23 @@ class Connection(PendingReplies):
     def close_when_sent(self) -> None:
         """Run no more requests; close once the replies are out."""
         self._stop_requests()
+        _cork(self.transport)
         if not self._flushing:  # the command that is running may still produce the last reply
             self._flushing = True
             self._registry.loop.call_soon(self._flush_pushes)
+
+    def close_after_error(self) -> None:
+        """Like close_when_sent(), but first read and discard what the client is still sending.
+
+        Closing a socket with unread bytes resets the connection. A client in the middle of a value
+        that is too large would see that reset, and never the error reply.
+        """
+        self.stalled |= DRAINING
+        self._idle_s = 0
+        self.close_when_sent()
+        self._node.close_session(self.session)
+        if not self._reading:
+            self._start_reading()
 
     def abort_silently(self) -> None:
         """Close at once, without a log line."""
@@ -434,7 +456,9 @@ class Connection(PendingReplies):
         self._age_s += 1
         self._idle_s += 1
         timeout_s = self._idle_limit_s()
-        if self.stalled & CLOSING:
+        if self.stalled & DRAINING and self._idle_s > DRAIN_IDLE_S:
+            self._stop_draining()
+        elif self.stalled & CLOSING:
             self._slow_s += 1
             if self._slow_s > CLOSE_GRACE_S:
                 self.abort("it did not read its last replies")
@@ -503,7 +527,7 @@ class Connection(PendingReplies):
 
     def _queue_push(self, data: bytes, position: int) -> None:
         """Queue a push, in order with the replies. It is flushed in a later callback."""
-        if self.transport.is_closing():
+        if self.transport.is_closing() or self.stalled & DRAINING:
             return
         self._add(data, position, 0)
         if not self._flushing:
@@ -563,9 +587,11 @@ class Connection(PendingReplies):
         if self.stalled == LAST:
             self._handle_last_request(data)
             return
-        if self.stalled & CLOSING:
-            return
         self._idle_s = 0
+        if self.stalled & CLOSING:
+            if self.stalled & DRAINING and self.session.authenticated:
+                self._slow_s = 0  # a large value may take longer than CLOSE_GRACE_S
+            return
         self._unread += data
         size = len(self._unread)
         if self._reads_past_limit:
@@ -624,7 +650,7 @@ class Connection(PendingReplies):
         self.stalled |= DEFERRED
 
         def done(reply: Any) -> None:
-            if not self.transport.is_closing():
+            if not (self.transport.is_closing() or (self._eof and self.stalled & CLOSING)):
                 answer(reply)
                 self._committer.wake()
                 # Resume later: the command that ended the wait may be part of a running EXEC.
@@ -632,7 +658,12 @@ class Connection(PendingReplies):
 
         deferred.on_done(done)
         if self._eof:
-            self._node.clients.give_up(self.session)
+            self._end_wait()
+
+    def _end_wait(self) -> None:
+        """The client sends no more, so it has usually left: nothing may go on waiting for it."""
+        if self._node.clients.give_up(self.session):
+            self.close_when_sent()
 
     def _deferred_over(self) -> None:
         """Resume after a deferred reply, unless it was to be the last one."""
@@ -650,8 +681,16 @@ class Connection(PendingReplies):
         """Close if all replies are out, and either side has decided to close."""
         if self._held or self._out or self._todo or self._unread or self.transport.is_closing():
             return
-        if self.stalled & CLOSING or (self._eof and not self.stalled):
+        if self.stalled & DRAINING and not self._eof:
+            if self.transport.can_write_eof():
+                with suppress(OSError):  # the client has already reset the connection
+                    self.transport.write_eof()
+        elif self.stalled & CLOSING or (self._eof and not self.stalled):
             self.transport.close()
+
+    def _stop_draining(self) -> None:
+        self.stalled &= ~DRAINING
+        self._close_if_done()
 
     def _idle_limit_s(self) -> int:
         """Return after how many idle seconds to close; 0 for never."""
@@ -685,7 +724,7 @@ def _cork(transport: asyncio.Transport) -> None:
 
     A client that got the reply earlier might send another request before it sees the FIN.
     """
-    sock = transport.get_extra_info("socket")
+    sock = None if transport.is_closing() else transport.get_extra_info("socket")
     is_tcp = sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6)
     if is_tcp and hasattr(socket, "TCP_CORK"):
         with suppress(OSError):

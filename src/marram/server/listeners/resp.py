@@ -209,7 +209,7 @@ class RespConnection(Connection):
                 client=self.session.address, error=parser.error,
             )  # fmt: skip
             self._reply(ErrorReply("ERR " + parser.error), 0)
-            self.close_when_sent()
+            self.close_after_error()
 
     def _run_rest(self, todo: list[Any]) -> None:
         self._run(todo)
@@ -335,6 +335,15 @@ class EpollTransport:
         """Whether it was closed, or is lost."""
         return self._is_closing
 
+    def can_write_eof(self) -> bool:
+        """Whether write_eof() may be called, which is once everything is sent."""
+        return not self._unsent_bytes
+
+    def write_eof(self) -> None:
+        """Close the sending side."""
+        with suppress(OSError):
+            self._sock.shutdown(socket.SHUT_WR)
+
     def close(self) -> None:
         """Close it once everything is sent."""
         self._is_closing = True
@@ -342,8 +351,7 @@ class EpollTransport:
             self.watch()
         elif not self._is_lost:
             # Send the FIN right after the last reply, before the client sends another request.
-            with suppress(OSError):
-                self._sock.shutdown(socket.SHUT_WR)
+            self.write_eof()
             self._lose(None)
 
     def abort(self) -> None:

@@ -177,6 +177,10 @@ class _DirectTransport:
         """Whether it was closed."""
         return self._is_closing
 
+    def can_write_eof(self) -> bool:
+        """It cannot close one side alone."""
+        return False
+
     def close(self) -> None:
         """Close the connection when the loop continues."""
         self._is_closing = True

@@ -105,13 +105,16 @@ class Clients:
         waiting.on_cancel(with_error)
         return True
 
-    def give_up(self, session: Session) -> None:
-        """End the wait of a client that has stopped sending. A held command fails unrun."""
+    def give_up(self, session: Session) -> bool:
+        """Call this when a client stops sending. A command that is held back fails unrun.
+
+        Return whether a command is blocked, such as BLPOP. The listener then has to disconnect the
+        client: ending the wait with a null reply would look like a timeout.
+        """
         waiting = session.blocked
         if waiting is not None and self._held.pop(waiting, None) is not None:
             self._settle(waiting, ErrorReply(_NOT_RUN))
-        else:
-            self.unblock(session, with_error=False)
+        return waiting is not None and waiting.on_cancel is not None
 
     # -- pausing -----------------------------------------------------------------------------------
 
