@@ -156,7 +156,7 @@ def _connect_options(function: Callable[..., R], *, required: bool = False) -> C
     )(function)  # fmt: skip
     return click.option(
         "--ask-password", is_flag=True,
-        help="Ask for the server's password; MARRAM_PASSWORD is used otherwise.",
+        help="Ask for the password, unless the URL has one; MARRAM_PASSWORD is used otherwise.",
     )(decorated)  # fmt: skip
 
 

@@ -11,7 +11,7 @@ Threading: frozen values.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import quote, unquote
 
@@ -191,11 +191,16 @@ def tls_of(scheme: str, query: str | None) -> Tls | None:
 def parse_address(text: str, keyspace: int = 0, password: str = "") -> Target:
     """Parse HOST[:PORT], or a URL. Raises InvalidArgument.
 
+    keyspace, password: used if the text has none. With a password, a URL may name only the user.
+
     >>> parse_address("[::1]:7000").address
     '[::1]:7000'
     """
     if "://" in text:
-        return parse_url(text)
+        found = parse_url(re.sub(r"(://[^:@/]+)@", r"\1:@", text, count=1) if password else text)
+        return replace(
+            found, keyspace=found.keyspace or keyspace, password=found.password or password
+        )
     match = _ADDRESS.fullmatch(text)
     if match is None:
         raise InvalidArgument(f"{text!r} is not HOST:PORT")

@@ -57,11 +57,9 @@ def parse_endpoint(text: str, password: str = "") -> Endpoint:
         known = ", ".join(f"{name}://" for name in _SCHEMES)
         raise InvalidArgument(f"a load goes to HOST:PORT or one of {known}, not {given}://")
     protocol, port = _SCHEMES[scheme]
-    target = parse_address(f"{SCHEME}{given[len(scheme) :]}://{rest}")
+    target = parse_address(f"{SCHEME}{given[len(scheme) :]}://{rest}", password=password)
     if not _PORT.search(rest.partition("?")[0].rpartition("@")[2]):
         target = replace(target, port=port)
-    if password and not target.password:
-        target = replace(target, password=password)
     if target.keyspace and protocol != "resp":
         raise InvalidArgument(f"{scheme}:// reaches keyspace 0 alone")
     return Endpoint(protocol, target)
