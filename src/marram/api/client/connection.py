@@ -27,7 +27,7 @@ from marram.api.client.route import (
     read_cluster_view,
 )
 from marram.api.client.tls import connected, reason
-from marram.api.client.url import Target
+from marram.api.client.url import DEFAULT_PORT, Target
 from marram.errors import ConnectionLost, ProtocolError
 from marram.foundation.env import posix_env
 from marram.foundation.protocol.replies import CLOSING_PUSH, ErrorReply, Push, Reply
@@ -39,6 +39,7 @@ T = TypeVar("T")
 _SMALL_BYTES = 32 << 10  # a request this small fits the socket's buffer: plain sendall()
 _RECEIVE_BYTES = 64 << 10
 _NO_CERTIFICATE = "it may want a certificate: cert= and key= in the URL"
+_WRONG_PORT = f"this may be another port than the server's RESP port, by default {DEFAULT_PORT}"
 
 
 def handshake(target: Target) -> tuple[bytes, int]:
@@ -77,6 +78,15 @@ def read_handshake(replies: list[Reply], *, leads: bool) -> ClusterView | None:
     if leads:
         check_leads(hello, view)
     return view
+
+
+def explain_handshake(error: BaseException, target: Target) -> None:
+    """Add the likely cause to the error of a handshake that the server did not answer in RESP."""
+    is_unanswered = isinstance(error, ConnectionLost | ProtocolError)
+    if is_unanswered and target.connector is None and not isinstance(error.__cause__, TimeoutError):
+        lacks_certificate = target.tls is not None and target.tls.cert is None
+        hints = [_NO_CERTIFICATE, _WRONG_PORT] if lacks_certificate else [_WRONG_PORT]
+        error.args = (f"{error}; {'; or '.join(hints)}",)
 
 
 class Unsent(ConnectionLost):
@@ -126,11 +136,8 @@ class Connection:
             self.view: ClusterView | None = read_handshake(
                 self.exchange(greeting, count), leads=leads
             )
-        except ConnectionLost as error:
-            if target.tls is not None and target.tls.cert is None:
-                raise ConnectionLost(f"{error}; {_NO_CERTIFICATE}") from error
-            raise
-        except BaseException:
+        except BaseException as error:
+            explain_handshake(error, target)
             self.close()
             raise
 

@@ -17,7 +17,7 @@ from collections import deque
 from contextlib import suppress
 from typing import cast
 
-from marram.api.client.connection import Unsent, handshake, read_handshake
+from marram.api.client.connection import Unsent, explain_handshake, handshake, read_handshake
 from marram.api.client.route import ClusterView
 from marram.api.client.tls import arguments, reason
 from marram.api.client.url import Connector, Target
@@ -89,7 +89,8 @@ class Stream(asyncio.Protocol):
         try:
             greeting, count = handshake(target)
             stream.view = read_handshake(await stream.exchange(greeting, count), leads=leads)
-        except BaseException:
+        except BaseException as error:
+            explain_handshake(error, target)
             stream.close()
             await stream.wait_closed()
             raise
