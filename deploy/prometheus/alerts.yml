@@ -1,9 +1,23 @@
 # Alerts for Prometheus: rule_files in prometheus.yml. What each means, and what to do, is also what
-# `marram doctor --connect HOST:PORT` says.
+# `marram doctor --connect HOST:PORT` says. They expect one job for each shard, with marram in its name.
 
 groups:
   - name: marram
     rules:
+      - alert: MarramAllDown
+        expr: max by (job) (up{job=~".*marram.*"}) == 0 or absent(up{job=~".*marram.*"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: no server answers Prometheus"
+          description: Start the servers. If they run, check the network and the scrape's password.
+      - alert: MarramDown
+        expr: up{job=~".*marram.*"} == 0 and on (job) max by (job) (up) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus"
+          description: Start it again. If it runs, check the network and the scrape's password.
       - alert: MarramStoreFailed
         expr: marram_failed == 1
         labels: {severity: critical}
@@ -18,26 +32,69 @@ groups:
           summary: "{{ $labels.instance }}: checkpoints fail, and the log grows"
           description: Mostly a full disk; the server's log has the reason.
       - alert: MarramWritesRefused
-        expr: marram_writes_refused == 1 and marram_is_replica == 0
+        expr: marram_problem{refuses!="none", reason!="store_failed"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: writes are refused"
-          description: Replicas are missing that writes have to reach, or it was deposed.
+          summary: "{{ $labels.instance }}: clients get errors ({{ $labels.reason }})"
+          description: Run `marram doctor` on it, which says what to do.
       - alert: MarramNoLeader
         expr: sum by (job) (marram_group_leads) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the shard has no leader"
-          description: A majority of the members has to be there. See `marram cluster status`.
+          description: A majority of the voters has to be connected. See `marram cluster status`.
       - alert: MarramMemberMissing
         expr: marram_group_leads == 1 and marram_group_connected < marram_group_members
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: a node of its shard does not answer"
-          description: Start it again. See `marram cluster status`.
+          summary: "{{ $labels.instance }}: a node of its shard does not answer, or does not follow"
+          description: See `marram cluster status`.
+      - alert: MarramUpstreamDown
+        expr: marram_upstream_connected == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not follow its primary or leader"
+          description: Run `marram doctor` on it, which says why. A full copy may take this long.
+      - alert: MarramNodesDisagree
+        expr: marram_problem{reason=~"wrong_password|tls_refused"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot log in to another node ({{ $labels.reason }})"
+          description: Give all nodes the same password, and certificates that they trust.
+      - alert: MarramChangeStuck
+        expr: marram_problem{reason=~"changing_voters|one_voter|slots_stuck"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a change of the cluster has stopped ({{ $labels.reason }})"
+          description: See `marram cluster status`.
+      - alert: MarramElectionsFrequent
+        expr: sum by (job) (increase(marram_elections_total[30m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the leader changes often"
+          description: The nodes' logs say why each election began; mostly a slow disk or network.
+      - alert: MarramDiskFillsUp
+        expr: >-
+          marram_disk_free_bytes < 2^30 or
+          marram_disk_free_bytes < sum without (keyspace) (marram_data_bytes)
+            and ignoring (version, engine, durability) marram_info{engine="memory"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the disk has {{ $value | humanize1024 }}B left"
+          description: The next checkpoint may not fit. Make room, or enlarge the disk.
+      - alert: MarramCertificateExpires
+        expr: (marram_certificate_expiry_timestamp_seconds > 0) - time() < 21 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the TLS certificate expires within three weeks"
+          description: Replace the file. The server reloads it within a second.
       - alert: MarramReplicaLags
         expr: marram_replica_lag_seconds > 30
         for: 5m
@@ -49,6 +106,7 @@ groups:
         expr: >-
           marram_backup_interval_seconds > 0 and
           time() - marram_last_backup_timestamp_seconds > 2 * marram_backup_interval_seconds + 600
+        for: 30m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the newest backup is old"

@@ -1,4 +1,5 @@
 # promtool test rules alerts_test.yml
+# tests/server/test_problems.py tries the other alerts, on the metrics of a cluster in trouble.
 
 rule_files: [alerts.yml]
 evaluation_interval: 1m
@@ -20,8 +21,8 @@ tests:
             exp_annotations:
               summary: "a: a write to the disk failed, and the store takes no more"
               description: See to the disk, then restart the server. What was acknowledged is on disk.
-      - {eval_time: 10m, alertname: MarramBackupOld, exp_alerts: []}
-      - eval_time: 15m
+      - {eval_time: 40m, alertname: MarramBackupOld, exp_alerts: []}
+      - eval_time: 45m
         alertname: MarramBackupOld
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
@@ -35,4 +36,24 @@ tests:
           - exp_labels: {severity: critical, job: m}
             exp_annotations:
               summary: "m: the shard has no leader"
-              description: A majority of the members has to be there. See `marram cluster status`.
+              description: A majority of the voters has to be connected. See `marram cluster status`.
+  - interval: 1m
+    input_series:
+      - {series: 'marram_certificate_expiry_timestamp_seconds{instance="a"}', values: "1815000x30"}
+      - {series: 'marram_certificate_expiry_timestamp_seconds{instance="b"}', values: "0x30"}
+      - {series: 'marram_elections_total{job="m", instance="a"}', values: "0x10 0+1x20"}
+      - {series: 'marram_disk_free_bytes{instance="a"}', values: "9e9x10 2e9x20"}
+      - {series: 'marram_data_bytes{instance="a", keyspace="0"}', values: "3e9x30"}
+      - {series: 'marram_info{instance="a", engine="memory"}', values: "1x30"}
+      - {series: 'marram_problem{instance="a", reason="slots_stuck", refuses="none"}', values: "1x30"}
+      - {series: 'up{job="marram", instance="a"}', values: "1x10"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: []}
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="MarramAllDown"}', value: 1}
+          - {labels: '{alertname="MarramCertificateExpires"}', value: 1}
+          - {labels: '{alertname="MarramChangeStuck"}', value: 1}
+          - {labels: '{alertname="MarramDiskFillsUp"}', value: 1}
+          - {labels: '{alertname="MarramElectionsFrequent"}', value: 1}

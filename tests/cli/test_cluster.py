@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -19,12 +21,16 @@ from marram.foundation.coding.batch import PUT, Batch
 from marram.foundation.coding.entry import entry_of
 from marram.foundation.env import posix_env
 from marram.foundation.options import Options
+from marram.foundation.protocol.replies import OK
+from marram.server.app import Server
 from marram.storage.store.rollback import truncate
 from marram.storage.store.store import Store
 from tests.cli.running import Cli
+from tests.depth import DEPTH
 from tests.e2e.cluster import until
 from tests.e2e.process import ServerProcess
 from tests.ports import free_port, free_ports
+from tests.repo.test_documents import ROOT
 from tests.server.serving import serving
 
 
@@ -48,7 +54,7 @@ def test_a_group_to_try_and_what_can_be_done_with_it(cli: Cli, tmp_path: Path) -
             at = f"127.0.0.1:{ports[2]}"
             assert cli.ok("cluster", "status", "--connect", at).endswith("All is well.\n")
             cli.ok("put", "--connect", at, "key", "value")
-            assert cli.ok("cluster", "handover", "--connect", at) == "OK\n"
+            assert cli.ok("cluster", "handover", "--connect", at).endswith(" leads)\n")
             assert cli.ok("get", "--connect", at, "key") == "value"
             assert "nothing to move" in cli.ok("cluster", "rebalance", "--connect", at)
             (group,) = json.loads(cli.ok("cluster", "status", "--connect", at, "--json"))["groups"]
@@ -58,7 +64,7 @@ def test_a_group_to_try_and_what_can_be_done_with_it(cli: Cli, tmp_path: Path) -
             assert cli.ok("cluster", "remove", "--connect", at, node[:6])
             until(lambda: left(cli, at) == 2, "the member to leave")
             done = cli("cluster", "remove", "--connect", at, node[:6])
-            why = f"Error: 0 members have an id that begins with '{node[:6]}'"
+            why = f"Error: 0 nodes have an id that begins with '{node[:6]}'"
             assert (done.code, done.error) == (1, why)
         finally:
             process.send_signal(signal.SIGTERM)
@@ -81,7 +87,7 @@ def recovers(cli: Cli, folder: Path) -> None:
             assert "is no survivor: this node was removed" in done.error
             continue
         position = json.loads(done.out)["position"]
-        found[position["epoch"], position["sequence"]] = folder / name
+        found[position["epoch"], position["sequence"], name] = folder / name
     assert len(found) >= 2
     best = found[max(found)]
     assert "OK" in cli.ok("cluster", "recover", "--dir", best, "--yes")
@@ -132,7 +138,7 @@ def test_what_is_no_member_is_told_so(cli: Cli, tmp_path: Path) -> None:
         done = cli("cluster", "status", "--connect", at)
         assert (done.code, done.error) == (1, "Error: This instance has cluster support disabled")
     done = cli("cluster", "recover", "--dir", tmp_path / "db")
-    assert (done.code, done.error) == (1, f"Error: {tmp_path / 'db'} is no member of a cluster")
+    assert (done.code, done.error.endswith("does not belong to a node of a cluster")) == (1, True)
 
 
 def test_what_a_url_says_counts_for_every_server_that_is_asked(cli: Cli, tmp_path: Path) -> None:
@@ -140,6 +146,55 @@ def test_what_a_url_says_counts_for_every_server_that_is_asked(cli: Cli, tmp_pat
         at = "marram://:secret@127.0.0.1:{},{}:{}".format(free_port(), *server.address())
         until(lambda: cli("cluster", "status", "--connect", at).code == 0, "all to be well")
         assert "nothing to move" in cli.ok("cluster", "rebalance", "--connect", at)
+
+
+def test_a_client_at_another_port_is_told_which_one_it_needs(cli: Cli, tmp_path: Path) -> None:
+    with serving(tmp_path, frame_port=0, http_port=0) as server:
+        for name in ("frame", "http"):
+            at = server.server.addresses[name]
+            assert b"RESP port" in cli("cluster", "status", "--connect", at).err
+            with pytest.raises(marram.Error, match="RESP port"):
+                asyncio.run(connect_and_close(f"marram://{at}"))
+
+
+async def connect_and_close(url: str) -> None:
+    await (await marram.connect_async(url)).close()
+
+
+def test_sizing_measures_a_server(cli: Cli, tmp_path: Path) -> None:
+    options = ("--keys", 1000, "--size", 1000, "--seconds", 0.1, "--dir", tmp_path, "--json")
+    found = json.loads(cli.ok("bench", "sizing", "--nodes", 3 if DEPTH >= 1 else 1, *options))
+    assert 1_000_000 < found["disk_bytes"] < 1_200_000 < found["memory_bytes"]
+    assert min(found["writes_per_s"], found["cpu_us_per_write"]) > 0
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_url_needs_no_password_in_it(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with serving(tmp_path, password="secret") as server:
+        at = "{}:{}".format(*server.address())
+        monkeypatch.setenv("MARRAM_PASSWORD", "secret")
+        cli.ok("shell", "--connect", f"marram://{at}", "-c", "ACL SETUSER ann on >hers ~* +@all")
+        monkeypatch.setenv("MARRAM_PASSWORD", "hers")
+        for login, user in (("ann@", "ann"), ("ann:@", "ann"), (":secret@", "default")):
+            said = cli.ok("shell", "--connect", f"marram://{login}{at}", "-c", "ACL WHOAMI")
+            assert said == f"{user}\n"
+        monkeypatch.setattr("click.prompt", lambda *_, **__: "secret")
+        cli.ok("put", "--connect", f"marram://{at}", "--ask-password", "-n", 3, "k", "v")
+        assert cli.ok("get", "--connect", f"marram://ann@{at}/3", "k") == "v"
+
+
+def test_the_documented_rights_are_enough_for_redis_pys_cluster_client(tmp_path: Path) -> None:
+    redis = pytest.importorskip("redis")
+    page = (ROOT / "docs" / "cluster.md").read_bytes()
+    (rights,) = re.findall(rb"redis-py's `RedisCluster` also needs `(.*?)`", page)
+    with serving(tmp_path, frame_port=0, cluster="new") as server, server.connect() as admin:
+        rules = (b"app on >pw ~* +@read +@write " + rights).split()
+        until(lambda: server.call(Server.why_not_ready) is None, "the node to lead")
+        assert admin.ask(b"ACL", b"SETUSER", *rules) == OK
+        with redis.RedisCluster(*server.address(), username="app", password="pw") as client:
+            assert (client.set("k", "v"), client.get("k")) == (True, b"v")
 
 
 def test_what_was_set_aside_is_listed_shown_and_replayed(cli: Cli, tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 import marram
 from marram.api.client.figures import info_sections
+from marram.cli.cluster.status import problem
 from marram.cli.doctor import Figures, Level, examine
 from marram.server.node.settings import Settings
 from marram.storage.tools.machine import expiry_of, exposed_file
@@ -142,8 +143,8 @@ MEMBER = {"role": "voter", "node": "ab", "lag": 0, "connected": True, "address":
 @pytest.mark.parametrize(
     ("figures", "name"),
     [
-        ({"cluster": {"problems": ["member ab is silent"], "groups": []}}, "group"),
-        ({"cluster": {"problems": [], "groups": [{"members": [MEMBER] * 2}]}}, "group of two"),
+        ({"cluster": {"details": [problem("node_down", "it is", "")]}}, "node down"),
+        ({"cluster": {"problems": [], "groups": [{"members": [MEMBER] * 2}]}}, "shard of two"),
         ({"replication": {"slave0": "ip=10.0.0.1,port=7379,lag_seconds=60.5"}}, "replica lags"),
         ({"marram": {"sync_mean_us": 50_000}}, "slow disk"),
         ({"machine": {"leftovers": ["newVersion"]}}, "left by a crash"),

@@ -59,9 +59,9 @@ def test_info_gives_the_sections_asked_for(client: Client) -> None:
     assert titles(client, "nosuch") == []
     default = titles(client)
     assert "Commandstats" not in default
-    assert set(titles(client, "all")) == {*default, "Commandstats", "Machine"}
+    assert set(titles(client, "all")) == {*default, "Commandstats", "Machine", "Problems"}
     assert titles(client, "everything") == titles(client, "all")
-    assert titles(client, "commandstats", "machine", "default") == titles(client, "all")
+    assert titles(client, "commandstats", "machine", "problems", "default") == titles(client, "all")
 
 
 def test_info_counts_commands_and_errors(client: Client) -> None:

@@ -25,7 +25,8 @@ from redis.retry import Retry
 
 import marram
 from marram.api.client.url import Target, parse_address
-from marram.cli.cluster.rebalance import ask, ask_status, leaders, spread
+from marram.cli.cluster.rebalance import spread
+from marram.cli.cluster.status import ask, ask_status, leaders
 from tests.depth import DEPTH, SEED, deep
 from tests.e2e.cluster import DEADLINE_S, until
 from tests.e2e.group import Client, load

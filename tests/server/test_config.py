@@ -143,7 +143,10 @@ def test_a_password_shows_in_no_message_and_no_repr(tmp_path: Path) -> None:
     file = tmp_path / "secret"
     file.write_text("canary\nsecond line\n")
     assert load({"password_file": str(file)}, {}).password == "canary"
-    both = refusal({"password_file": str(file)}, {"MARRAM_PASSWORD": "canary"})
+    assert load({"password_file": str(file)}, {"MARRAM_PASSWORD": "other"}).password == "canary"
+    (tmp_path / "options").write_text(f'password_file = "{file}"')
+    assert load({}, {"MARRAM_PASSWORD": "other"}, str(tmp_path / "options")).password == "other"
+    both = refusal({"password_file": str(file), "password": "canary"}, {})
     assert both == "password and password_file are both given"
     file.write_text("\n")
     assert "empty line" in refusal({"password_file": str(file)}, {})

@@ -6,6 +6,7 @@ import datetime
 import logging
 import socket
 import ssl
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,8 @@ trustme = pytest.importorskip("trustme")
 
 import marram  # noqa: E402
 from marram.errors import InvalidArgument  # noqa: E402
+from marram.foundation.protocol.frames import FrameReplyParser, Op, encode_request  # noqa: E402
+from marram.server.app import Server  # noqa: E402
 from marram.server.config import ServerConfig  # noqa: E402
 from tests.e2e.cluster import until  # noqa: E402
 from tests.server.serving import Running, serving  # noqa: E402
@@ -103,8 +106,36 @@ def test_who_is_refused_is_told_why_on_one_side_or_the_other(
         with pytest.raises(marram.ConnectionLost, match=said):
             marram.connect(url(running, **query), timeout_s=5)
         until(lambda logged=logged: logged in reasons(caplog), f"{logged!r} in the log")
-    with pytest.raises(marram.ConnectionLost):
-        marram.connect(url(running).replace("marrams", "marram").rstrip("?"), timeout_s=5)
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "auto"])
+def test_a_client_without_tls_is_told_so_in_its_own_protocol(
+    office: Office, tmp_path: Path, loop: str
+) -> None:
+    files = {f"tls_{name}": path for name, path in office.issue("server").items()}
+    with serving(tmp_path, http_port=0, frame_port=0, loop=loop, **files) as running:
+        with pytest.raises(marram.ServerError, match="this port needs TLS"):
+            marram.connect("marram://{}:{}".format(*running.address()))
+        with pytest.raises(urllib.error.HTTPError) as refused:
+            urllib.request.urlopen("http://{}:{}/".format(*running.address("http")), timeout=20)
+        with refused.value as answer:
+            assert (answer.code, b"needs TLS" in answer.read()) == (400, True)
+        with running.connect("frame") as client:
+            client.send(encode_request(Op.GET, b"k", b""))
+            assert "needs TLS" in FrameReplyParser().feed(client.socket.recv(4096))[0].message
+
+
+def test_a_node_says_that_it_does_not_trust_another_and_when_its_certificate_ends(
+    office: Office, tmp_path: Path
+) -> None:
+    files = {f"tls_{name}": path for name, path in office.issue("server").items()}
+    with serving(tmp_path / "a", frame_port=0, cluster="new", **files) as first:
+        contact = first.server.addresses["frame"]
+        with serving(tmp_path / "b", frame_port=0, cluster=contact, **files) as second:
+            until(lambda: "--tls-ca" in str(second.call(Server.why_not_ready)), "the reason")
+        assert first.call(Server.why_not_ready) is None
+        office.issue("server", days=-1)
+        until(lambda: "has expired" in str(first.call(Server.why_not_ready)), "the new file")
 
 
 def test_files_that_change_count_for_who_comes_next(

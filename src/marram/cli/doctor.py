@@ -3,9 +3,12 @@
 A server's figures come from INFO (server/node/info.py). A directory is inspected without opening
 the store (storage/tools/machine.py). If programs share it, its owner is asked like a server.
 
-Each check is a function of those figures that returns a Finding or None. A check whose figures are
-missing returns None. Findings are printed worst first. One of level ADVICE, such as a setting that
-only costs speed, does not change the exit code.
+A server reports the problems that it has now (server/node/problems.py). The checks here add the
+trouble that is still to come, and stand in for a server of the last release, which reports none.
+Each is a function of the figures that returns a Finding, or None, also if its figures are missing.
+
+Findings are printed worst first, and among equals the oldest first, because that often causes the
+others. One of level ADVICE, such as a setting that only costs speed, does not change the exit code.
 
 Threading: the main thread.
 """
@@ -15,6 +18,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime
 from enum import IntEnum
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -36,7 +40,7 @@ _DAY_S: Final = 24 * 3600
 _TRIES: Final = 5
 
 Figures = dict[str, dict[str, Any]]
-"""INFO's fields by section. The section "cluster" is the reply of CLUSTER STATUS."""
+"""INFO's fields by section. The section "cluster" also has the reply of CLUSTER STATUS."""
 
 
 class Level(IntEnum):
@@ -48,12 +52,13 @@ class Level(IntEnum):
 
 
 class Finding(NamedTuple):
-    """Something that is wrong, and what to do."""
+    """Something that is wrong, and what to do. since_ms: by the server's clock; 0 if unknown."""
 
     level: Level
     name: str
     problem: str
     advice: str
+    since_ms: int = 0
 
 
 Check = Callable[[Figures], Finding | None]
@@ -80,12 +85,12 @@ def damage(figures: Figures) -> Finding | None:
     problems = figures["machine"].get("problems")
     if not problems:
         return None
-    return Finding(
-        Level.NOW,
-        "damage",
-        "; ".join(problems),
-        "check the disk, then `marram restore` a backup, or copy the data of a replica",
-    )
+    advice = "check the disk, then `marram restore` a backup, or copy the data of a replica"
+    if figures["cluster"].get("cluster_enabled"):  # a restored node would have forgotten its votes
+        advice = (
+            "check the disk, start a new node with an empty directory, `marram cluster replace`"
+        )
+    return Finding(Level.NOW, "damage", "; ".join(problems), advice)
 
 
 def full_disk(figures: Figures) -> Finding | None:
@@ -218,21 +223,13 @@ def leftovers(figures: Figures) -> Finding | None:
 # -- other servers ---------------------------------------------------------------------------------
 
 
-def troubled_shard(figures: Figures) -> Finding | None:
-    """A node does not respond, or a shard has no leader."""
-    problems = figures["cluster"].get("problems")
-    if not problems:
-        return None
-    return Finding(Level.NOW, "group", "; ".join(problems), "see `marram cluster status`")
-
-
 def shard_of_two(figures: Figures) -> Finding | None:
     """A shard has two voters, so it stops if either fails."""
     for group in figures["cluster"].get("groups", ()):
         if sum(member["role"] != "learner" for member in group["members"]) == 2:
             return Finding(
                 Level.SOON,
-                "group of two",
+                "shard of two",
                 "a shard has two voters: if either is lost, it refuses writes",
                 "start a third with --cluster HOST:PORT",
             )
@@ -242,7 +239,8 @@ def shard_of_two(figures: Figures) -> Finding | None:
 def lagging_replica(figures: Figures) -> Finding | None:
     """A replica lags by 10 seconds or more, or is disconnected from its primary."""
     info = figures["replication"]
-    if info.get("link_state", "connected") != "connected":
+    is_alone = info.get("link_state", "connected") != "connected"
+    if is_alone and not figures["cluster"].get("cluster_enabled"):  # a shard elects its leader
         return Finding(
             Level.NOW,
             "replica alone",
@@ -397,18 +395,43 @@ def slow_code(figures: Figures) -> Finding | None:
 
 CHECKS: Final[tuple[Check, ...]] = (
     damage, failed_store, full_disk, unreclaimed_log, held_log, weak_durability, old_backup,
-    exposed_data, diverged_files, leftovers, troubled_shard, shard_of_two, lagging_replica,
+    exposed_data, diverged_files, leftovers, shard_of_two, lagging_replica,
     short_memory, few_files, expiring_certificate, wrong_clock, slow_disk, swapped, small_pages,
     slow_code,
 )  # fmt: skip
 
 
+_NAMES: Final = {
+    "store_failed": "failed store",
+    "upstream_down": "replica alone",
+}
+"""The reasons of a server's problems that a check has another name for."""
+
+
 def examine(figures: Figures) -> list[Finding]:
-    """Run all checks and return their findings, worst first."""
-    names = ("marram", "machine", "server", "memory", "replication", "cluster")
+    """Return the server's problems and the findings of all checks, the worst and oldest first."""
+    names = ("marram", "machine", "server", "memory", "replication", "cluster", "problems")
     whole = {name: figures.get(name, {}) for name in names}
-    found = [finding for check in CHECKS if (finding := check(whole)) is not None]
-    return sorted(found, key=lambda finding: -finding.level)
+    found = [
+        Finding(
+            Level.NOW, _NAMES.get(each["reason"], each["reason"].replace("_", " ")), each["text"],
+            each["advice"] or "see `marram cluster status`", each["since_ms"],
+        )
+        for each in whole["cluster"].get("details") or _problems_in(whole["problems"])
+    ]  # fmt: skip
+    reported = {finding.name for finding in found}
+    reported |= {"disk nearly full"} if "disk full" in reported else set()
+    found += [each for check in CHECKS if (each := check(whole)) and each.name not in reported]
+    return sorted(found, key=lambda each: (-each.level, not each.since_ms, each.since_ms))
+
+
+def _problems_in(section: dict[str, Any]) -> list[dict[str, Any]]:
+    """The problems in INFO's fields problem0_reason, problem0_text, and so on."""
+    problems: dict[str, dict[str, Any]] = {}
+    for name, value in section.items():
+        number, _, field = name.partition("_")
+        problems.setdefault(number, {})[field] = value
+    return list(problems.values())
 
 
 # -- the command -----------------------------------------------------------------------------------
@@ -420,9 +443,9 @@ def examine(figures: Figures) -> list[Finding]:
 def doctor(location: Location, as_json: bool) -> int:
     """Check a server or a directory, and suggest fixes.
 
-    Findings are listed worst first; the exit code is 1 if one needs attention. A server (--connect)
-    gets the most checks: disk, backups, replicas, memory. In a directory that is shared or not in
-    use, every byte is verified. Nothing is changed.
+    The worst and oldest finding is first; the exit code is 1 if one needs attention. A server
+    (--connect) gets the most checks: disk, backups, replicas, memory. In a directory that is shared
+    or not in use, every byte is verified. Nothing is changed.
     """
     if location.directory is None:
         figures = _of_server(location.target())
@@ -434,7 +457,9 @@ def doctor(location: Location, as_json: bool) -> int:
         print_json([each._asdict() | {"level": each.level.name.lower()} for each in found])
     else:
         for each in found:
-            click.echo(f"{each.level.name.lower():6}  {each.name}: {each.problem}.")
+            since = datetime.fromtimestamp(each.since_ms / 1000)
+            name = f"{each.name}, since {since:%b %d %H:%M:%S}" if each.since_ms else each.name
+            click.echo(f"{each.level.name.lower():6}  {name}: {each.problem}.")
             click.echo(f"        {each.advice}")
         if not found:
             click.echo("All is well.")
@@ -443,11 +468,11 @@ def doctor(location: Location, as_json: bool) -> int:
 
 def _of_server(target: Target) -> Figures:
     from marram.api.client.figures import info_sections
-    from marram.cli.cluster.rebalance import ask, ask_status
+    from marram.cli.cluster.status import ask, ask_status
 
     figures = info_sections(ask(target, b"INFO", b"everything"))
     if figures["cluster"]["cluster_enabled"]:
-        figures["cluster"] = ask_status(target)
+        figures["cluster"] |= ask_status(target)
     return figures
 
 
@@ -463,10 +488,11 @@ def _of_owner(target: Target) -> Figures:
 
 def _of_directory(directory: str) -> Figures:
     """Inspect a directory without opening the store. If it is not locked, verify every byte."""
+    from marram.cli.cluster.status import problem
     from marram.errors import Locked, NotAStore
     from marram.foundation.env import posix_env
     from marram.foundation.env.lock import DirectoryLock, is_shared
-    from marram.server.cluster.record import read_ballot, why_removed
+    from marram.server.cluster.record import HOW_TO_REJOIN, read_ballot, removal
     from marram.storage.store.clock import read_ahead
     from marram.storage.store.recovery import is_store
     from marram.storage.tools.machine import figures
@@ -497,9 +523,10 @@ def _of_directory(directory: str) -> Figures:
         finally:
             lock.release()
     ballot = read_ballot(env, directory)
-    removed_by = b"" if ballot is None else ballot.removed_by
-    problems = [why_removed(removed_by)] if removed_by else []
-    return {"marram": own, "machine": machine, "cluster": {"problems": problems}}
+    cluster: dict[str, Any] = {"cluster_enabled": ballot is not None}
+    if ballot is not None and ballot.removed_by:
+        cluster["details"] = [problem("removed", removal(ballot.removed_by), HOW_TO_REJOIN)]
+    return {"marram": own, "machine": machine, "cluster": cluster}
 
 
 def _sync_us(env: Env, directory: str) -> int:

@@ -9,6 +9,7 @@
     cluster/    the node's part in replication, elections and sharding
     lua/        the sandboxed interpreter for scripts
     target.py   a connection to another server, for MIGRATE
+    reload.py   SIGHUP: applies changed options, and names those that need a restart
     tls.py      certificates, and reloading them without a restart
     logs.py     log lines, for people or as JSON
     metrics.py  the Prometheus metrics

@@ -52,6 +52,7 @@ from marram.server.node.node import Node
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import Settings
 from marram.server.recent import Recent
+from marram.server.reload import Reloader
 from marram.server.target import Target
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
 from marram.storage.engines.choice import LSM
@@ -210,11 +211,13 @@ class Server:
         """Make wait_stopped() return. Call it on the event loop's thread."""
         self._stopping.set()
 
-    def reload(self) -> None:
-        """Handle SIGHUP: reload the TLS files. There is no log file to reopen."""
+    def reload(self, options: Reloader | None = None) -> None:
+        """Handle SIGHUP: reload the TLS files and the options. There is no log file to reopen."""
         event(_logger, logging.INFO, "SIGHUP")
         if self.tls is not None:
             self.tls.reload()
+        if options is not None:
+            options.reload(self.node.parameters)
 
     def _shut_down(self, save: bool) -> None:
         """Handle SHUTDOWN: stop as on a signal. With `save`, make a checkpoint before closing."""
@@ -283,17 +286,18 @@ class Server:
                 "connections": clients.accepted,
                 "connections_refused": self.node.traffic.rejected_connections,
                 "commands": self.node.rows.total_calls(),
+                "problems": [each.as_json() for each in self.node.replication.problems.present()],
             },
         }
 
-    def why_not_ready(self) -> str | None:
-        """Return why requests can't be served now, or None. A replica only has to serve reads."""
+    def why_not_ready(self, for_reads: bool = False) -> str | None:
+        """Return why requests fail now, or None. That a replica refuses writes is no failure.
+
+        for_reads: ignore the problems that only make writes fail.
+        """
         if self._closed:
             return "the server is stopping"
-        failure = self.store.failure
-        if failure is not None:
-            return f"the store failed and must be reopened: {failure}"
-        return self.node.replication.why_not_ready() or None
+        return self.node.replication.problems.why_not_ready(for_reads=for_reads) or None
 
     # -- starting ----------------------------------------------------------------------------------
 
@@ -392,6 +396,8 @@ class Server:
         node.on_shutdown = self._shut_down  # for SHUTDOWN
         node.copies.connect = Target  # for MIGRATE
         node.scripts.shell = self._busy_responder  # answers other clients while a script is busy
+        if (tls := self.tls) is not None:
+            replication.problems.certificate_expires_s = lambda: tls.expires_s
         replication.hooks = self._links  # connects to other servers
         replication.address = " ".join(
             f"{name}={self._announced(at)}" for name, at in self.addresses.items()
@@ -521,9 +527,11 @@ async def _main(config: ServerConfig) -> int:
     return await run_started(server, server.stop)
 
 
-async def run_started(server: Server, stop: Callable[[], Awaitable[None]]) -> int:
+async def run_started(
+    server: Server, stop: Callable[[], Awaitable[None]], options: Reloader | None = None
+) -> int:
     """Announce a started server, and call stop() when a stop is requested; return the exit code."""
-    install_signals(server)
+    install_signals(server, options)
     with collector_tuned():
         print(ready_line(server), flush=True)
         systemd.notify(os.environ, "READY=1")
@@ -562,7 +570,7 @@ def ready_line(server: Server) -> str:
     return f"marram ready dir={server.directory} engine={server.store.engine.name}{listeners}{role}"
 
 
-def install_signals(server: Server) -> None:
+def install_signals(server: Server, options: Reloader | None = None) -> None:
     """Make SIGTERM and SIGINT stop the server, and SIGHUP reload. A second stop exits at once."""
     loop = asyncio.get_running_loop()
     asked = False
@@ -579,7 +587,7 @@ def install_signals(server: Server) -> None:
         # The loop gets the signal through its wakeup socket, but only when it runs again. A busy
         # script blocks the loop, so this handler stops the script.
         signal.signal(number, lambda *_: server.node.scripts.stop())
-    loop.add_signal_handler(signal.SIGHUP, server.reload)
+    loop.add_signal_handler(signal.SIGHUP, server.reload, options)
 
 
 def _complain(error: Exception, code: int) -> int:

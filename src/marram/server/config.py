@@ -38,6 +38,7 @@ DEFAULT_FILE: Final = "marram.toml"
 _FILE_MAX = 1 * MIB
 _SHOWN_MAX = 80  # characters of a wrong name in a message
 _PADDED = re.compile(r"\A[\s\ufeff]|\s\Z")
+_PASSWORDS: Final = {"password": "password_file", "primary_password": "primary_password_file"}
 
 OFF: Final = "off"
 """The value of a port whose listener is disabled."""
@@ -269,7 +270,7 @@ class ServerConfig:
         "", "the password that clients must present. Other users of this machine can see flags, "
         "so prefer `password_file` or MARRAM_PASSWORD", secret=True,
     )
-    password_file: str = option("", "a file whose first line is the password")
+    password_file: str = option("", "a file whose first line is the password; SIGHUP reloads it")
     allow_network_without_password: bool = option(
         False, "listen beyond this machine without a password: anyone who can reach the port can "
         "read and change everything",
@@ -520,23 +521,23 @@ def load(
     defaults: values by option name that replace the declared defaults.
     Raises InvalidArgument for an unknown name or a bad value; the message names the source.
     """
-    values: dict[str, Any] = dict(defaults or {})
-    values.update(_from_file(file or environ.get("MARRAM_CONFIG")))
-    values.update(_from_environment(environ, frozenset(other_variables)))
+    given = {}
     for name, value in flags.items():
         if value is not None:
             found = _find(name, "", _as_flag)
-            values[name] = found.convert(value, found.flag)
-    if values.get("password_file"):
-        if values.get("password"):
-            raise InvalidArgument("password and password_file are both given")
-        values["password"] = _read_password(values["password_file"])
-    if values.get("primary_password_file"):
-        if values.get("primary_password"):
-            raise InvalidArgument("primary_password and primary_password_file are both given")
-        values["primary_password"] = _read_password(
-            values["primary_password_file"], "primary_password_file"
-        )
+            given[name] = found.convert(value, found.flag)
+    values: dict[str, Any] = dict(defaults or {})
+    from_file = _from_file(file or environ.get("MARRAM_CONFIG"))
+    for source in (from_file, _from_environment(environ, frozenset(other_variables)), given):
+        for name, file_name in _PASSWORDS.items():  # either form overrides an earlier source's
+            if source.get(name) and source.get(file_name):
+                raise InvalidArgument(f"{name} and {file_name} are both given")
+            if source.get(name) or source.get(file_name):
+                values |= {name: "", file_name: ""}
+        values |= source
+    for name, file_name in _PASSWORDS.items():
+        if values.get(file_name):
+            values[name] = _read_password(values[file_name], file_name)
     return ServerConfig(**values)
 
 
@@ -627,7 +628,7 @@ def _suggestion(word: object, known: Iterable[str]) -> str:
     return f" (did you mean {close}?)" if close else ""
 
 
-def _read_password(path: str, name: str = "password_file") -> str:
+def _read_password(path: str, name: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             password = file.readline(_FILE_MAX + 1).rstrip("\r\n")

@@ -13,6 +13,7 @@ Threading: the event loop's thread.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -26,10 +27,12 @@ from prometheus_client.core import (
 
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.api import Env
+from marram.server.cluster.figures import lags
 from marram.server.cluster.figures import stats as replication_stats
 from marram.server.cluster.membership import Membership
 from marram.server.listeners.connection import ConnectionRegistry
 from marram.server.node.node import Node
+from marram.server.node.problems import REASONS
 from marram.server.node.process import usage
 from marram.server.node.rows import Row
 from marram.storage.log.figures import Figures
@@ -70,6 +73,7 @@ class Metrics:
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics. The registry of prometheus-client calls this."""
         yield from self._about_store()
+        yield from self._about_problems()
         yield from self._about_backups()
         yield from self._about_stalls()
         yield from _about_lsm(self._store.engine.stats().get("lsm"))
@@ -121,6 +125,27 @@ class Metrics:
                      "When the last checkpoint ended; 0 for none.",
                      checkpoint["last_ms"] / 1000)  # fmt: skip
 
+    def _about_problems(self) -> Iterator[Metric]:
+        replication = self._node.replication
+        present = replication.problems.present()
+        family = GaugeMetricFamily(
+            "marram_problem", "Problems that `marram doctor` names; refuses: all, writes or none.",
+            labels=["reason", "refuses"],
+        )  # fmt: skip
+        for reason, refuses in REASONS.items():
+            count = sum(each.reason == reason for each in present)
+            family.add_metric([reason, refuses or "none"], count)
+        yield family
+        is_refused = bool(replication.write_refusal) or any(each.refuses for each in present)
+        yield _gauge("writes_refused", "1 on a replica, and while a problem makes writes fail.",
+                     is_refused)  # fmt: skip
+        with suppress(OSError):  # the directory is missing, which shows as a full disk
+            yield _gauge("disk_free_bytes", "Free space on the store's disk.",
+                         self._env.free_bytes(self._store.directory))  # fmt: skip
+        yield _gauge("certificate_expiry_timestamp_seconds",
+                     "When the TLS certificate in use expires; 0 for none.",
+                     replication.problems.certificate_expires_s())  # fmt: skip
+
     def _about_backups(self) -> Iterator[Metric]:
         backup = self._node.upkeep.backups.figures()
         yield _gauge("backup_interval_seconds", "Time between scheduled backups; 0 for none.",
@@ -167,8 +192,6 @@ class Metrics:
             yield from _about_shard(part.membership)
         figures = replication_stats(part)
         yield _gauge("is_replica", "1 if the store is a replica.", part.is_replica)
-        yield _gauge("writes_refused", "1 while the role, or missing replicas, forbid writes.",
-                     bool(part.write_refusal))  # fmt: skip
         yield _gauge("reads_refused", "1 while it is unknown what is committed, so reads fail.",
                      bool(part.read_refusal))  # fmt: skip
         yield _gauge("min_acks", "Replicas that every write has to reach.", figures["min_acks"])
@@ -184,11 +207,12 @@ class Metrics:
             "Size of the batches that came from upstream.",
             figures["received_bytes"],
         )
+        behind = lags(part)
         for name, help in _LAGS.items():
-            lags = GaugeMetricFamily(f"marram_replica_{name}", help, labels=["replica"])
-            for each in figures["replicas"]:
-                lags.add_metric([each["address"]], each[name])
-            yield lags
+            family = GaugeMetricFamily(f"marram_replica_{name}", help, labels=["replica"])
+            for address, lag in behind.items():
+                family.add_metric([address], getattr(lag, name.removeprefix("lag_")))
+            yield family
         upstream = figures.get("upstream")
         if upstream is not None:
             yield _gauge("upstream_connected", "1 while connected to the upstream.",
@@ -304,8 +328,9 @@ def _about_shard(membership: Membership) -> Iterator[Metric]:
     yield _gauge("group_leads", "1 if this node leads its shard, and serves.", membership.leads)
     yield _gauge("group_epoch", "The newest epoch known here.", membership.epoch)
     yield _gauge("group_members", "Voters and learners of the shard.", len(members))
-    yield _gauge("group_connected", "Reachable nodes of the shard, including this one.",
-                 sum(member.is_heard for member in members))  # fmt: skip
+    connected = [each for each in members if each.is_heard and each.is_following is not False]
+    yield _gauge("group_connected", "Nodes that this one reaches; at the leader, that follow it.",
+                 len(connected))  # fmt: skip
     yield _counter("elections", "Elections that this node won.", membership.elections)
 
 

@@ -9,7 +9,8 @@ connection to the current real one. A new certificate authority is therefore tru
 removed one is not trusted any more. A client can't get around that by resuming a TLS session,
 because only the context that created a session knows it.
 
-Every refused handshake is logged, with the reason.
+Every refused handshake is logged, with the reason. A client that does not speak TLS at all gets an
+error in its own protocol, in plain text, that says so.
 
 Not here: users and their permissions (node/users.py).
 Threading: the event loop's thread; gRPC calls pairs() from its own threads.
@@ -19,13 +20,17 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from marram.errors import InvalidArgument
+from marram.foundation.protocol.frames import encode_error
+from marram.foundation.protocol.resp import RequestParser
 from marram.server.logs import event
+from marram.storage.tools.machine import expiry_of
 
 _logger = logging.getLogger("marram.server")
 
@@ -34,6 +39,12 @@ HANDSHAKE_S: Final = 10.0
 
 GOODBYE_S: Final = 1.0
 """How long to wait for a client's answer to close_notify. One that is not reading never answers."""
+
+_TLS_RECORD: Final = b"\x16\x03"  # how every ClientHello begins
+_PLAIN_BYTES: Final = 4096  # how much of a plain request is looked at
+_HTTP_REQUEST: Final = re.compile(rb"[A-Z]+ \S+ HTTP/1")
+_RESP_REQUEST: Final = re.compile(rb"\*\d|[A-Za-z]{3}")
+_NEEDS_TLS: Final = "this port needs TLS: use marrams://, rediss://, https:// or redis-cli --tls"
 
 
 class Files(NamedTuple):
@@ -55,10 +66,17 @@ class Files(NamedTuple):
 
 
 class _Handshake(ssl.SSLObject):
-    """An SSLObject that logs why a client was refused."""
+    """An SSLObject that logs why a client was refused, and answers one that does not use TLS.
+
+    buffers: the bytes from the client and for it, until its first ones have been looked at.
+    """
+
+    buffers: tuple[ssl.MemoryBIO, ssl.MemoryBIO] | None = None
 
     def do_handshake(self) -> None:
         """Continue the handshake, and log a failure."""
+        if self.buffers is not None:
+            self._check_first_bytes(*self.buffers)
         try:
             super().do_handshake()
         except ssl.SSLWantReadError:
@@ -68,15 +86,44 @@ class _Handshake(ssl.SSLObject):
                 event(_logger, logging.WARNING, "TLS refused", reason=_reason(error))
             raise
 
+    def _check_first_bytes(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO) -> None:
+        if incoming.pending < len(_TLS_RECORD):
+            raise ssl.SSLWantReadError
+        self.buffers = None
+        data = incoming.read()
+        incoming.write(data)
+        if not data.startswith(_TLS_RECORD):
+            event(_logger, logging.WARNING, "TLS refused", reason="the client does not use TLS")
+            outgoing.write(_plain_refusal(data[:_PLAIN_BYTES]))
+            # The event loop sends nothing after a failure, so the failure has to wait: it comes
+            # with the client's next bytes, or after HANDSHAKE_S.
+            raise ssl.SSLWantReadError
+
+
+def _plain_refusal(request: bytes) -> bytes:
+    """Return the error for a request without TLS, in the protocol that it seems to be of."""
+    text = _NEEDS_TLS.encode()
+    if _HTTP_REQUEST.match(request):
+        head = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+        return head % (len(text) + 1) + text + b"\n"
+    if _RESP_REQUEST.match(request):  # a client may wait for the replies to a whole pipeline
+        return b"-ERR %b\r\n" % text * max(1, len(RequestParser(authenticated=True).feed(request)))
+    return encode_error(f"ERR {_NEEDS_TLS}")
+
 
 class _Listener(ssl.SSLContext):
     """A listener's permanent context. It passes each new connection on to current()."""
 
     current: Callable[[], ssl.SSLContext]
 
-    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+    def wrap_bio(
+        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **kwargs: Any
+    ) -> ssl.SSLObject:
         """Wrap a new connection with the current context."""
-        return self.current().wrap_bio(*args, **kwargs)
+        wrapped = self.current().wrap_bio(incoming, outgoing, *args, **kwargs)
+        assert isinstance(wrapped, _Handshake)
+        wrapped.buffers = incoming, outgoing
+        return wrapped
 
 
 class Tls:
@@ -90,6 +137,8 @@ class Tls:
         self._current: ssl.SSLContext
         self.link: ssl.SSLContext
         """The current context for connections to other servers."""
+        self.expires_s: int
+        """When the current certificate expires, in seconds since 1970."""
         self.load()
         self.listener: ssl.SSLContext = _Listener(ssl.PROTOCOL_TLS_SERVER)
         """The context for listeners. It stays valid across reloads."""
@@ -114,6 +163,7 @@ class Tls:
         except OSError as error:
             raise InvalidArgument(f"TLS: {_reason(error)}") from error
         self._content, self._current, self.link = content, current, link
+        self.expires_s = expiry_of(content[0].decode("ascii", "replace"))
 
     def reload(self) -> None:
         """Call load(), and log a failure or a change instead of raising."""

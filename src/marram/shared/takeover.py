@@ -41,6 +41,7 @@ from marram.server import systemd
 from marram.server.app import EXIT_FAILED, LOCAL, Server, run_started, serve
 from marram.server.config import OPTIONS, ServerConfig
 from marram.server.logs import event
+from marram.server.reload import Reloader
 from marram.shared.owner import is_unreachable, watching_lock
 from marram.shared.place import OwnerConnector
 
@@ -60,7 +61,8 @@ Configure = Callable[[Mapping[str, Any]], ServerConfig]
 
 def serve_directory(config: ServerConfig, configure: Configure) -> int:
     """Run a server like serve(), also if programs share its directory; return the exit code."""
-    return serve(config, lambda limited: _Start(limited, configure).run())
+    options = Reloader(config, lambda: configure({}))
+    return serve(config, lambda limited: _Start(limited, configure, options).run())
 
 
 def why_wait(config: ServerConfig) -> str:
@@ -80,8 +82,9 @@ def why_wait(config: ServerConfig) -> str:
 class _Start:
     """Starts one server: by itself, in the owner's place, or after the programs have left."""
 
-    def __init__(self, config: ServerConfig, configure: Configure) -> None:
+    def __init__(self, config: ServerConfig, configure: Configure, options: Reloader) -> None:
         self._config = config
+        self._options = options
         self._configure = configure
         self._directory = os.path.abspath(config.dir)
         self._given = systemd.listeners(posix_env(), os.environ)
@@ -101,7 +104,7 @@ class _Start:
                         raise
                     await asyncio.sleep(_PAUSE_S)  # a program has opened it just now
                 else:
-                    return await run_started(server, server.stop)
+                    return await run_started(server, server.stop, self._options)
             if reason := self._refusal or why_wait(self._config):
                 if not await self._wait_until_closed(reason):
                     return 0
@@ -115,7 +118,7 @@ class _Start:
             finally:
                 lock.close()
             if successor is not None:
-                return await successor.run()
+                return await successor.run(self._options)
             await asyncio.sleep(_PAUSE_S)
 
     async def _wait_until_closed(self, reason: str) -> bool:
@@ -194,14 +197,14 @@ class _Successor:
             listener = socket.fromfd(descriptor.fd, socket.AF_UNIX, socket.SOCK_STREAM)
         with listener:  # the server has its own copy
             await self._start(listener)
-        options = {**asdict(self._config.store_options()), "engine": self._server.store.engine.name}
+        options = {**asdict(self._server.store.options), "engine": self._server.store.engine.name}
         self._lock = LockFile(f"{self._directory}/{OWNER_LOCK}")
         self._lock.write(json.dumps(options).encode())
 
-    async def run(self) -> int:
+    async def run(self, options: Reloader) -> int:
         """Serve until a stop is requested, then stop; return the exit code."""
         with closing(self._lock), self._watched():
-            code = await run_started(self._server, self._stop)
+            code = await run_started(self._server, self._stop, options)
         return EXIT_FAILED if self._was_unreachable else code
 
     async def _start(self, listener: socket.socket) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from marram.api.client.url import parse_address
-from marram.cli.cluster.rebalance import ask, ask_status
+from marram.cli.cluster.status import ask, ask_status
 from marram.errors import Error
 from marram.foundation.coding.slots import SLOTS, Slots
 from marram.foundation.env import posix_env

@@ -77,11 +77,11 @@ def test_a_leader_without_room_hands_over_and_all_members_name_the_disk(net: Net
     net.advance(2000)
     (problem,) = problems(net, leader(net))
     assert problem.startswith(
-        f"member {membership(net, 'a').node_id.hex()[:8]} at a:7379 has no room"
+        f"node {membership(net, 'a').node_id.hex()[:8]} at a:7379 has no room"
     )
     assert "Make room on the disk" in problem
-    assert "has no room for writes" in net.worlds["a"].node.replication.why_not_ready()
-    assert not net.worlds[leader(net)].node.replication.why_not_ready()
+    assert "has no room for writes" in net.worlds["a"].node.replication.problems.why_not_ready()
+    assert not net.worlds[leader(net)].node.replication.problems.why_not_ready()
     before = elections(net)
     make_room(net, "a")
     net.advance(30_000)
@@ -99,7 +99,7 @@ def test_leadership_stays_where_no_majority_has_room(net: Net, full: str) -> Non
         assert NO_ROOM in net.worlds["a"].client().error("SET", "k", "v" * 100_000)
         net.advance(1000)
     assert elections(net) == before
-    assert ["no room for writes" in each for each in problems(net, "a")] == [True] * len(full)
+    assert sum("no room for writes" in each for each in problems(net, "a")) == len(full)
     make_room(net, "a")
     make_room(net, "b")
     net.advance(1000)

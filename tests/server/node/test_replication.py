@@ -897,7 +897,7 @@ def test_a_replica_has_one_link(net: Net) -> None:
     (second,) = primary.node.replication.replica_connections
     assert second is not first
     assert primary.node.replication.levels.replicas == 1
-    assert list(primary.store.history.stats()["followers"]) == [second.name]
+    assert list(primary.store.history.stats()["followers"]) == [f"{second.name} #2"]
 
 
 # -- what it tells ---------------------------------------------------------------------------------

@@ -1,10 +1,12 @@
 """The commands that operate replicas and clusters.
 
-A shard is one Raft group. Flags and the JSON of CLUSTER STATUS call it a group.
+A shard is one Raft group. The JSON of CLUSTER STATUS calls it a group, and its nodes members.
 
-    command.py         marram cluster: try, status, remove, handover, rebalance, recover
-    rebalance.py       queries the cluster's status, and moves slots between shards
+    command.py         marram cluster: try, status, handover, replace, remove, rebalance, recover
+    status.py          asks the nodes for the cluster's status
+    rebalance.py       moves slots between shards
     local_cluster.py   runs a cluster as child processes on this machine
+    local_server.py    one of these processes, which ends with its parent
     promote.py         promote and follow: manual failover
     diverged.py        lists, shows and replays writes that were rolled back
 

@@ -10,17 +10,27 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Final, NoReturn
 
 import click
 
+from marram.api.client.url import Target
 from marram.cli import progress
 from marram.cli.cluster.local_cluster import LocalCluster
-from marram.cli.cluster.rebalance import ask, ask_status, leaders, moves_of, spread, target_at
+from marram.cli.cluster.rebalance import moves_of, spread
+from marram.cli.cluster.status import Json, addresses, ask, ask_status, leaders, problem, target_at
 from marram.cli.options import Location, json_option, print_json, server_options
-from marram.errors import InvalidArgument, NotLeader
+from marram.errors import ConnectionLost, Error, InvalidArgument, NotLeader
 from marram.foundation.coding.slots import Slots
+from marram.foundation.env import posix_env
+
+_WATCH_S: Final = 1.0
+_POLL_S: Final = 0.1
+_CHANGE_S: Final = 30.0  # for an election, or a change of the voters
 
 
 @click.group()
@@ -39,7 +49,7 @@ def cluster() -> None:
 @click.option("--nodes", type=click.IntRange(1, 7), default=3, help="Nodes per shard [3].")
 @click.option("--port", type=click.IntRange(1, 65000), default=7379,
               help="The first node's RESP port; each further node adds 10 [7379].")  # fmt: skip
-@click.option("--groups", type=click.IntRange(1, 16), default=1,
+@click.option("--shards", "--groups", "groups", type=click.IntRange(1, 16), default=1,
               help="The number of shards, each with --nodes nodes [1].")  # fmt: skip
 def try_(directory: str, nodes: int, port: int, groups: int) -> int:
     """Run a cluster on this machine until Ctrl-C.
@@ -67,85 +77,199 @@ def try_(directory: str, nodes: int, port: int, groups: int) -> int:
 @cluster.command()
 @server_options
 @json_option
-def status(location: Location, as_json: bool) -> int:
+@click.option("--watch", is_flag=True, help="Ask every second and show changes, until Ctrl-C.")
+def status(location: Location, as_json: bool, watch: bool) -> int:
     """Show the leaders, each node's lag, and any problems with their fixes.
 
-    Connect to any node. The exit code is 1 if there is a problem.
+    Connect to any node. The oldest problem is first; the exit code is 1 if there is one.
     """
     found = ask_status(location.target())
+    if watch:
+        _watch(location.target(), found, as_json)
     if as_json:
         print_json(found)
-        return 0 if found["healthy"] else 1
-    for group in found["groups"]:
-        slots = sum(last - first + 1 for first, last in group["slots"])
-        arriving = len(Slots.read(group.get("arriving", "")))
-        more = f", {arriving} arriving" if arriving else ""
-        epoch = f", epoch {group['epoch']}" if "epoch" in group else ""
-        click.echo(f"group {group['id'][:8]}, {slots} slots{more}{epoch}")
-        for member in group["members"]:
-            lag = member["lag"]
-            columns = [
-                member["node"][:8], f"{member['role']:8}",
-                "silent" if not member["connected"] else "" if lag is None else f"lacks {lag}",
-                member["address"],
-            ]  # fmt: skip
-            click.echo("  " + "  ".join(column for column in columns if column))
-    for problem in found["problems"]:
-        click.echo(f"! {problem}")
-    if found["healthy"]:
-        click.echo("All is well.")
+    else:
+        click.echo("\n".join(_lines(found)))
     return 0 if found["healthy"] else 1
+
+
+def _lines(found: Json) -> Iterator[str]:
+    for shard in found["groups"]:
+        slots = sum(last - first + 1 for first, last in shard["slots"])
+        arriving = len(Slots.read(shard.get("arriving", "")))
+        more = f", {arriving} arriving" if arriving else ""
+        epoch = f", epoch {shard['epoch']}" if "epoch" in shard else ""
+        yield f"shard {shard['id'][:8]}, {slots} slots{more}{epoch}"
+        for node in shard["members"]:
+            state = "not following" if node.get("following") is False else ""
+            columns = [
+                node["node"][:8], f"{node['role']:8}", state if node["connected"] else "silent",
+                "" if node["lag"] is None else f"lacks {node['lag']}", node["address"],
+            ]  # fmt: skip
+            yield "  " + "  ".join(filter(None, columns))
+    yield from (f"! {each}" for each in found["problems"])
+    if found["healthy"]:
+        yield "All is well."
+
+
+def _watch(server: Target, found: Json, as_json: bool) -> NoReturn:
+    """Show the status whenever it changes. If the node that was asked is down, ask the others."""
+    shown: list[str] = []
+    while True:
+        lines = list(_lines(found))
+        if lines != shown and as_json:
+            print_json(found)
+        elif lines != shown:
+            click.clear()  # only on a terminal
+            now = datetime.fromtimestamp(posix_env().wall_ms() / 1000)
+            click.echo("\n".join([f"{now:%H:%M:%S}", *lines]))
+        shown = lines
+        nodes = [node for shard in found["groups"] for node in shard["members"]]
+        others = addresses(sorted(nodes, key=lambda node: not node["connected"]))
+        if others:
+            server = target_at(server, *dict.fromkeys([*others, server.address]))
+        posix_env().wait(_WATCH_S)
+        try:
+            found = ask_status(server)
+        except Error as error:
+            down = problem("cluster_down", f"no node answers: {error}", "Start them")
+            found = {"healthy": False, "problems": [down["text"]], "details": [down], "groups": []}
+
+
+@cluster.command()
+@server_options
+@click.argument("node", required=False)
+def handover(location: Location, node: str | None) -> None:
+    """Transfer leadership to NODE, as a leader does when it is stopped.
+
+    NODE is a prefix of an id, or HOST:PORT. Without it, the best voter takes over in the shard of
+    the server that --connect names.
+    """
+    server = location.target()
+    found = ask_status(server)
+    shard, wanted = (found["groups"][0], "") if node is None else _find_node(found, node)
+    if wanted != shard["leader"]:
+        _ask_leader(server, shard, b"HANDOVER", *([wanted.encode()] if wanted else []))
+    after = _await(server, shard, "a new leader", lambda now: wanted == now["leader"] or (
+        now["leader"] and now["epoch"] > shard["epoch"]))  # fmt: skip
+    leader = f"node {after['leader'][:8]} at {leaders(after)[0]} leads"
+    if wanted not in ("", after["leader"]):
+        raise Error(f"node {wanted[:8]} lost the election, and {leader}: try again")
+    click.echo(f"OK ({leader})")
+
+
+@cluster.command()
+@server_options
+@click.argument("old")
+@click.argument("new")
+def replace(location: Location, old: str, new: str) -> None:
+    """Give the vote of node OLD to node NEW, and remove OLD permanently.
+
+    Start NEW first, with an empty directory and --cluster HOST:FRAMEPORT. This command waits until
+    it has caught up, so the shard has all its voters throughout. OLD may be the leader, or down.
+    Name each by a prefix of its id, or as HOST:PORT.
+    """
+    server = location.target()
+    found = ask_status(server)
+    (shard, old), (other, new) = _find_node(found, old), _find_node(found, new)
+    if old == new or shard is not other:
+        raise InvalidArgument("OLD and NEW must be two nodes of one shard")
+    is_waiting = False
+    while not _begin_replacing(server, shard, old, new):
+        if not is_waiting:
+            click.echo(f"Waiting for node {new[:8]} to catch up; Ctrl-C changes nothing", err=True)
+        is_waiting = True
+        posix_env().wait(_WATCH_S)
+        shard = _await(server, shard, "a leader", lambda now: now["leader"])
+    shard["members"] = [node for node in shard["members"] if node["node"] != old]
+    _await(server, shard, f"the removal of node {old[:8]}", lambda now: now["leader"] and all(
+        node["node"] != old for node in now["members"]))  # fmt: skip
+    click.echo(f"OK (node {new[:8]} has replaced node {old[:8]}; stop that one if it still runs)")
+
+
+def _begin_replacing(server: Target, shard: Json, old: str, new: str) -> bool:
+    """Ask the leader to replace a node; return False if it is too early. Raises Error."""
+    if not any(node["node"] == new and node["connected"] for node in shard["members"]):
+        raise Error(f"node {new[:8]} does not answer, so it can replace no node: start it")
+    try:
+        _ask_leader(server, shard, b"REPLACE", old.encode(), new.encode())
+    except InvalidArgument as error:
+        if not str(error).startswith("TRYAGAIN"):
+            raise
+        return False
+    return True
 
 
 @cluster.command()
 @server_options
 @click.argument("node")
 def remove(location: Location, node: str) -> None:
-    """Remove NODE from its shard permanently. A prefix of its id is enough.
+    """Remove NODE from its shard permanently. NODE is a prefix of an id, or HOST:PORT.
 
     If the node is restarted, it serves nothing, and explains how to join as a new node.
 
-    NODE may also be a shard that has no slots left (`rebalance --weight GROUP=0`); the other shards
+    NODE may also be a shard that has no slots left (`rebalance --weight SHARD=0`); the other shards
     then forget it. No directory is deleted. Stop any of the removed servers that still run.
     """
-    groups = ask_status(location.target())["groups"]
-    own = [
-        group for group in groups for member in group["members"] if member["node"].startswith(node)
-    ]
-    others = [group for group in groups if not group["id"].startswith(node)]
-    count = len(own) + len(groups) - len(others)
+    found = ask_status(location.target())
+    shards = found["groups"]
+    others = [shard for shard in shards if not shard["id"].startswith(node)]
+    count = len(_nodes_named(found, node)) + len(shards) - len(others)
     if count > 1:
         raise InvalidArgument(f"{count} nodes and shards have an id that begins with '{node}'")
-    _ask_leader(location, [*own, *others, *groups][0], b"REMOVE", node.encode())
+    shard, name = _nodes_named(found, node)[0] if count and others == shards else (None, node)
+    _ask_leader(location.target(), shard or [*others, *shards][0], b"REMOVE", name.encode())
     click.echo(f"OK ({node} leaves)")
 
 
-@cluster.command()
-@server_options
-def handover(location: Location) -> None:
-    """Transfer leadership to another node, as a leader does when it is stopped.
-
-    This applies to the shard of the server that --connect names.
-    """
-    _ask_leader(location, ask_status(location.target())["groups"][0], b"HANDOVER")
-    click.echo("OK")
+def _nodes_named(found: Json, name: str) -> list[tuple[Json, str]]:
+    """(shard, node id) of the nodes whose id begins with `name`, or whose RESP address it is."""
+    return [
+        (shard, node["node"]) for shard in found["groups"] for node in shard["members"]
+        if node["node"].startswith(name) or name in addresses([node])
+    ]  # fmt: skip
 
 
-def _ask_leader(location: Location, group: dict[str, Any], *args: bytes) -> None:
+def _find_node(found: Json, name: str) -> tuple[Json, str]:
+    """The one entry of _nodes_named(). Raises InvalidArgument."""
+    named = _nodes_named(found, name)
+    if len(named) != 1:
+        raise InvalidArgument(
+            f"{len(named)} nodes have {name!r} as their address or the start of their id: "
+            "`marram cluster status` lists the nodes"
+        )
+    return named[0]
+
+
+def _ask_leader(server: Target, shard: Json, *args: bytes) -> None:
     """Send a CLUSTER subcommand to a shard's leader.
 
     Raises NotLeader if it has none; InvalidArgument, ConnectionLost.
     """
-    leader = leaders(group)
+    leader = leaders(shard)
     if not leader:
-        raise NotLeader(f"shard {group['id'][:8]} has no leader; see `marram cluster status`")
-    ask(target_at(location.target(), leader[0]), b"CLUSTER", *args)
+        raise NotLeader(f"shard {shard['id'][:8]} has no leader; see `marram cluster status`")
+    ask(target_at(server, leader[0]), b"CLUSTER", *args)
+
+
+def _await(server: Target, shard: Json, what: str, is_done: Callable[[Json], object]) -> Json:
+    """Ask a shard's nodes until is_done() holds for its entry, and return that. Raises Error."""
+    env = posix_env()
+    nodes = sorted(shard["members"], key=lambda node: not node["connected"])
+    until_ns = env.monotonic_ns() + int(_CHANGE_S * 1e9)
+    while env.monotonic_ns() < until_ns:
+        with suppress(ConnectionLost):
+            now: Json = ask_status(target_at(server, *addresses(nodes)))["groups"][0]
+            if is_done(now):
+                return now
+        env.wait(_POLL_S)
+    raise Error(f"waited {_CHANGE_S:.0f} s for {what}: see `marram cluster status`")
 
 
 @cluster.command()
 @server_options
 @json_option
-@click.option("--weight", "weights", multiple=True, metavar="GROUP=N",
+@click.option("--weight", "weights", multiple=True, metavar="SHARD=N",
               help="A shard's relative share of the slots [1]; 0 drains it.")  # fmt: skip
 @click.option("--cancel", is_flag=True, help="Cancel the slot moves that have not begun.")
 @click.option("--yes", "is_sure", is_flag=True, help="Carry the plan out.")
@@ -190,11 +314,11 @@ def _weight(text: str) -> float:
     try:
         return float(text)
     except ValueError:
-        raise click.BadParameter("is GROUP=N", param_hint="'--weight'") from None
+        raise click.BadParameter("is SHARD=N", param_hint="'--weight'") from None
 
 
 def _number(groups: int) -> str:
-    return "the group" if groups == 1 else f"each of {groups} groups"
+    return "the shard" if groups == 1 else f"each of {groups} shards"
 
 
 # -- a shard that has lost its majority ------------------------------------------------------------
@@ -209,10 +333,9 @@ def recover(directory: str, is_sure: bool, as_json: bool) -> None:
 
     Stop the survivors, run this without --yes on each, and pick the one with the newest position.
     Writes that only the lost nodes had are lost. With --yes that node becomes the shard's only
-    member, in a new epoch. Start it, then add new nodes with --cluster. Old nodes that return later
+    node, in a new epoch. Start it, then add new nodes with --cluster. Old nodes that return later
     serve nothing, and keep their data.
     """
-    from marram.foundation.env import posix_env
     from marram.server.cluster.recover import recover as go_on
 
     found = go_on(posix_env(), os.path.abspath(directory), is_sure=is_sure)
@@ -220,8 +343,10 @@ def recover(directory: str, is_sure: bool, as_json: bool) -> None:
         position = found.newest._asdict()
         print_json({"done": is_sure, "position": position, "others": found.others})
         return
-    click.echo(f"{directory} is at position {found.newest}; its group has {found.others} others")
+    click.echo(
+        f"{directory} is at position {found.newest}; its shard has {found.others} other nodes"
+    )
     if is_sure:
-        click.echo("OK (it is the only member now; start it as before)")
+        click.echo("OK (it is the shard's only node now; start it as before)")
         return
     click.echo("Compare the survivors, and say --yes for the one with the newest position")

@@ -23,7 +23,8 @@ from typing import Any, Final
 
 from marram.api.client.tls import Tls
 from marram.api.client.url import Target
-from marram.cli.cluster.rebalance import ask_status, spread
+from marram.cli.cluster.rebalance import spread
+from marram.cli.cluster.status import ask_status
 from marram.errors import Error
 from marram.foundation.env import posix_env
 from marram.foundation.env.layout import VERSION

@@ -1,6 +1,4 @@
-"""Queries a cluster's status, and rebalances its slots over the shards.
-
-The user, password and TLS settings that were given for one server are used for all of them.
+"""Rebalances a cluster's slots over its shards.
 
 Not here: planning the moves (cluster/sharding/placement.py), and migrating the slots, which the
 servers do.
@@ -10,91 +8,20 @@ Threading: the main thread.
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Mapping
-from contextlib import suppress
-from dataclasses import replace
 from typing import Any, Final
 
-from marram.api.client.connection import Connection
-from marram.api.client.url import Target, parse_address
+from marram.api.client.url import Target
+from marram.cli.cluster.status import ask, ask_status, leaders, target_at
 from marram.cli.progress import Callback
 from marram.cluster.sharding.placement import Move, plan
-from marram.errors import ConnectionLost, Error, InvalidArgument
+from marram.errors import Error, InvalidArgument
 from marram.foundation.coding.slots import SLOTS, Slots
 from marram.foundation.env import posix_env
-from marram.foundation.protocol.replies import ErrorReply, Verbatim
-from marram.foundation.protocol.resp_client import encode_command
-from marram.server.cluster.address import read_addresses
 
-_PATIENCE_S: Final = 10.0  # how long to wait for a reply, and for a stalled migration to resume
+_PATIENCE_S: Final = 10.0  # how long to wait for a stalled migration to resume
 _POLL_S: Final = 0.1
-
-
-def ask(target: Target, *args: bytes) -> bytes:
-    """Send one command to one server. Raises InvalidArgument for an error reply; ConnectionLost."""
-    connection = Connection(target, _PATIENCE_S, leads=False)
-    try:
-        (reply,) = connection.exchange(encode_command(args), 1)
-    finally:
-        connection.close()
-    if isinstance(reply, ErrorReply):
-        raise InvalidArgument(reply.text.removeprefix("ERR "))
-    if isinstance(reply, Verbatim):
-        return reply.data
-    return reply if isinstance(reply, bytes) else b""
-
-
-def target_at(server: Target, *addresses: str) -> Target:
-    """A Target for other nodes, given as HOST:PORT, with the login and TLS of `server`."""
-    first, *others = [(at.host, at.port) for at in map(parse_address, addresses)]
-    return replace(server, host=first[0], port=first[1], others=tuple(others))
-
-
-def ask_status(server: Target) -> dict[str, Any]:
-    """Return CLUSTER STATUS, with each shard's entry taken from its leader, which knows most.
-
-    A shard without a reachable leader keeps the entry that `server` gave. If `server` names several
-    hosts, the first reachable one is asked. Raises InvalidArgument if it is not in a cluster;
-    ConnectionLost.
-    """
-    found: dict[str, Any] = json.loads(_ask_any(server, b"CLUSTER", b"STATUS"))
-    groups = []
-    for group in found["groups"]:
-        entry = group
-        for leader in leaders(group):
-            try:
-                own = json.loads(ask(target_at(server, leader), b"CLUSTER", b"STATUS"))
-            except ConnectionLost:
-                group_id = group["id"][:8]
-                found["problems"].append(f"group {group_id}: its leader {leader} is silent")
-                continue
-            entry = own["groups"][0]
-            if entry["id"] == found["groups"][0]["id"]:
-                found["problems"] = own["problems"]
-            else:
-                found["problems"] += own["problems"]
-        groups.append(entry)
-    served = sum(last - first + 1 for group in groups for first, last in group["slots"])
-    if served < SLOTS:
-        found["problems"].append(f"{SLOTS - served} slots are served by no group")
-    return found | {"groups": groups, "healthy": not found["problems"]}
-
-
-def _ask_any(server: Target, *args: bytes) -> bytes:
-    """ask() the first reachable host of `server`. Raises ConnectionLost if there is none."""
-    *others, last = [replace(server, host=host, port=port) for host, port in server.hosts]
-    for each in others:
-        with suppress(ConnectionLost):
-            return ask(each, *args)
-    return ask(last, *args)
-
-
-def leaders(group: dict[str, Any]) -> list[str]:
-    """The RESP address of a shard's leader, as a list; [] if it has no leader."""
-    members = [member for member in group["members"] if member["role"] == "leader"]
-    return [read_addresses(member["address"])["resp"] for member in members]
 
 
 def moves_of(found: dict[str, Any], weights: Mapping[str, float]) -> list[Move]:

@@ -84,7 +84,7 @@ class Members:
     def enter(self, changes: Iterable[Change]) -> Members:
         """Enter a joint consensus of the present voters and the changed ones."""
         if self.old:
-            raise InvalidArgument("the members are being changed already")
+            raise InvalidArgument("the voters are being changed already")
         if not self.voters:
             raise InvalidArgument("a shard without voters cannot change them")
         return replace(self._changed(changes), old=self.voters)
@@ -92,13 +92,13 @@ class Members:
     def leave(self) -> Members:
         """Leave the joint consensus. Call it once the row of enter() is committed."""
         if not self.old:
-            raise InvalidArgument("no change of members is in progress")
+            raise InvalidArgument("no change of voters is in progress")
         return replace(self, old=_EMPTY)
 
     def change(self, changes: Iterable[Change]) -> Members:
         """Change any learners, and at most one voter, in one step."""
         if self.old:
-            raise InvalidArgument("the members are being changed already")
+            raise InvalidArgument("the voters are being changed already")
         changed = self._changed(changes)
         if len(changed.voters ^ self.voters) > 1:
             raise InvalidArgument("more than one voter changes: that takes two steps")

@@ -13,10 +13,12 @@ A primary and its replicas (docs/replication.md):
     address.py              the syntax of addresses
     descriptions.py         shards and nodes, as they are described to clients
     figures.py              what INFO, ROLE and `marram cluster status` report
+    problems.py             what is wrong with replication or the shard, and what to do
 
 A shard that elects its leader (docs/internals/raft.md):
 
     membership.py           Membership: carries out what the election decides
+    election_log.py         the leaders so far, and why each was replaced
     mesh.py                 the connections to the other nodes
     peers.py                one of them, and its handshake
     address_book.py         where the other nodes are reached

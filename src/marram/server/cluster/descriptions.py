@@ -22,6 +22,8 @@ class GroupMember(NamedTuple):
     is_own: it is this server.
     is_heard: it is reachable, as far as this server knows.
     lag: the number of batches that its disk lacks; None if this server does not know.
+    position: the sequence number of the newest batch on its disk; 0 if this server does not know.
+    is_following: it receives the leader's log, or is the leader; None if this server does not know.
     """
 
     node: str
@@ -31,7 +33,9 @@ class GroupMember(NamedTuple):
     role: str
     is_own: bool
     is_heard: bool
-    lag: int | None
+    lag: int | None = None
+    position: int = 0
+    is_following: bool | None = None
 
 
 class ShardMembers(NamedTuple):

@@ -1,4 +1,4 @@
-"""What a node reports about replication and its cluster: names, units, and advice to the operator.
+"""What a node reports about replication and its cluster: the names and the units.
 
 The first half is for ROLE, INFO, stats and metrics. It uses Redis's names where there are any; an
 offset is a sequence number here. A lag in bytes is a size of log, and in seconds the age of the
@@ -7,7 +7,7 @@ oldest missing batch.
 The second half is for CLUSTER, SENTINEL and `marram cluster status`. A follower knows the members
 and the leader; only the leader knows each member's lag.
 
-Not here: the facts themselves (role.py, membership.py, shard.py).
+Not here: the facts themselves (role.py, membership.py, shard.py); what is wrong (problems.py).
 Threading: the thread that owns the node.
 """
 
@@ -15,13 +15,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from marram.cluster.replication.primary import Phase
 from marram.cluster.replication.replica import State
 from marram.foundation.coding.slots import Slots
 from marram.server.cluster.address import read_addresses
 from marram.server.cluster.descriptions import GroupMember, ShardMembers, Standing
 
 if TYPE_CHECKING:
+    from marram.cluster.replication.lag import Lag
     from marram.server.cluster.membership import Membership
     from marram.server.cluster.replica_connection import ReplicaConnection
     from marram.server.cluster.role import Replication
@@ -59,7 +59,7 @@ def role(replication: Replication) -> list[Any]:
     replicas = []
     for link in replication.replica_connections:
         if link.state == "online":
-            host, port_text = _address(link)
+            host, _, port_text = link.address.rpartition(":")
             replicas.append([host.encode(), port_text.encode(), b"%d" % link.feed.durable])
     return [b"master", store.committed, replicas]
 
@@ -146,10 +146,9 @@ def stats(replication: Replication) -> dict[str, Any]:
 
 
 def _replica(link: ReplicaConnection) -> dict[str, Any]:
-    host, port = _address(link)
     lag = link.lag()
     return {
-        "address": f"{host}:{port}",
+        "address": link.address,
         "node_id": link.feed.node_id.hex(),
         "state": link.state,
         "received": link.feed.received,
@@ -178,12 +177,17 @@ def _upstream(replication: Replication, upstream_connection: UpstreamConnection)
     }
 
 
-def _address(link: ReplicaConnection) -> tuple[str, str]:
-    """A replica's host and port: where it serves RESP, or else where it connected from."""
-    came_from = link.peer.rpartition(":")[0]
-    announced = dict(word.partition("=")[::2] for word in link.feed.address.split() if "=" in word)
-    host, _, port = announced.get("resp", link.peer).rpartition(":")
-    return (came_from if host in ("", "0.0.0.0", "[::]") else host), port
+def lags(replication: Replication) -> dict[str, Lag]:
+    """The lag of each replica, by its address. A leader also counts the nodes that have no link."""
+    links, membership = replication.replica_connections, replication.membership
+    found = {link.address: link.lag() for link in links if link.feed.node_id}
+    if membership is not None and membership.leads:
+        now_ns = replication.node.env.monotonic_ns()
+        for member in membership.roster.members.all_nodes - {membership.node_id}:
+            if membership.link_to(member) is None:
+                address = membership.address_of(member).get("resp", member.hex())
+                found[address] = replication.timeline.behind(membership.position_of(member), now_ns)
+    return found
 
 
 def _line(text: str) -> str:
@@ -199,29 +203,28 @@ def members_of(membership: Membership) -> list[GroupMember]:
     if membership.is_removed:
         leader = b""  # its knowledge goes stale: clients and `marram cluster` must ask another node
     now_ns = membership.replication.node.env.monotonic_ns()
-    links = {
-        link.feed.node_id: link
-        for link in membership.replication.replica_connections
-        if link.feed.node_id
-    }
-    last = membership.replication.node.store.last
+    store = membership.replication.node.store
     found = []
     for member in sorted(roster.members.all_nodes, key=lambda each: (each != leader, each)):
         at = membership.address_of(member)
         host, _, port = at.get("resp", ":0").rpartition(":")
         is_own = member == membership.node_id
-        lag = None
+        lag = is_following = None
+        position = store.positions.durable if is_own else 0
+        link = membership.replication.upstream_connection
         if membership.leads:
-            link = links.get(member)
-            has_tail = link is not None and link.feed.phase is Phase.TAIL
-            lag = 0 if is_own else last - link.feed.durable if link and has_tail else None
+            position = position if is_own else membership.position_of(member)
+            lag = 0 if is_own else store.last - position
+            is_following = is_own or membership.is_followed_by(member)
+        elif member == leader and link is not None:
+            position = link.follower.upstream_newest
         role = "voter" if member in roster.members.voting else "learner"
         found.append(
             GroupMember(
                 member.hex(), host.strip("[]"), int(port),
                 " ".join(f"{name}={address}" for name, address in at.items()),
                 "leader" if member == leader else role, is_own,
-                membership.is_connected(member, now_ns), lag,
+                membership.is_connected(member, now_ns), lag, position, is_following,
             )
         )  # fmt: skip
     return found
@@ -236,9 +239,7 @@ def shards(membership: Membership) -> list[ShardMembers]:
         for number, (node, text) in enumerate(info.members):
             host, _, port = read_addresses(text).get("resp", ":0").rpartition(":")
             role = "voter" if number else "leader"
-            members.append(
-                GroupMember(node, host.strip("[]"), int(port), text, role, False, True, None)
-            )
+            members.append(GroupMember(node, host.strip("[]"), int(port), text, role, False, True))
         found.append(ShardMembers(shard_id, membership.shard.slots_of(shard_id), members))
     return found
 
@@ -254,17 +255,20 @@ def standing(membership: Membership) -> Standing:
 
 
 def status(membership: Membership) -> dict[str, Any]:
-    """The values behind `marram cluster status`. lag: in batches; None if it is not known."""
+    """The values behind `marram cluster status`. lag: in batches; None if it is not known.
+
+    `problems` has a sentence or two for each problem, and `details` has its fields.
+    """
     members = members_of(membership)
     leader = next((each for each in members if each.role == "leader"), None)
-    advice = _advice(membership, members, leader)
+    problems = membership.replication.problems.present()
     own = {
         "id": membership.shard_id.hex(),
         "leader": None if leader is None else leader.node,
         "epoch": membership.epoch,
         "elections": [
             {"time_ms": each.time_ms, "epoch": each.epoch, "leader": each.leader.hex()}
-            for each in membership.leaderships
+            for each in membership.election_log.leaderships
         ],
         **_slots_and_members(membership.shard.own, members), **membership.shard.status(),
     }  # fmt: skip
@@ -273,7 +277,11 @@ def status(membership: Membership) -> dict[str, Any]:
          **_slots_and_members(shard.slots, shard.members)}
         for shard in shards(membership)[1:]
     ]  # fmt: skip
-    return {"healthy": not advice, "problems": advice, "groups": [own, *others]}
+    return {
+        "healthy": not problems, "problems": [str(each) for each in problems],
+        "details": [each.as_json() for each in problems], "node": membership.node_id.hex(),
+        "groups": [own, *others],
+    }  # fmt: skip
 
 
 def _slots_and_members(slots: Slots, members: list[GroupMember]) -> dict[str, Any]:
@@ -282,66 +290,8 @@ def _slots_and_members(slots: Slots, members: list[GroupMember]) -> dict[str, An
         "members": [
             {
                 "node": each.node, "address": each.address, "role": each.role, "lag": each.lag,
-                "connected": each.is_heard,
+                "connected": each.is_heard, "following": each.is_following,
             }
             for each in members
         ],
     }  # fmt: skip
-
-
-def _advice(
-    membership: Membership, members: list[GroupMember], leader: GroupMember | None
-) -> list[str]:
-    """What is wrong, and what to do about it."""
-    if membership.trouble:
-        return [membership.trouble]  # it takes no part, so what it knows of the others is stale
-    found: list[str] = []
-    if not members:
-        upstream_connection = membership.replication.upstream_connection
-        why = f"no server has answered at {membership.contact}"
-        if upstream_connection is not None:
-            why = upstream_connection.follower.trouble or "it is still copying the shard's data"
-        return [f"this server is no member yet: {why}"]
-    voters = [each for each in members if each.role != "learner"]
-    troubles = {
-        each.node: trouble for each in members
-        if (trouble := membership.health.trouble_of(bytes.fromhex(each.node)))
-    }  # fmt: skip
-    silent = [each for each in members if not each.is_heard and each.node not in troubles]
-    if leader is None:
-        connected = len(voters) - len([v for v in silent if v in voters])
-        advice = (
-            "They elect one in a moment"
-            if 2 * connected > len(voters) > 1
-            else "Start the others; if they are lost for ever, see `marram cluster recover --help`"
-        )
-        found.append(
-            f"no leader: {connected} of {len(voters)} voters are connected to this one. {advice}"
-        )
-    for each in silent:
-        found.append(
-            f"member {each.node[:8]} at {each.host}:{each.port} is silent: start it again, or "
-            f"start another one with --cluster, and then `marram cluster remove {each.node[:8]}`"
-        )
-    for each in members:
-        if each.node in troubles:
-            at = f"{each.host}:{each.port}"
-            found.append(f"member {each.node[:8]} at {at} {troubles[each.node]}")
-        elif membership.leads and each.is_heard and each.role == "voter" and each.lag is None:
-            found.append(
-                f"member {each.node[:8]} at {each.host}:{each.port} votes, and does not follow the "
-                "leader yet: if that lasts, its log says why"
-            )
-    if membership.roster.members.old:
-        found.append(
-            "voters are being changed: for a moment both the old and the new ones are needed"
-        )
-    if len(voters) == 1 and len(members) > 1:
-        found.append("one member votes: a third one makes it three, and then one may fail")
-    moving = membership.shard.status()
-    if "arriving" in moving and "trouble" in moving:
-        found.append(
-            f"shard {membership.shard_id.hex()[:8]} cannot take its slots: {moving['trouble']}. "
-            "It tries again until that is mended, or `marram cluster rebalance --cancel` ends it"
-        )
-    return found

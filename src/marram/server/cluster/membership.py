@@ -2,7 +2,8 @@
 
 Membership passes messages and ticks to the Election. It persists the votes in the file `member`,
 and calls Replication (role.py) to lead, follow or step down. It also reads the membership row from
-the log, and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's paper.
+the log, and sets the heartbeat that reads wait for. docs/internals/raft.md maps all this to Raft's
+paper.
 
 * Effects are carried out in order, and StepDown at once: the link is closed, writes are refused and
   `committed` stops advancing before a vote for another node is persisted (rule step-down-first).
@@ -28,11 +29,10 @@ Threading: the thread that owns the node. Background threads (Work) persist vote
 from __future__ import annotations
 
 import logging
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from marram.cluster.replication.acks import AckRules
 from marram.cluster.replication.election import (
@@ -57,6 +57,7 @@ from marram.cluster.replication.member_messages import (
     Removed,
 )
 from marram.cluster.replication.members import MEMBERS_KEY, Members, Roster, decode
+from marram.cluster.replication.primary import Phase
 from marram.commands.spec import CommandError
 from marram.errors import Error, InvalidArgument, StoreFull
 from marram.foundation.coding.batch import DATABASES, OWN_KEYSPACE, Batch, put
@@ -67,6 +68,7 @@ from marram.server.cluster.address import split_address
 from marram.server.cluster.address_book import AddressBook
 from marram.server.cluster.broadcast import Broadcast
 from marram.server.cluster.descriptions import GroupMember, ShardMembers, Standing
+from marram.server.cluster.election_log import Cause, ElectionLog
 from marram.server.cluster.health import HealthReports
 from marram.server.cluster.mesh import Mesh
 from marram.server.cluster.peers import Peer
@@ -78,6 +80,7 @@ from marram.server.node.deferred import Deferred
 from marram.server.node.work import Work
 
 if TYPE_CHECKING:
+    from marram.server.cluster.replica_connection import ReplicaConnection
     from marram.server.cluster.role import Replication
     from marram.server.node.loop import Timer
     from marram.server.node.rows import Row
@@ -92,21 +95,12 @@ _AWAIT_LEADER_NS: Final = 2_000 * _MS_NS  # how long commands wait for a leader
 _SILENT_NS: Final = 3_000 * _MS_NS  # a member that is silent for so long counts as disconnected
 _HAND_OVER_S: Final = 1.0
 _STILL_LEADS: Final = ErrorReply("ERR no other node took over in time: this server still leads")
-_LEADERSHIPS_MAX: Final = 20
 _POLL_S: Final = 0.002  # how often a resigning leader checks whether a voter has its whole log
-
-
-class Leadership(NamedTuple):
-    """The leader of an epoch, and when this member learned of it."""
-
-    time_ms: int
-    epoch: int
-    leader: bytes
 
 
 def _log_failure(outcome: Any) -> None:
     if isinstance(outcome, Exception):
-        _logger.error("the record of this member could not be written: %s", outcome)
+        _logger.error("the file `member` could not be written: %s", outcome)
 
 
 class Membership:
@@ -131,8 +125,9 @@ class Membership:
         self.trouble: str = ""
         """Why this node has withdrawn, for the operator; "" if it has not."""
         self.elections: int = 0
-        self.leaderships: deque[Leadership] = deque(maxlen=_LEADERSHIPS_MAX)
+        self.election_log: ElectionLog = ElectionLog(self)
         self.heard_ns: dict[bytes, int] = {}  # when each member's last election message arrived
+        self._unlinked_at: dict[bytes, int] = {}  # each member's position when its link ended
         self._ballot = ballot
         self._store = replication.node.store
         self._now = env.monotonic_ns
@@ -179,7 +174,7 @@ class Membership:
         """
         store, env = self._store, self._store.env
         if store.options.durability != "sync":
-            raise InvalidArgument("a member of a cluster votes by what its disk has: it needs "
+            raise InvalidArgument("a node of a cluster votes by what its disk has: it needs "
                                   "durability sync")  # fmt: skip
         self._load_rows()
         if self.is_removed:
@@ -190,7 +185,7 @@ class Membership:
             self._found()
         elif not is_member and not self.contact and not self.is_removed:
             raise InvalidArgument(
-                f"{store.directory} is a copy of a member's, or was one: say --cluster new to "
+                f"{store.directory} is a copy of a node's, or was one: say --cluster new to "
                 "begin a cluster with what it holds, or --cluster HOST:PORT to join one"
             )
         if self.is_new or is_founder:
@@ -210,7 +205,7 @@ class Membership:
         if original and before.members.all_nodes - {original}:
             # A founder usually keeps `--cluster new`, also after its directory was moved.
             raise InvalidArgument(
-                f"{store.directory} is a copy of a member's, whose cluster has other nodes: start "
+                f"{store.directory} is a copy of a node's, whose cluster has other nodes: start "
                 "it with --cluster HOST:PORT of one of them to join it as a new node. To begin a "
                 "cluster of its own with what it holds, delete the file `member` in it"
             )
@@ -235,9 +230,10 @@ class Membership:
             self._timer.cancel()
         self.mesh.close_all("the server stops")
 
-    def resign(self, then: Callable[[], None]) -> None:
+    def resign(self, then: Callable[[], None], to: bytes = b"") -> None:
         """Transfer leadership, if this node leads and another voter is connected; then call then().
 
+        to: the only voter that may take over; b"" for the best one.
         If no other node takes over within _HAND_OVER_S, this one goes on leading and serving.
         """
         deadline_ns = self._now() + int(_HAND_OVER_S * 1e9)
@@ -245,7 +241,7 @@ class Membership:
 
         def poll() -> None:
             nonlocal asked
-            successors = self._successors()
+            successors = self._successors(to)
             if not self.leads or not successors or self._now() >= deadline_ns:
                 if self.leads:
                     self.replication.node.clients.await_leader(False)
@@ -256,11 +252,11 @@ class Membership:
                 self._step(self.election.transfer_leadership(successors[0][1]))
             loop.call_later(_POLL_S, poll)
 
-        if self.leads and self._successors():
+        if self.leads and self._successors(to):
             self._await_leader()  # hold back new writes, so that a successor can catch up
         poll()
 
-    def _successors(self) -> list[tuple[int, bytes]]:
+    def _successors(self, only: bytes = b"") -> list[tuple[int, bytes]]:
         """(position on disk, node id) of the other voters that are connected.
 
         The best comes first: voters with room for writes precede the others, then the longest log.
@@ -269,7 +265,7 @@ class Membership:
         links = [
             link.feed
             for link in self.replication.replica_connections
-            if link.feed.node_id in voting
+            if link.feed.node_id in voting and only in (b"", link.feed.node_id)
         ]
         best = sorted((self.health.has_room(f.node_id), f.durable, f.node_id) for f in links)
         return [(durable, node_id) for _, durable, node_id in reversed(best)]
@@ -298,6 +294,11 @@ class Membership:
         return bool(self._ballot.removed_by)
 
     @property
+    def removed_from(self) -> bytes:
+        """The id of the shard that removed this node; b"" if none did."""
+        return self._ballot.removed_by
+
+    @property
     def leads(self) -> bool:
         """Whether this node is the leader, and has committed a batch of its own epoch."""
         return self._is_leader and self.replication.levels.rules.is_known
@@ -320,11 +321,41 @@ class Membership:
             self.node_id != self.leader or now_ns - self.heard_ns.get(member, now_ns) < _SILENT_NS
         )
 
+    def link_to(self, member: bytes) -> ReplicaConnection | None:
+        """The link on which a member replicates this node; None if there is none."""
+        links = self.replication.replica_connections
+        return next((link for link in links if link.feed.node_id == member), None)
+
+    def is_followed_by(self, member: bytes) -> bool:
+        """Whether a member receives this node's log: it has a link, and needs no full copy."""
+        link = self.link_to(member)
+        return link is not None and link.feed.phase is Phase.TAIL
+
+    def position_of(self, member: bytes) -> int:
+        """At the leader: the newest batch that a member is known to have on disk.
+
+        One that has not followed this leader lacks at least all batches of this leadership.
+        """
+        link = self.link_to(member)
+        if link is not None and link.feed.phase is Phase.TAIL:
+            return link.feed.durable
+        return self._unlinked_at.get(member, self.replication.levels.rules.since - 1)
+
+    def name_of(self, member: bytes) -> str:
+        """A member in messages: by its id, and the address at which it serves clients."""
+        addresses = self.address_of(member)
+        address = addresses.get("resp") or addresses.get("frame")
+        return f"node {member.hex()[:8]}" + (f" at {address}" if address else "")
+
+    def name_of_leader(self) -> str:
+        """The leader in messages, with its epoch."""
+        return f"{self.name_of(self.leader)} in epoch {self.epoch}"
+
     def describe(self) -> str:
         """How many members this one has a connection to, for messages."""
         others = self.roster.members.all_nodes - {self.node_id}
         met = {peer.node_id for peer in self.mesh.peers} & others
-        return f"{len(met) + 1} of {len(others) + 1} members are connected"
+        return f"{len(met) + 1} of {len(others) + 1} nodes are connected"
 
     def refusal(self, session: Session, row: Row, args: list[bytes]) -> str:
         """Why this node does not run a command; "" if it may. See routing.py."""
@@ -346,7 +377,6 @@ class Membership:
 
     def tick(self, now_ns: int) -> None:
         """Called every 100 ms, and at the election's deadline."""
-        self.health.tick(now_ns)
         if self._has_withdrawn:
             return
         if self._store.failure is not None:
@@ -370,6 +400,11 @@ class Membership:
         if self._is_leader and not self._is_serving and self.leads:
             self._begin_serving()
 
+    def unlinked(self, link: ReplicaConnection) -> None:
+        """A member's link has ended: remember how far it got, so that its lag stays known."""
+        if self._is_leader and link.feed.durable:
+            self._unlinked_at[link.feed.node_id] = link.feed.durable
+
     def ask(self) -> None:
         """A read waits for confirmation: make sure that a heartbeat is sent after it.
 
@@ -384,7 +419,8 @@ class Membership:
 
     def observe_epoch(self, epoch: int) -> None:
         """A replication link has reported a higher epoch."""
-        self._step(self.election.observe_epoch(epoch, self._now()))
+        effects = self.election.observe_epoch(epoch, self._now())
+        self._step(effects, f"another node is in the newer epoch {epoch}")
 
     def _withdraw(self, trouble: str) -> None:
         """Take no part any more: this node no longer votes, leads or follows."""
@@ -397,7 +433,7 @@ class Membership:
 
     # -- the election's effects --------------------------------------------------------------------
 
-    def _step(self, todo: list[Effect]) -> None:
+    def _step(self, todo: list[Effect], cause: Cause = None) -> None:
         for effect in todo:
             if isinstance(effect, SendMessage):
                 if self._is_leader or not isinstance(effect.message, LeaderHeartbeat):
@@ -405,8 +441,11 @@ class Membership:
             elif isinstance(effect, PersistVote):
                 self._persist_vote(effect)
             elif isinstance(effect, StepDown):
+                self.election_log.lost_leader(cause)
                 self._step_down()
             else:
+                leader = effect.leader if isinstance(effect, Follow) else self.node_id
+                self.election_log.elected(effect.epoch, leader)
                 self._next_role = effect
                 self._take_next_role()
         self._update_gate()
@@ -419,6 +458,8 @@ class Membership:
             elif not self._has_withdrawn:
                 self._step(self.election.persisted(persist, self._now()))
 
+        if persist.vote == self.node_id:
+            self.election_log.campaigns(persist.epoch)
         self._record(persisted, epoch=persist.epoch, vote=persist.vote)
 
     def _record(self, then: Callable[[Any], None] = _log_failure, **changes: Any) -> None:
@@ -445,8 +486,6 @@ class Membership:
             self._take_next_role()
 
         replication.step_down(over)
-        if was_leader:
-            _logger.warning("leads no longer, in epoch %d", self.epoch)
 
     def _await_leader(self) -> None:
         """Hold commands for a leader, for _AWAIT_LEADER_NS at most; not if this node withdrew."""
@@ -476,26 +515,24 @@ class Membership:
             if self._next_role is not role:
                 self._take_next_role()
             elif isinstance(outcome, Exception):
-                _logger.error("cannot lead in epoch %d: %s", role.epoch, outcome)
-                self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
+                self._cannot_lead(role, outcome)
             else:
                 self._next_role = None
                 self._lead(role)
 
         self.replication.prepare_to_lead(role.epoch, lambda: None, raised)
 
-    def _note_leadership(self, epoch: int, leader: bytes) -> None:
-        if not self.leaderships or self.leaderships[-1][1:] != (epoch, leader):
-            self.leaderships.append(Leadership(self.replication.node.env.wall_ms(), epoch, leader))
+    def _cannot_lead(self, role: Lead, error: Exception) -> None:
+        effects = self.election.observe_epoch(self.epoch + 1, self._now())
+        self._step(effects, f"it cannot write the first batch of epoch {role.epoch}: {error}")
 
     def _follow(self, role: Follow) -> None:
-        self._note_leadership(role.epoch, role.leader)
         address = self.address_of(role.leader).get("frame")
         for peer in self.mesh.peers:
             if peer.node_id == role.leader and peer.address:
                 address = peer.address  # it is known to work
         if address is None:
-            _logger.error("member %s leads, but its address is not known", role.leader.hex())
+            _logger.error("%s leads, but its address is not known", self.name_of(role.leader))
             return
         host, port = split_address(address)
         self.replication.begin_following(host, port, self._known)
@@ -508,12 +545,11 @@ class Membership:
     def _lead(self, role: Lead) -> None:
         self._is_leader = True
         self.elections += 1
-        self._note_leadership(role.epoch, self.node_id)
+        self._unlinked_at.clear()
         try:
             self.replication.lead()
         except Error as error:
-            _logger.error("cannot lead in epoch %d: %s", role.epoch, error)
-            self._step(self.election.observe_epoch(self.epoch + 1, self._now()))
+            self._cannot_lead(role, error)
             return
         _logger.warning("leads in epoch %d, from position %d on", role.epoch, self._store.last)
         self.row_at = self._store.last
@@ -601,22 +637,24 @@ class Membership:
         if isinstance(message, RequestVote) and self._has_removed(peer.node_id, message.tip):
             peer.send(Removed())
             return
-        self._step(self.election.receive(peer.node_id, message, self._tip, now_ns))
+        effects = self.election.receive(peer.node_id, message, self._tip, now_ns)
+        self._step(effects, (peer.node_id, message))
         if self._is_heartbeat_wanted and self.election.confirmed == self.election.last_heartbeat:
             self._is_heartbeat_wanted = False
             self._step(self.election.send_heartbeat(now_ns))
 
     def left(self, peer: Peer, why: str) -> None:
         """A connection has ended."""
-        self.mesh.remove(peer)
-        _logger.debug("member %s: %s", peer.address or peer.node_id.hex(), why)
+        self.mesh.remove(peer, why)
+        _logger.debug("node %s: %s", peer.address or peer.node_id.hex(), why)
         self.shard.connections.left(peer)
         self.shard.requests.left(peer)
         if self._has_withdrawn or not peer.node_id:
             return
         if not self.mesh.has(peer.node_id):
             self.health.left(peer.node_id)
-            self._step(self.election.lost(peer.node_id, self._now()))
+            effects = self.election.lost(peer.node_id, self._now())
+            self._step(effects, f"{self.name_of(peer.node_id)} has disconnected: {why}")
 
     # -- the membership row ------------------------------------------------------------------------
 
@@ -702,14 +740,32 @@ class Membership:
         self._reconfiguration.remove(node)
         self.replication.node.depend_on(self.row_at)
 
-    def hand_over(self) -> Any:
-        """Transfer leadership to another member. Raises CommandError."""
+    def replace(self, old: str, new: str) -> None:
+        """Give a voter's vote to a learner, and remove it; as for remove(). Raises CommandError."""
         self._check_leads()
+        self._reconfiguration.replace(old, new)
+        self.replication.node.depend_on(self.row_at)
+
+    def hand_over(self, node: str = "") -> Any:
+        """Transfer leadership. node: a prefix of the successor's id, or "". Raises CommandError."""
+        self._check_leads()
+        to = self._reconfiguration.find(node) if node else b""
+        if to == self.node_id:
+            return OK
+        if to and (why := self._why_unfit(to)):
+            raise CommandError(f"ERR cannot hand over: {self.name_of(to)} {why}")
         if not self._successors():
             raise CommandError("ERR no other voter is connected")
-        deferred, node = Deferred(), self.replication.node
-        self.resign(lambda: node.settle(deferred, _STILL_LEADS if self.leads else OK))
+        deferred, settle = Deferred(), self.replication.node.settle
+        self.resign(lambda: settle(deferred, _STILL_LEADS if self.leads else OK), to)
         return deferred
+
+    def _why_unfit(self, member: bytes) -> str:
+        if member not in self.roster.members.voters:
+            return "is a learner, and only a voter can lead"
+        return self.health.trouble_of(member) or (
+            "" if self.is_followed_by(member) else "does not follow this leader"
+        )
 
     def _check_leads(self) -> None:
         if not self.leads:

@@ -18,7 +18,8 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-import logging
+from enum import Enum, auto
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from marram.cluster.replication.codec import Decoder, decode_hello, encode, encode_hello
@@ -71,10 +72,16 @@ from marram.server.cluster.hooks import LinkTransport
 if TYPE_CHECKING:
     from marram.server.cluster.membership import Membership
 
-_logger = logging.getLogger("marram.server.node")
-
 MEET_S: Final = 10.0
+_OTHER_PASSWORD: Final = "does not have the same password as this node"
 _ELECTION_MESSAGES: Final = (RequestVote, VoteReply, LeaderHeartbeat, HeartbeatReply, TimeoutNow)
+
+
+class Mismatch(Enum):
+    """Why two nodes that both run cannot complete a handshake."""
+
+    PASSWORD = auto()
+    TLS = auto()
 
 
 class Peer:
@@ -82,10 +89,14 @@ class Peer:
 
     address: the "host:port" that this node dialled; "" if the other node connected.
     host: the other node's host, in that case.
+    is_probe: it only tests whether the other node has this one's present password (mesh.py).
     """
 
-    def __init__(self, membership: Membership, address: str = "", host: str = "") -> None:
+    def __init__(
+        self, membership: Membership, address: str = "", host: str = "", *, is_probe: bool = False
+    ) -> None:
         self.address = address
+        self.is_probe = is_probe
         self.host: str = address.rpartition(":")[0] or host
         self.node_id: bytes = b""
         """The other node's id, once it is authenticated."""
@@ -96,6 +107,10 @@ class Peer:
         self.version: int = VERSION
         """The newest version of the protocol that both ends speak."""
         self.is_open: bool = True
+        self.password: bytes = membership.replication.node.settings.replication.password
+        """This node's password when the connection began."""
+        self.mismatch: Mismatch | None = None
+        """Why the handshake has failed, if the other node is known to run."""
         self._membership = membership
         self._replication = membership.replication
         self._env = membership.replication.node.env
@@ -104,6 +119,7 @@ class Peer:
         self._decoder = Decoder(GREETING_FRAME_BYTES, DECODERS, LARGE)
         self._greeting = Greeting(b"", b"", b"", b"")
         self._digest = b""  # the secret of the proofs: the accepting node's password digest
+        self._parameters = b""  # from which this node derived it
         replication = membership.replication
         replication.node.loop.call_later(MEET_S, self._give_up)
 
@@ -133,17 +149,17 @@ class Peer:
         challenge = Challenge(self.version, nonce, self._replication.run_id, parameters)
         transport.write(encode_ok(b"".join(encode(challenge))))
 
-    def lost(self, why: str) -> None:
-        """Connecting failed, or the connection has ended."""
-        if self.is_open:
-            self.is_open = False
-            self._membership.left(self, why)
+    def lost(self, why: str, mismatch: Mismatch | None = None) -> None:
+        """Connecting failed, or the other node has closed the connection."""
+        if self._parameters and not self.node_id:  # that is its answer to a wrong proof
+            why, mismatch = _OTHER_PASSWORD, Mismatch.PASSWORD
+        self._end(why, mismatch)
 
-    def close(self, why: str) -> None:
+    def close(self, why: str, mismatch: Mismatch | None = None) -> None:
         """Close the connection from this side."""
         if self._transport is not None:
             self._transport.close()
-        self.lost(why)
+        self._end(why, mismatch)
 
     def send(self, message: Any) -> None:
         """Send a message."""
@@ -170,6 +186,11 @@ class Peer:
             self.close(self._decoder.error)
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _end(self, why: str, mismatch: Mismatch | None) -> None:
+        if self.is_open:
+            self.is_open, self.mismatch = False, mismatch
+            self._membership.left(self, why)
 
     def _answer(self, parser: FrameReplyParser, data: bytes) -> bytes:
         """Unwrap the Challenge from its reply of the framed protocol; b"" while incomplete."""
@@ -217,21 +238,21 @@ class Peer:
             greeting.replica_nonce, greeting.replica_run, challenge.nonce, challenge.run_id
         )
         if challenge.run_id == self._replication.run_id:
-            self.close("a server cannot be a member beside itself")
-        elif bool(challenge.parameters) != bool(
-            self._replication.node.settings.replication.password
-        ):
-            self.close(f"{self.address} and this server do not have the same password")
+            self.close(f"{self.address} is this node's own address")
+        elif bool(challenge.parameters) != bool(self.password):
+            self.close(_OTHER_PASSWORD, Mismatch.PASSWORD)
         elif challenge.parameters:
-            self._replication.secrets.derive(challenge.parameters, self._derived)
+            secrets = self._replication.secrets
+            find = secrets.derive if self.is_probe else secrets.find
+            find(challenge.parameters, partial(self._derived, challenge.parameters))
         else:
             self._introduce(NO_PROOF)
 
-    def _derived(self, digest: bytes | Exception) -> None:
+    def _derived(self, parameters: bytes, digest: bytes | Exception) -> None:
         if isinstance(digest, Exception):
             self.close(str(digest))
         elif self.is_open:
-            self._digest = digest
+            self._parameters, self._digest = parameters, digest
             self._introduce(prove_replica(digest, self._greeting))
 
     def _introduce(self, proof: bytes) -> None:
@@ -263,9 +284,14 @@ class Peer:
         if self._digest and not is_right(
             message.proof, prove_upstream(self._digest, self._greeting)
         ):
-            self.close(f"{self.address} does not know the password")
+            self.close(_OTHER_PASSWORD, Mismatch.PASSWORD)
             return
         self.node_id, self.shard_id = message.node_id, message.shard_id
+        if self._digest:
+            self._replication.secrets.accepted(self._parameters, self._digest)
+        self._membership.mesh.met(self)
+        if not self.is_open:
+            return
         self._membership.received(self, message)
         self._membership.addresses.spread(self)
 

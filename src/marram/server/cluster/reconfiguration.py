@@ -65,21 +65,49 @@ class Reconfiguration:
             return  # it asks again
         members = roster.members.change([(Kind.LEARNER, message.node_id)])
         addresses = {**roster.addresses, message.node_id: message.address}
-        _logger.info("member %s joins, at %s", message.node_id.hex()[:8], message.address)
+        _logger.info("node %s joins, at %s", message.node_id.hex()[:8], message.address)
         self._membership.write(replace(roster, members=members, addresses=addresses))
 
-    def remove(self, node: str) -> None:
-        """Begin to remove a member. node: the start of its id, in hex. Raises CommandError."""
-        members = self._membership.roster.members
-        found = [each for each in members.all_nodes if each.hex().startswith(node)]
+    def find(self, node: str) -> bytes:
+        """The member whose id, in hex, begins with `node`. Raises CommandError."""
+        all_nodes = self._membership.roster.members.all_nodes
+        found = [each for each in all_nodes if each.hex().startswith(node)]
         if len(found) != 1:
-            raise CommandError(f"ERR {len(found)} members have an id that begins with {node!r}")
-        if members.old:
-            raise CommandError("ERR the members are being changed: try again in a moment")
-        if found[0] not in members.leaving:  # otherwise advance() takes the next step
-            self._remove(found[0])
+            raise CommandError(f"ERR {len(found)} nodes have an id that begins with {node!r}")
+        return found[0]
+
+    def remove(self, node: str) -> None:
+        """Begin to remove a member. node: as for find(). Raises CommandError."""
+        member = self.find(node)
+        if member not in self._stable_members().leaving:  # otherwise advance() takes the next step
+            self._remove(member)
+
+    def replace(self, old: str, new: str) -> None:
+        """Begin to remove a member, and give its vote to a learner in the same joint consensus.
+
+        So the shard never has fewer voters. Raises CommandError; with TRYAGAIN if waiting helps.
+        """
+        leaving, joining = self.find(old), self.find(new)
+        members, name = self._stable_members(), self._membership.name_of(joining)
+        if leaving == joining or joining in members.leaving:
+            raise CommandError(f"ERR {name} is being removed, and can replace no node")
+        if leaving not in members.voters:  # it was silent for so long that it lost its vote
+            self.remove(old)
+        elif joining in members.voters:
+            raise CommandError(f"ERR {name} votes already: use `marram cluster remove {old}`")
+        elif joining not in self._ready():
+            raise CommandError(f"TRYAGAIN {name} has not caught up yet")
+        else:
+            self._change(members.enter([(Kind.LEAVING, leaving), (Kind.VOTER, joining)]))
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _stable_members(self) -> Members:
+        """The members, unless the voters are being changed. Raises CommandError otherwise."""
+        members = self._membership.roster.members
+        if members.old:
+            raise CommandError("TRYAGAIN the voters are being changed: try again in a moment")
+        return members
 
     def _remove(self, member: bytes) -> None:
         """Take the next step of a removal."""
@@ -91,7 +119,7 @@ class Reconfiguration:
         elif member not in members.leaving:
             self._change(members.change([(Kind.LEAVING, member)]))
         elif member != membership.node_id:  # a leader that is leaving is about to hand over
-            _logger.info("member %s is removed", member.hex()[:8])
+            _logger.info("%s is removed", membership.name_of(member))
             membership.write(membership.roster.without(member))
 
     def _change(self, members: Members) -> None:

@@ -33,13 +33,17 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from marram.errors import Corruption
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import MEMBER, NEW_MEMBER, NEW_ROLE, ROLE, put_in_place, write_new
 from marram.foundation.values import value
 
+HOW_TO_REJOIN: Final = (
+    "Delete the file `member` in its directory, then start it with --cluster HOST:PORT to join "
+    "again as a new node, or with --cluster new to begin a cluster of its own with the data it has"
+)
 _SIZE_MAX = 4096
 
 
@@ -62,14 +66,17 @@ class Ballot:
     removed_by: bytes = b""
 
 
-def why_removed(shard: bytes) -> str:
-    """The message of a removed node, with what to do next. shard: the one that removed it."""
+def removal(shard: bytes) -> str:
+    """What has happened to a removed node. shard: the one that removed it."""
     return (
         f"this node was removed from its cluster: shard {shard.hex()[:8]} goes on without it. "
-        "It keeps its data, and serves nothing. Delete the file `member` in its directory, then "
-        "start it with --cluster HOST:PORT to join again as a new node, or with --cluster new to "
-        "begin a cluster of its own with the data it has"
+        "It keeps its data, and serves nothing"
     )
+
+
+def why_removed(shard: bytes) -> str:
+    """The message of a removed node: removal(), and what to do next."""
+    return f"{removal(shard)}. {HOW_TO_REJOIN}"
 
 
 def read_record(env: Env, directory: str) -> Record:
@@ -122,7 +129,7 @@ def _read_member(env: Env, directory: str) -> tuple[Ballot | None, bool]:
         )  # fmt: skip
         return ballot, fields["file"] == identity
     except (KeyError, TypeError, ValueError):
-        raise Corruption("this is no record of a member", f"{directory}/{MEMBER}") from None
+        raise Corruption("this is no record of a cluster node", f"{directory}/{MEMBER}") from None
 
 
 def write_ballot(env: Env, directory: str, ballot: Ballot) -> None:

@@ -39,7 +39,7 @@ def recover(env: Env, directory: str, *, is_sure: bool) -> Survivor:
     """
     ballot = read_ballot(env, directory)
     if ballot is None:
-        raise InvalidArgument(f"{directory} is no member of a cluster")
+        raise InvalidArgument(f"{directory} does not belong to a node of a cluster")
     if ballot.removed_by:
         raise InvalidArgument(f"{directory} is no survivor: {why_removed(ballot.removed_by)}")
     store = Store.open(directory, env, Options(create=False))

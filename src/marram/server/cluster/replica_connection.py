@@ -23,6 +23,7 @@ from marram.cluster.replication.messages import GREETING_FRAME_BYTES, Code, Hell
 from marram.cluster.replication.primary import Phase, ReplicaFeed
 from marram.errors import Error, LogGone
 from marram.foundation.protocol.frames import encode_error, encode_ok
+from marram.server.cluster.address import read_addresses
 from marram.server.cluster.hooks import LinkTransport
 from marram.server.node.work import Work
 from marram.storage.engines.contract import Pin
@@ -50,13 +51,13 @@ class ReplicaConnection:
         replication: Replication,
         transport: LinkTransport,
         feed: ReplicaFeed,
-        name: str,
         peer: str,
+        number: int,
     ) -> None:
-        """name: of its hold on the log; peer: "host:port" of its end of the connection."""
+        """peer: "host:port" of its end of the connection. number: unique among the links."""
         self.feed = feed
-        self.name = name
         self.peer = peer
+        self._number = number
         self.since_ms: int = replication.node.now_ms
         self.full_syncs = 0
         self._replication = replication
@@ -80,6 +81,24 @@ class ReplicaConnection:
     def state(self) -> str:
         """The state of the link, by Redis's name for it."""
         return _STATES.get(self.feed.phase, "handshake")
+
+    @property
+    def address(self) -> str:
+        """The replica's "host:port": where it serves RESP, or else where it connected from."""
+        return read_addresses(self.feed.address, self.peer.rpartition(":")[0]).get(
+            "resp", self.peer
+        )
+
+    @property
+    def name(self) -> str:
+        """The replica in messages: by its id and address, once it has logged in."""
+        node_id = self.feed.node_id
+        return f"{node_id.hex()[:8]} at {self.address}" if node_id else self.peer
+
+    @property
+    def _hold_name(self) -> str:
+        """The name of this link's hold on the log."""
+        return f"{self.name} #{self._number}"
 
     def lag(self) -> Lag:
         """How far the replica is behind, by what it has on disk."""
@@ -167,7 +186,7 @@ class ReplicaConnection:
         tail, self._tail = self._tail, None
         if tail is not None:
             self._work.do(tail.close, lambda _: None)  # after any read that is still running
-        self._store.history.unhold(self.name)
+        self._store.history.unhold(self._hold_name)
         self._transport.close()
         self._replication.replica_left(self, effect.why)
 
@@ -189,7 +208,7 @@ class ReplicaConnection:
         self._replication.admit(self)
 
     def _hold(self, effect: fx.Hold) -> None:
-        self._store.history.hold(self.name, effect.after)
+        self._store.history.hold(self._hold_name, effect.after)
 
     def _acked(self, effect: fx.Acked) -> None:
         self._replication.acked(self, effect.received, effect.durable)

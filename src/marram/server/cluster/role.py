@@ -46,11 +46,13 @@ from marram.server.cluster.ack_levels import AckLevels, Waits, too_few
 from marram.server.cluster.address import join_address, read_addresses, split_address
 from marram.server.cluster.hooks import LinkTransport, NoServer, ServerHooks
 from marram.server.cluster.membership import Membership
+from marram.server.cluster.problems import find_problems
 from marram.server.cluster.record import Record, read_ballot, read_record, write_record
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.secrets import Secrets
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.node.deferred import Deferred
+from marram.server.node.problems import Problems
 from marram.server.node.work import Work
 from marram.storage.store.store import Store
 
@@ -108,6 +110,7 @@ class Replication:
         self.secrets: Secrets = Secrets(node.settings, Work(node.env, node.loop, "marram-secret"))
         self.membership: Membership | None = None
         """This node's part in a cluster; None if it is in none."""
+        self.problems: Problems = Problems(node, lambda: find_problems(self))
         self._is_changing = False
         self._is_stopping = False
         self._route: tuple[bytes, ...] = ()  # to the primary, as our own replicas know it
@@ -137,7 +140,7 @@ class Replication:
         ballot = read_ballot(env, store.directory)
         if cluster or ballot is not None:
             if upstream:
-                raise InvalidArgument("a member of a cluster follows the elected leader only")
+                raise InvalidArgument("a node of a cluster follows the elected leader only")
             self.membership = Membership(self, ballot, cluster, other_shard)
             self.node_id = self.membership.node_id
             self.node.is_member = True
@@ -230,11 +233,6 @@ class Replication:
             upstream_connection is not None and upstream_connection.follower.is_verified
         )
 
-    def why_not_ready(self) -> str:
-        """Why this node is not ready to serve; "" if it is."""
-        trouble = "" if self.membership is None else self.membership.health.own.trouble
-        return self.read_refusal or (trouble and f"this node {trouble}")
-
     def upstream_status(self) -> UpstreamStatus:
         """This node's positions and clock, as it sends them to its replicas."""
         store = self._store
@@ -325,7 +323,7 @@ class Replication:
 
     def _check_change(self) -> None:
         if self.membership is not None:
-            raise CommandError("ERR this server is in a cluster, whose members elect their leader")
+            raise CommandError("ERR this server is in a cluster, whose nodes elect their leader")
         if self._is_changing:
             raise CommandError("ERR the role of this server is being changed already")
         if self._is_stopping:
@@ -370,7 +368,7 @@ class Replication:
         options = FollowerOptions(max_frame_bytes=settings.max_frame_bytes)
         self.upstream_connection = UpstreamConnection(self, host, port, options, known)
         self.look_for_audience()
-        _logger.info("follows %s", self.upstream_connection.upstream)
+        _logger.info("follows %s", self.upstream_connection.name)
         self._update_refusals()
         self.upstream_connection.start()
 
@@ -475,7 +473,7 @@ class Replication:
             self._host(), options, secret, self.timeline, self.node.env.monotonic_ns()
         )
         self._links += 1
-        link = ReplicaConnection(self, transport, feed, f"{peer} #{self._links}", peer)
+        link = ReplicaConnection(self, transport, feed, peer, self._links)
         self.replica_connections.append(link)
         self.look_for_audience()
         return link
@@ -503,7 +501,7 @@ class Replication:
         for other in list(self.replica_connections):
             if other is not link and other.feed.node_id == link.feed.node_id:
                 other.stop(Code.DISPLACED, "the replica has connected once more")
-        _logger.info("replica %s logged in", link.peer)
+        _logger.info("replica %s logged in", link.name)
 
     def acked(self, link: ReplicaConnection, received: int, durable: int) -> None:
         """A replica has acknowledged new positions."""
@@ -519,14 +517,16 @@ class Replication:
         self.look_for_audience()
         node_id = link.feed.node_id
         if node_id:
-            _logger.info("replica %s left: %s", link.peer, why)
+            _logger.info("replica %s left: %s", link.name, why)
         if node_id and all(other.feed.node_id != node_id for other in self.replica_connections):
             self.levels.left(node_id)
+            if self.membership is not None:
+                self.membership.unlinked(link)
             self._update_refusals()
 
     def note_trouble(self, link: ReplicaConnection, error: Exception) -> None:
         """Log that this node's files could not be read for a replica."""
-        _logger.error("cannot feed replica %s: %s", link.peer, error)
+        _logger.error("cannot feed replica %s: %s", link.name, error)
 
     def _restart_links(self, why: str) -> None:
         for link in list(self.replica_connections):
@@ -630,6 +630,8 @@ class Replication:
             self.upstream_connection.synced()
             self.upstream_connection.tick(now_ns)
         self._give_up(now_ns)
+        if self.problems.tick(now_ns) and self.membership is not None:
+            self.membership.health.report(now_ns)
         if self.membership is not None:
             self.membership.tick(now_ns)
         if self.read_refusal or self.write_refusal:

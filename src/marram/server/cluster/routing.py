@@ -53,6 +53,8 @@ def refusal(membership: Membership, session: Session, row: Row, args: list[bytes
     if membership.leads or membership.is_seeking or (session.is_readonly and not writes):
         return ""
     address = membership.address_of(membership.leader).get("resp")
+    if membership.leader == membership.node_id:
+        return "CLUSTERDOWN this node was elected, but no majority of the voters follows it yet"
     if address is None:
         return f"CLUSTERDOWN {membership.trouble or f'no leader: {membership.describe()}'}"
     if writes and not slots:

@@ -3,8 +3,9 @@
 Each server has its own salt, so the password gives another secret for each. Deriving one takes
 50 ms, which a failover cannot spare, so it is done once.
 
-A cached secret is still used after the password has changed. So servers whose passwords are changed
-one after the other can still connect to each other.
+A secret that a server has accepted is still used for it after the password here has changed. So
+servers whose passwords are changed one after the other can still connect to each other. A secret
+that was never accepted is not: correcting a wrong password takes effect at the next attempt.
 
 Not here: the password (node/settings.py); the proofs (replication/credentials.py).
 Threading: the thread that owns the node; secrets are derived in the given Work.
@@ -13,7 +14,7 @@ Threading: the thread that owns the node; secrets are derived in the given Work.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from marram.server.node.passwords import derive_secret
 from marram.server.node.settings import Settings
@@ -28,22 +29,37 @@ class Secrets:
     def __init__(self, settings: Settings, work: Work) -> None:
         self._settings = settings
         self._work = work
-        self._known: dict[bytes, bytes] = {}
+        self._derived: dict[tuple[bytes, bytes], bytes] = {}  # by (password, parameters)
+        self._accepted: dict[bytes, bytes] = {}
+
+    def find(self, parameters: bytes, then: Callable[[bytes | Exception], None]) -> None:
+        """Like derive(), but prefer the secret that this other server has accepted before."""
+        if parameters in self._accepted:
+            then(self._accepted[parameters])
+        else:
+            self.derive(parameters, then)
 
     def derive(self, parameters: bytes, then: Callable[[bytes | Exception], None]) -> None:
-        """Call then() with the secret or an error; at once if the secret is cached."""
-        known = self._known.get(parameters)
+        """Call then() with the present password's secret or an error; at once if it is cached."""
+        password = self._settings.replication.password
+        known = self._derived.get((password, parameters))
         if known is not None:
             then(known)
             return
 
-        password = self._settings.replication.password
-
         def on_done(outcome: bytes | Exception) -> None:
             if not isinstance(outcome, Exception):
-                if len(self._known) >= _KEPT_MAX:
-                    self._known.clear()
-                self._known[parameters] = outcome
+                _keep(self._derived, (password, parameters), outcome)
             then(outcome)
 
         self._work.do(lambda: derive_secret(password, parameters), on_done)
+
+    def accepted(self, parameters: bytes, secret: bytes) -> None:
+        """Record that the server with these parameters has accepted the secret."""
+        _keep(self._accepted, parameters, secret)
+
+
+def _keep(cache: dict[Any, bytes], key: Any, secret: bytes) -> None:
+    if len(cache) >= _KEPT_MAX:
+        cache.clear()
+    cache[key] = secret

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
@@ -23,7 +24,7 @@ from marram.errors import ProtocolError
 from marram.foundation.protocol.frames import FrameRequest, Op, encode_error
 from marram.server.cluster.address import join_address
 from marram.server.cluster.hooks import ReplyGate
-from marram.server.cluster.peers import Peer
+from marram.server.cluster.peers import Mismatch, Peer
 from marram.server.cluster.replica_connection import ReplicaConnection
 from marram.server.cluster.upstream_connection import UpstreamConnection
 from marram.server.commit import Committer
@@ -200,12 +201,17 @@ def take_over(node: Node, transport: asyncio.Transport, request: FrameRequest, p
         return
     membership = node.replication.membership
     if membership is None:
-        transport.write(encode_error("ERR this server is no member of a cluster"))
+        transport.write(encode_error("ERR this server is not a node of a cluster"))
         transport.close()
     else:
         MemberLink(hooks, membership.mesh.accept(peer.rpartition(":")[0])).begin(
             transport, request.value
         )
+
+
+def _cannot_connect(host: str, port: int, error: OSError) -> str:
+    why = error.strerror or str(error) or "no answer in time"
+    return f"cannot connect to {join_address(host, port)}: {why}"
 
 
 class EventLoopHooks:
@@ -230,17 +236,25 @@ class EventLoopHooks:
     def connect(self, host: str, port: int, upstream_connection: UpstreamConnection) -> None:
         """Open a link to the upstream, in the background."""
         link = upstream_connection.link
-        self._dial(
-            host, port, lambda: UpstreamLink(self, upstream_connection, link),
-            lambda why: upstream_connection.lost(link, why),
-        )  # fmt: skip
+
+        def failed(error: OSError) -> None:
+            upstream_connection.lost(link, _cannot_connect(host, port, error))
+
+        self._dial(host, port, lambda: UpstreamLink(self, upstream_connection, link), failed)
 
     def meet(self, host: str, port: int, peer: Peer) -> None:
         """Open a link to another node of the cluster, in the background."""
-        self._dial(host, port, lambda: MemberLink(self, peer), peer.lost)
+
+        def failed(error: OSError) -> None:
+            if isinstance(error, ssl.SSLError):
+                peer.lost(f"fails the TLS handshake: {error.strerror or error}", Mismatch.TLS)
+            else:
+                peer.lost(_cannot_connect(host, port, error))
+
+        self._dial(host, port, lambda: MemberLink(self, peer), failed)
 
     def _dial(
-        self, host: str, port: int, make: Callable[[], Link], failed: Callable[[str], None]
+        self, host: str, port: int, make: Callable[[], Link], failed: Callable[[OSError], None]
     ) -> None:
         async def dial() -> None:
             try:
@@ -248,8 +262,7 @@ class EventLoopHooks:
                     context = None if self._tls is None else self._tls.link
                     await self.loop.create_connection(make, host, port, ssl=context)
             except OSError as error:  # TimeoutError is one
-                why = error.strerror or str(error) or "no answer in time"
-                failed(f"cannot connect to {join_address(host, port)}: {why}")
+                failed(error)
 
         task = self.loop.create_task(dial())
         self._dialling.add(task)

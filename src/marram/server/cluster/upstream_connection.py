@@ -97,6 +97,10 @@ class UpstreamConnection:
         self._sync_mark = Mark(0, 0, 0)
         self._waiting: deque[Any] = deque()  # messages that arrived during a stall
         self._logged_trouble = ""
+        self._presented: tuple[bytes, bytes] | None = None  # (parameters, secret) of this login
+        membership = replication.membership
+        self.name: str = self.upstream if membership is None else membership.name_of_leader()
+        """The upstream in messages."""
 
     @property
     def upstream(self) -> str:
@@ -333,7 +337,7 @@ class UpstreamConnection:
             transport.close()
         if effect.why != self._logged_trouble and self.follower.state is not State.STOPPED:
             self._logged_trouble = effect.why
-            _logger.warning("replication from %s: %s", self.upstream, effect.why)
+            _logger.warning("replication from %s: %s", self.name, effect.why)
 
     def _derive(self, effect: fx.Derive) -> None:
         link = self.link
@@ -344,9 +348,10 @@ class UpstreamConnection:
             if isinstance(outcome, Exception):
                 self._failed(outcome)
             else:
+                self._presented = effect.parameters, outcome
                 self.do(self.follower.derived(outcome, self._now()))
 
-        self._replication.secrets.derive(effect.parameters, on_done)
+        self._replication.secrets.find(effect.parameters, on_done)
 
     def _find_marks(self, effect: fx.FindMarks) -> None:
         history = self._store.history
@@ -418,7 +423,7 @@ class UpstreamConnection:
         self._replication.received_batches += batches.count
         if self._logged_trouble:
             self._logged_trouble = ""
-            _logger.info("replication from %s has resumed", self.upstream)
+            _logger.info("replication from %s has resumed", self.name)
 
     def _notify_clients(self, frame: Frame) -> None:
         """Notify the clients that watch, wait for or cache the keys which the frame changes."""
@@ -426,6 +431,9 @@ class UpstreamConnection:
             self._node.replicated(changes_of(batch), position)
 
     def _committed(self, effect: fx.Committed) -> None:
+        if self._presented is not None:
+            self._replication.secrets.accepted(*self._presented)
+            self._presented = None
         self._replication.committed_upstream(effect.sequence)
 
     def _follow_time(self, effect: fx.FollowTime) -> None:
@@ -437,7 +445,7 @@ class UpstreamConnection:
     def _begin_install(self, effect: fx.BeginInstall) -> None:
         mark = self._sync_mark = effect.mark
         origin = Origin(effect.store_id, mark.epoch, mark.sequence, effect.time_ms, mark.chain)
-        _logger.info("a full copy of %s begins, as of position %s", self.upstream, mark.sequence)
+        _logger.info("a full copy of %s begins, as of position %s", self.name, mark.sequence)
 
         def begin() -> None:
             self._installation = Installation(self._store, origin, effect.epoch, is_committed=False)

@@ -108,7 +108,7 @@ def _shard(shard: ShardMembers) -> Reply:
             b"ip": each.host.encode(),
             b"endpoint": each.host.encode(),
             b"role": b"master" if each.role == "leader" else b"replica",
-            b"replication-offset": each.lag or 0,
+            b"replication-offset": each.position,
             b"health": b"online" if each.is_heard else b"fail",
         }
         for each in shard.members
@@ -220,6 +220,11 @@ def _remove(context: Context, args: Args) -> Reply:
     return OK
 
 
+def _replace(context: Context, args: Args) -> Reply:
+    _cluster(context).replace(wire_to_text(args[2]), wire_to_text(args[3]))
+    return OK
+
+
 def slots_in(text: bytes) -> Slots:
     """Parse a set of slots such as "0-5460,7000". Raises CommandError."""
     try:
@@ -280,7 +285,9 @@ def _hear(context: Context, args: Args) -> Reply:
 
 
 def _handover(context: Context, args: Args) -> Reply:
-    return _cluster(context).hand_over()
+    if len(args) > 3:
+        raise CommandError("ERR wrong number of arguments for 'cluster|handover' command")
+    return _cluster(context).hand_over(*map(wire_to_text, args[2:]))
 
 
 # -- sessions --------------------------------------------------------------------------------------
@@ -375,7 +382,7 @@ def _ckquorum(context: Context, args: Args) -> Reply:
     leader, others = _sentinels_view(context)
     if leader is None:
         raise CommandError("NOQUORUM the shard has no leader")
-    return f"OK {len(others) + 1} usable members. A leader is elected".encode()
+    return f"OK {len(others) + 1} usable nodes. A leader is elected".encode()
 
 
 # -- the table -------------------------------------------------------------------------------------
@@ -444,8 +451,10 @@ ROWS: Final[tuple[Command, ...]] = (
                   support=_OWN),
             _item("remove", _remove, 3, "Removes a node from the shard, by a prefix of its id.",
                   support=_OWN, args=(_NODE,)),
-            _item("handover", _handover, 2, "Transfers leadership to another node.",
-                  support=_OWN),
+            _item("replace", _replace, 4, "Removes a node, and gives its vote to a new one.",
+                  support=_OWN, args=(Arg("old-node-id"), Arg("new-node-id"))),
+            _item("handover", _handover, -2, "Transfers leadership to another node.",
+                  support=_OWN, args=(Arg("node-id", optional=True),)),
             _item("share", _share, 2, "Gives the shard's slots, if this node is its leader.",
                   support=_OWN),
             _item("feed", _feed, 2, "Gives what a change feed must know of the shards.",

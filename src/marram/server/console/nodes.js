@@ -1,4 +1,4 @@
-// Who leads and who lags: an elected group, groups that share the keys, or a primary's replicas.
+// Who leads and who lags: the shards of a cluster, or a primary's replicas.
 
 import { html, useRef } from "./preact-htm-3.1.1.js";
 import { askAll } from "./api.js";
@@ -31,13 +31,13 @@ function Cluster({ found }) {
     group.members.map((member) => [member.node, addressOf(member, "resp")])));
   return html`<div class="view">
     ${problems.map((text) => html`<${Notice} key=${text} kind="warning">${text}<//>`)}
-    ${!problems.length && html`<${Notice} kind="good">All members are there, and one leads.<//>`}
-    ${groups.length > 1 && html`<${Panel} title="Slots" note=${`${count(SLOTS)}, shared by ${groups.length} groups`}>
+    ${!problems.length && html`<${Notice} kind="good">All nodes are there, and one leads.<//>`}
+    ${groups.length > 1 && html`<${Panel} title="Slots" note=${`${count(SLOTS)}, shared by ${groups.length} shards`}>
       <${SlotMap} groups=${groups} /><//>`}
-    ${groups.map((group, at) => html`<${Panel} key=${group.id} title=${`Group ${group.id.slice(0, 8)}`}
+    ${groups.map((group, at) => html`<${Panel} key=${group.id} title=${`Shard ${group.id.slice(0, 8)}`}
       note=${`${count(slotsOf(group))} slots${group.epoch ? `, epoch ${group.epoch}` : ""}`}>
-      <${Table} label=${`Members of group ${at + 1}`}
-        columns=${[["Member"], ["Role"], ["Lacks", "number"], ["State"], ["Page"]]}
+      <${Table} label=${`Nodes of shard ${at + 1}`}
+        columns=${[["Node"], ["Role"], ["Lacks", "number"], ["State"], ["Page"]]}
         rows=${group.members.map((member) => [
           html`<b>${addressOf(member, "resp")}</b> <small class="faint">${member.node.slice(0, 8)}</small>`,
           html`<span class=${`badge ${member.role}`}>${member.role}</span>`,
@@ -45,7 +45,7 @@ function Cluster({ found }) {
             : `${count(member.lag)} batches`,
           member.connected ? "connected" : html`<span class="wrong">silent</span>`,
           html`<${PageLink} address=${addressOf(member, "http")} />`])} /><//>`)}
-    <${Panel} title="Elections" note="who led, as this member learned of it since its start">
+    <${Panel} title="Elections" note="who led, as this node learned of it since its start">
       <${Table} label="Elections" columns=${[["When"], ["Epoch", "number"], ["Leader"]]}
         rows=${[...elections].reverse().map((each) =>
           [moment(each.time_ms), count(each.epoch), names[each.leader] ?? each.leader.slice(0, 8)])} /><//></div>`;
@@ -53,10 +53,10 @@ function Cluster({ found }) {
 
 function SlotMap({ groups }) {
   return html`<div><svg class="slots" viewBox=${`0 0 ${SLOTS} 100`} preserveAspectRatio="none" role="img"
-      aria-label="Which group has which slots">
+      aria-label="Which shard has which slots">
       ${groups.flatMap((group, at) => group.slots.map(([first, last]) => html`
         <rect key=${first} x=${first} width=${last - first + 1} height="100"
-          class=${COLORS[at % COLORS.length]}><title>${`${first}–${last}: group ${group.id.slice(0, 8)}`}</title></rect>`))}
+          class=${COLORS[at % COLORS.length]}><title>${`${first}–${last}: shard ${group.id.slice(0, 8)}`}</title></rect>`))}
     </svg>
     <p class="legend">${groups.map((group, at) => html`<span key=${group.id}>
       <i class=${`key ${COLORS[at % COLORS.length]}`}></i>${group.id.slice(0, 8)}</span>`)}</p></div>`;

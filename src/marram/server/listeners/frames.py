@@ -42,7 +42,7 @@ NOT_FIRST: Final = encode_error(
     "is answered"
 )
 _NO_PROOF: Final = encode_error(
-    "NOAUTH this server has users and no password: replicas and members prove theirs by one "
+    "NOAUTH this server has users and no password: replicas and nodes prove theirs by one "
     "(--password)"
 )
 _BEFORE_LOGIN_BYTES: Final = 16 << 10

@@ -46,6 +46,7 @@ Maintenance:
 For operators:
     settings.py         the node's options
     parameters.py       CONFIG GET and SET
+    problems.py         what is wrong, since when, and what to do
     info.py             INFO
     process.py          the memory and CPU usage of the process
     slowlog.py          SLOWLOG, and the redaction of passwords

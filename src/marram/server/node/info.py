@@ -1,8 +1,8 @@
 """The replies of INFO and MEMORY STATS.
 
 A field that Redis has too has Redis's name and meaning. marram's own fields are in the sections
-Marram, Lsm and Machine, with their units in their names. Key counts are the engine's estimates,
-which need no lookups; DBSIZE gives the exact count.
+Marram, Lsm, Problems and Machine, with their units in their names. Key counts are the engine's
+estimates, which need no lookups; DBSIZE gives the exact count.
 
 Not here: the counters, and the fields of the sections Replication (server/cluster/figures.py) and
 Machine (storage/tools/machine.py).
@@ -228,6 +228,14 @@ def _marram(node: Node) -> Fields:
     }
 
 
+def _problems(node: Node) -> Fields:
+    return {
+        f"problem{number}_{name}": _field(value)
+        for number, problem in enumerate(node.replication.problems.present())
+        for name, value in problem.as_json().items()
+    }
+
+
 def _machine(node: Node) -> Fields:
     return machine.figures(node.env, node.store.directory, node.settings.tls_cert)
 
@@ -341,6 +349,7 @@ _SECTIONS: Final[dict[str, tuple[Callable[[Any], Fields | None], bool]]] = {
     "Persistence": (_persistence, True),
     "Marram": (_marram, True),
     "Lsm": (_lsm, True),
+    "Problems": (_problems, False),
     "Machine": (_machine, False),
     "Stats": (_stats, True),
     "Replication": (_replication, True),

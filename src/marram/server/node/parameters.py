@@ -10,7 +10,8 @@ There are three kinds of parameter:
                 they can't
 
 An option is a parameter if its declaration has a Redis name (foundation/options.py), so a new
-option needs no code here.
+option needs no code here. Every option of `marram serve` is also a parameter by its own name, such
+as max_bytes or max-bytes, and then has marram's syntax for its values.
 
 * set() validates all its pairs before it applies any, so an error changes nothing.
 * No changeable parameter names a file or a program.
@@ -22,7 +23,7 @@ Threading: the thread that owns the node.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
@@ -94,6 +95,13 @@ _UNITS: Final = {
     b"g": 10**9,
     b"gb": 1 << 30,
 }
+
+
+class _Size(_Memory):
+    """A size as `marram serve` reads it: k, kb and kib all mean 1024."""
+
+    def parse(self, text: bytes) -> int:
+        return super().parse(re.sub(rb"\s*([kmg])(i?b)?$", rb"\1b", text.lower()))
 
 
 class _MemoryOrPercent(_Memory):
@@ -303,6 +311,22 @@ class _Password:
         return apply
 
 
+class _PrimaryPassword:
+    """masterauth: what this server presents to others. CONFIG GET never shows it."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+
+    def get(self) -> bytes:
+        return b"(hidden)" if self._settings.replication.password else b""
+
+    def prepare(self, text: bytes) -> Apply:
+        def apply() -> None:
+            self._settings.replication = replace(self._settings.replication, password=text)
+
+        return apply
+
+
 class _OutputLimits:
     """client-output-buffer-limit: "class hard soft seconds", once or more."""
 
@@ -367,8 +391,10 @@ class Parameters:
         """
         self.on_change = None
         self._table: dict[bytes, _Parameter] = {
+            **_needing_restart(settings),
             **_declared(settings, store),
-            b"requirepass": _Password(settings, keep),
+            **dict.fromkeys((b"requirepass", b"password"), _Password(settings, keep)),
+            **dict.fromkeys((b"masterauth", b"primary_password"), _PrimaryPassword(settings)),
             b"client-output-buffer-limit": _OutputLimits(settings),
             **_fixed(settings),
             **_from_start(settings),
@@ -387,11 +413,11 @@ class Parameters:
         found: dict[bytes, bytes] = {}
         for pattern in patterns:
             glob = Glob(pattern.lower())
-            if glob.literal in self._table:
-                found[pattern] = self._table[glob.literal].get()
-            elif glob.literal is None:
+            if glob.literal is None:
                 names = [name for name in self._table if glob.matches(name)]
                 found.update((name, self._table[name].get()) for name in names)
+            elif (parameter := self._find(glob.literal)) is not None:
+                found[pattern] = parameter.get()
         return found
 
     def set(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
@@ -400,7 +426,7 @@ class Parameters:
         for given, text in pairs:
             name = given.lower()
             shown = given.decode("utf-8", "surrogateescape")
-            parameter = self._table.get(name)
+            parameter = self._find(name)
             if parameter is None:
                 raise CommandError(
                     f"ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
@@ -417,6 +443,17 @@ class Parameters:
             apply()
         if self.on_change is not None:
             self.on_change()
+
+    def can_set(self, option: str) -> bool:
+        """Whether an option of `marram serve` can change while the server runs."""
+        return isinstance(self._table[option.encode()], _Changeable | _Password | _PrimaryPassword)
+
+    def set_options(self, values: Mapping[str, Any]) -> None:
+        """Like set(), for typed values of options that can_set(). Raises CommandError."""
+        self.set([(name.encode(), _option_text(value).encode()) for name, value in values.items()])
+
+    def _find(self, name: bytes) -> _Parameter | None:
+        return self._table.get(name) or self._table.get(name.replace(b"-", b"_"))
 
 
 # -- the parameters that options declare -----------------------------------------------------------
@@ -448,7 +485,7 @@ def policy_name(eviction: str) -> str:
 
 
 def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
-    """Return a parameter for each Redis name in the declaration of an option."""
+    """Return a parameter for each Redis name of an option, and for each changeable option."""
 
     def read_part(part: str, field: str) -> Any:
         return getattr(getattr(settings, part), field)
@@ -477,6 +514,10 @@ def _declared(settings: Settings, store: Store) -> dict[bytes, _Parameter]:
         (Options, read_store, write_store),
     ):
         for field, declared in declarations(cls).items():
+            if declared.changeable and declared.has_flag:
+                table[(declared.name or field).encode()] = _Changeable(
+                    partial(read, field), partial(write, field), _own_kind_of(declared)
+                )
             for name in declared.redis.split():
                 kind = _REDIS_SYNTAX.get(name) or _kind_of(declared)
                 table[name.encode()] = (
@@ -499,14 +540,34 @@ def _kind_of(declared: Declaration) -> _Kind:
     return _Memory(least, most) if declared.unit == "bytes" else _Number(least, most)
 
 
+def _own_kind_of(declared: Declaration) -> _Kind:
+    """Return the syntax and the bounds that `marram serve` has for an option."""
+    if declared.redis == "notify-keyspace-events":
+        return _Events()
+    if not declared.is_number:
+        return _kind_of(declared)
+    kind = _Size if declared.unit == "bytes" else _Number
+    return kind(int(declared.minimum), int(declared.server_maximum))
+
+
+def _needing_restart(settings: Settings) -> dict[bytes, _Parameter]:
+    """Return every option of `marram serve` as it was at the start, under its own name."""
+    why = "this option needs a restart: change it where the server's options are given"
+    started_with = settings.started_with.items()
+    return {name.encode(): _Fixed(_option_text(value), _TEXT, why) for name, value in started_with}
+
+
+def _option_text(value: Any) -> str:
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return ",".join(value) if isinstance(value, tuple) else str(value)
+
+
 # -- the parameters that are not options -----------------------------------------------------------
 
 
 def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
     """Return the facts about every marram server, and those that the node's settings have."""
-
-    def masterauth() -> str:
-        return "(hidden)" if settings.replication.password else ""
 
     no_file = _Fixed("", _TEXT, "can't set protected config")
     limits = "set client-output-buffer-limit and client-query-buffer-limit instead"
@@ -520,7 +581,6 @@ def _fixed(settings: Settings) -> dict[bytes, _Parameter]:
         b"bind": _FixedLookup(lambda: settings.host, _TEXT),
         b"aclfile": _Fixed(settings.users_file, _TEXT),
         b"acl-pubsub-default": _Fixed("resetchannels", _Choice("allchannels", "resetchannels")),
-        b"masterauth": _FixedLookup(masterauth, _TEXT, "set --primary-password at the start"),
         b"masteruser": _Fixed("", _TEXT, "a replica logs in as the user 'default'"),
         b"replica-read-only": _Fixed(True, _SWITCH, "a replica never accepts writes"),
         b"replica-serve-stale-data": _Fixed(True, _SWITCH, "use WAITPOS to read fresh data"),

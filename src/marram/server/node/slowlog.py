@@ -16,7 +16,10 @@ ARGS_MAX: Final = 32
 ARG_BYTES_MAX: Final = 128
 
 REDACTED: Final = b"(redacted)"
-_SECRET_PARAMETERS: Final = (b"requirepass", b"masterauth", b"masteruser")
+_SECRET_PARAMETERS: Final = (
+    b"requirepass", b"masterauth", b"masteruser", b"password", b"primary_password",
+    b"primary-password",
+)  # fmt: skip
 
 
 class SlowEntry(NamedTuple):

@@ -12,7 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from marram.server.listeners.http.openapi import document
-from marram.server.listeners.http.query import read_after
+from marram.server.listeners.http.query import read_after, read_for_reads
 from marram.server.listeners.http.replies import SAFE_HEADERS, json_response
 from marram.server.listeners.http.route import (
     DONE,
@@ -51,10 +51,11 @@ async def _get_health(api: Api, request: Request) -> Response:
 @routes.add(
     "GET", "/readyz", name="readyz", summary="Checks that the server accepts requests.",
     is_public=True,
-    responses={200: ("It does.", OK), 503: ("It does not; the message says why.", ERROR)},
+    parameters=[query_parameter("reads", "Ignore problems that only stop writes.", type="boolean")],
+    responses={200: ("It does.", OK), 503: ("It does not; the message says what to do.", ERROR)},
 )  # fmt: skip
 async def _get_ready(api: Api, request: Request) -> Response:
-    why_not = api.ready()
+    why_not = api.ready(read_for_reads(request))
     if why_not is not None:
         raise Refused(503, "not_ready", why_not)
     return json_response({"ok": True})

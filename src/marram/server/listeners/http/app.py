@@ -50,7 +50,7 @@ class Api:
     """What all handlers share.
 
     figures: returns the statistics that STATS replies with.
-    ready: returns why the server accepts no requests, or None if it does.
+    ready(for_reads): returns why requests fail, or only why reads do; None if they don't.
     """
 
     metrics: Callable[[], bytes]
@@ -64,7 +64,7 @@ class Api:
         config: ServerConfig,
         *,
         figures: Callable[[], dict[str, Any]],
-        ready: Callable[[], str | None],
+        ready: Callable[[bool], str | None],
         recent: Recent,
     ) -> None:
         self.store = store

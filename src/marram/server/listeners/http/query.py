@@ -137,6 +137,11 @@ def read_encoding(request: Request) -> str:
     return _encoding(read_query(request))
 
 
+def read_for_reads(request: Request) -> bool:
+    """Return the switch `reads` of GET /readyz. Raises Refused."""
+    return _switch(read_query(request), "reads")
+
+
 def read_after(request: Request) -> int:
     """Return `after` of GET /v1/recent: a time in milliseconds since 1970. Raises Refused."""
     text = read_query(request).get("after", b"0")
