@@ -20,6 +20,7 @@
     machine.py       describes the hardware and software of a run
     results.py       results as JSON
     report.py        results on a terminal
+    sizing.py        `marram bench sizing`: memory, disk and writes for a number of keys
     comparisons/     comparisons with other servers and stores; replication benchmarks
 
 This package bypasses marram.foundation.env, because the machine's real clocks, files and processes

@@ -30,6 +30,7 @@ from marram.cli.bench.comparisons.command import (
     remember_command_line,
 )
 from marram.cli.bench.keys import DISTRIBUTIONS, THETA
+from marram.cli.bench.sizing import sizing
 from marram.cli.bench.target import PROTOCOLS, Endpoint, parse_endpoint
 from marram.errors import InvalidArgument
 from marram.foundation.options import DURABILITIES, ENGINES
@@ -199,6 +200,7 @@ def bench(
 
 
 bench.add_command(click.Command("load", None, bench.callback, bench.params, bench.help))
+bench.add_command(sizing)
 for _comparison in COMMANDS:
     bench.add_command(_comparison)
 
