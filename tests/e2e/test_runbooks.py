@@ -1,0 +1,203 @@
+"""docs/runbooks.md, done literally: its commands run in a shell, on a shard of real processes.
+
+It takes a minute, so it runs from TEST_DEPTH=1 on.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import marram
+from tests.depth import DEPTH
+from tests.e2e.cluster import until
+from tests.e2e.disks import mount, umount
+from tests.e2e.test_group_disks import DISK_BYTES, fill
+from tests.ports import free_ports
+from tests.repo.test_documents import ROOT
+
+pytestmark = pytest.mark.skipif(DEPTH < 1, reason="runs from TEST_DEPTH=1 on")
+
+_STEP = re.compile(r"^ {4,}(\w*)\$ (.*?)(?: +# (.*))?$", re.MULTILINE)
+_MARRAM = f'marram() {{ "{sys.executable}" -m marram.cli.main "$@"; }}\n'
+
+
+def steps(title: str) -> list[tuple[str, str, str]]:
+    """(prompt, command, what it prints) of a section."""
+    section = (
+        (ROOT / "docs" / "runbooks.md").read_text().split(f"## {title}\n")[1].split("\n## ")[0]
+    )
+    found = _STEP.findall(section)
+    assert found
+    return found
+
+
+class Machine:
+    """A folder with a node's marram.toml, and the server that runs there."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        resp, self._http, frame = free_ports(3)
+        self.address, self.peer = f"127.0.0.1:{resp}", f"127.0.0.1:{frame}"
+        self.process: subprocess.Popen[bytes] | None = None
+        folder.mkdir(exist_ok=True)
+        (folder / "secret").write_text("old\n")
+        (folder / "new-secret").write_text("new\n")
+        (folder / "marram.toml").write_text(
+            f'resp_port = {resp}\nhttp_port = {self._http}\nframe_port = {frame}\n'
+            'grpc_port = "off"\npassword_file = "secret"\n'
+        )  # fmt: skip
+
+    def serve(self, command: str, variables: dict[str, str]) -> None:
+        line = command.replace("marram", f'exec "{sys.executable}" -m marram.cli.main', 1)
+        with (self.folder.parent / f"{self.folder.name}.log").open("ab") as log:
+            self.process = subprocess.Popen(
+                ["bash", "-c", line], cwd=self.folder, env=variables, stdout=subprocess.PIPE,
+                stderr=log,
+            )  # fmt: skip
+        assert self.process.stdout is not None
+        with self.process.stdout as output:
+            assert output.readline().startswith(b"marram ready")
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.send_signal(signal.SIGKILL)
+            self.process.wait()
+
+    def why_not_ready(self) -> str:
+        try:
+            urllib.request.urlopen(f"http://127.0.0.1:{self._http}/readyz", timeout=20).close()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.read().decode()
+        return ""
+
+
+class Site:
+    """Machines, of which a, b and c are a shard that has the key k; and an operator's shell."""
+
+    def __init__(self, folder: Path) -> None:
+        self.machines = {name: Machine(folder / name) for name in "abcde"}
+        self._variables = {name: text for name, text in os.environ.items() if "MARRAM_" not in name}
+
+    def begin(self) -> None:
+        for name in "abc":
+            self.run(name, f"marram serve --cluster {'new' if name == 'a' else '$PEER'}", via="a")
+        self.run("a", "marram cluster status --connect $ANY | grep -c ' voter'", "2", via="a")
+        with self.connect("old", "abc") as db:
+            db[b"k"] = b"v"
+
+    def connect(self, password: str, names: str) -> Any:
+        hosts = ",".join(self.machines[name].address for name in names)
+        return marram.connect(f"marram://:{password}@{hosts}")
+
+    def run(self, name: str, command: str, prints: str = "", *, via: str, **given: str) -> None:
+        """Run a command on a machine. via: the machine that $ANY and $PEER name."""
+        machine, other = self.machines[name], self.machines[via]
+        variables = {**self._variables, "ANY": other.address, "PEER": other.peer, **given}
+        if command.startswith("marram serve"):
+            machine.serve(command, variables)
+            return
+        variables |= {"MARRAM_PASSWORD": "old"}
+        variables |= {"PID": str(machine.process.pid)} if machine.process else {}
+
+        def attempt() -> bool:
+            done = subprocess.run(
+                ["bash", "-c", _MARRAM + command], cwd=machine.folder, env=variables,
+                capture_output=True, text=True, check=False,
+            )  # fmt: skip
+            print(f"{name}$ {command}\n{done.stdout}{done.stderr}")
+            assert prints or not done.returncode
+            return prints in done.stdout
+
+        until(attempt, f"{command} to print {prints!r}")
+        if command == "kill $PID":
+            assert machine.process is not None
+            assert machine.process.wait(30) == 0
+
+    def follow(self, title: str, prompts: dict[str, str], via: str, **given: str) -> None:
+        """Do a whole runbook. prompts: the machines that each prompt stands for."""
+        for prompt, command, prints in steps(title):
+            for name in prompts[prompt] if prompt else via:
+                self.run(name, command, prints, via=via, **given)
+
+
+@contextlib.contextmanager
+def started(folder: Path) -> Iterator[Site]:
+    site = Site(folder)
+    try:
+        site.begin()
+        yield site
+    finally:
+        for machine in site.machines.values():
+            machine.kill()
+
+
+def test_a_full_disk(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        for name in "abc":
+            (tmp_path / name).mkdir()
+            mount("-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(tmp_path / name))
+            stack.callback(umount, tmp_path / name)
+        site = stack.enter_context(started(tmp_path))
+        for name in "abc":
+            fill(tmp_path / name / "ballast")
+        until(lambda: "Make room" in site.machines["a"].why_not_ready(), "/readyz to say so")
+        with site.connect("old", "abc") as db:
+            with pytest.raises(marram.StoreFull):
+                db[b"large"] = bytes(8 << 20)
+            assert db.pop(b"k") == b"v"
+            site.follow("A disk is full", {"full": "abc"}, "b")
+            db[b"large"] = bytes(8 << 20)
+        assert not site.machines["a"].why_not_ready()
+
+
+def test_replacing_the_leader(tmp_path: Path) -> None:
+    with started(tmp_path) as site:
+        old, new = site.machines["a"].address, site.machines["d"].address
+        site.follow("Replace a node", {"new": "d", "old": "a"}, "a", OLD=old, NEW=new)
+        site.machines["b"].kill()  # so that the new node's vote is needed
+        with site.connect("old", "cd") as db:
+            db[b"k"] += b"2"
+            assert db[b"k"] == b"v2"
+
+
+def test_changing_the_password(tmp_path: Path) -> None:
+    with started(tmp_path) as site:
+        allow, reload, check = steps("Change the password")
+        site.run("b", *allow[1:], via="b")
+        with site.connect("new", "abc") as db:
+            site.connect("old", "abc").close()
+            for name in "cab":
+                site.run(name, *reload[1:], via="b")
+                db[b"k"] += name.encode()
+        site.run("b", *check[1:], via="b")
+        for name in "abc":
+            with pytest.raises(marram.ServerError, match="WRONGPASS"):
+                site.connect("old", name)
+        site.machines["a"].kill()  # the others must log in to each other
+        with site.connect("new", "bc") as db:
+            db[b"k"] += b"!"
+            assert db[b"k"] == b"vcab!"
+
+
+def test_a_lost_majority(tmp_path: Path) -> None:
+    with started(tmp_path) as site:
+        site.run("a", "marram cluster status --connect $ANY | grep -c 'lacks 0'", "3", via="a")
+        for name in "ab":
+            site.machines[name].kill()
+        until(lambda: "no leader" in site.machines["c"].why_not_ready(), "/readyz to say so")
+        site.follow("The majority is lost", {"survivors": "c", "newest": "c", "new": "de"}, "c")
+        with site.connect("old", "de") as db:
+            assert db[b"k"] == b"v"
