@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import runpy
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
+
+import pytest
 
 from marram import compiled
 
@@ -20,12 +23,13 @@ def compiler(path: Path, script: str) -> str:
     return str(path)
 
 
-def build(tmp_path: Path, **environ: str) -> subprocess.CompletedProcess[str]:
+def build(tmp_path: Path, root: Path = ROOT, **environ: str) -> subprocess.CompletedProcess[str]:
     kept = {name: text for name, text in os.environ.items() if name not in compiled.VARIABLES}
     command = [sys.executable, "setup.py", "--quiet", "build_ext", f"--build-lib={tmp_path}"]
     return subprocess.run(
         [*command, f"--build-temp={tmp_path}"],
-        cwd=ROOT, env=kept | environ, capture_output=True, text=True, check=False,
+        cwd=root, env=kept | environ, capture_output=True, text=True, check=False,
+        start_new_session=True,  # it would write to the terminal
     )  # fmt: skip
 
 
@@ -50,3 +54,29 @@ def test_a_compiler_that_refuses_gccs_flags_gets_others(tmp_path: Path) -> None:
         command = [compiler(tmp_path / "cc", script)]
         build = SimpleNamespace(compiler=SimpleNamespace(compiler_so=command, include_dirs=[]))
         assert setup["_Build"]._working_flags(build) == setup[flags]
+
+
+def test_an_sdist_is_compiled_from_its_c_unless_it_was_patched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {
+        "src/marram/compiled.py": "MODULES: Final = ('marram.a',)\nSHARED: Final = 'marram.b'",
+        "src/marram/a.py": "", "c/src/marram/a.c": "", "c/src/marram/b.c": "",
+        "blocked/Cython.py": "raise ImportError",
+    }  # fmt: skip
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    monkeypatch.chdir(tmp_path)
+    digest = runpy.run_path(str(shutil.copy(ROOT / "setup.py", tmp_path)))["_digest"]()
+    (tmp_path / "c" / "made-from").write_text(digest)
+    logs = compiler(tmp_path / "cc", 'echo "$*" >> calls')
+    environ = {"CC": logs, "LDSHARED": "true", "PYTHONPATH": "blocked"}
+
+    done = build(tmp_path / "out", tmp_path, **environ)
+    assert "marram: compiling 2 modules, which takes about " in done.stderr
+    assert "-c c/src/marram/a.c" in (tmp_path / "calls").read_text()
+    assert "Cython" not in done.stderr
+
+    (tmp_path / "src/marram/a.py").write_text("patched = True")
+    assert "Cython is missing" in build(tmp_path / "out", tmp_path, **environ).stderr
