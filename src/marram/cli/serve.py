@@ -25,7 +25,7 @@ from marram.server.config import OFF, OPTIONS, PORT, SIZE, SWITCH, Option, Serve
 if TYPE_CHECKING:
     from marram.api.client.tls import Tls
 
-_ALIASES: Final = {"replica_of": ("--backup-of",)}
+_ALIASES: Final = {"replica_of": ("--backup-of",), "group": ("--shard",)}
 
 _GROUPS: Final = {
     "Store": ("dir", "engine", "durability", "interval_", "create", "max_key_", "max_value_",

@@ -25,7 +25,16 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from marram import compiled
 from marram.errors import InvalidArgument
-from marram.foundation.options import MIB, Declaration, Options, closest, declarations, option
+from marram.foundation.options import (
+    AUTO,
+    MIB,
+    Declaration,
+    Options,
+    closest,
+    declarations,
+    option,
+    read_size,
+)
 from marram.server.cluster.address import split_address
 from marram.server.node.settings import PUBSUB_LIMIT, OutputLimit, ReplicationSettings, Settings
 
@@ -42,9 +51,6 @@ _PASSWORDS: Final = {"password": "password_file", "primary_password": "primary_p
 
 OFF: Final = "off"
 """The value of a port whose listener is disabled."""
-
-AUTO: Final = "auto"
-"""The engine of the existing store, or the default engine for a new one."""
 
 
 # -- kinds of values -----------------------------------------------------------------------------
@@ -64,8 +70,6 @@ class Kind:
     accepts: Callable[[Any], bool]
 
 
-_SIZE = re.compile(r"(\d{1,18})\s*(b|k|kb|kib|m|mb|mib|g|gb|gib)?", re.IGNORECASE)
-_SIZE_SHIFT = {"": 0, "b": 0, "k": 10, "m": 20, "g": 30}
 _DURATION = re.compile(r"(\d{1,9})\s*(s|m|h|d)?", re.IGNORECASE)
 _DURATION_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _YES = frozenset({"1", "true", "yes", "on"})
@@ -83,13 +87,6 @@ def _read_integer(text: str) -> int:
     if not re.fullmatch(r"-?\d{1,18}", text, re.ASCII):
         raise ValueError
     return int(text)
-
-
-def _read_size(text: str) -> int:
-    match = _SIZE.fullmatch(text)
-    if match is None:
-        raise ValueError
-    return int(match[1]) << _SIZE_SHIFT[(match[2] or "")[:1].lower()]
 
 
 def _read_duration(text: str) -> int:
@@ -128,7 +125,7 @@ TEXT: Final = Kind("text", str, lambda value: isinstance(value, str) and "\0" no
 SWITCH: Final = Kind("true or false", _read_switch, lambda value: isinstance(value, bool))
 INTEGER: Final = Kind("an integer", _read_integer, _is_integer)
 NUMBER: Final = Kind("a number", float, _is_number)
-SIZE: Final = Kind('bytes, such as 1048576 or "64mb"', _read_size, _is_integer)
+SIZE: Final = Kind('bytes, such as 1048576 or "64mb"', read_size, _is_integer)
 DURATION: Final = Kind('seconds, such as 900, "15m" or "1h"', _read_duration, _is_integer)
 PORT: Final = Kind('a port number or "off"', _read_port, _is_port)
 LIST: Final = Kind("a list of words", _read_list, _is_list)

@@ -45,7 +45,12 @@ def ask(target: Target, *args: bytes) -> bytes:
 
 
 def target_at(server: Target, *addresses: str) -> Target:
-    """A Target for other nodes, given as HOST:PORT, with the login and TLS of `server`."""
+    """A Target for other nodes, given as HOST:PORT, with the login and TLS of `server`.
+
+    Raises InvalidArgument if there are none.
+    """
+    if not addresses:
+        raise InvalidArgument("the nodes have no RESP port")
     first, *others = [(at.host, at.port) for at in map(parse_address, addresses)]
     return replace(server, host=first[0], port=first[1], others=tuple(others))
 
@@ -70,10 +75,12 @@ def ask_status(server: Target) -> Json:
     first = _ask_any(server)
     shards, problems = [], []
     for number, shard in enumerate(first["groups"]):
-        report = first if number == 0 else _ask_shard(server, shard)
-        if report is None:
-            text = f"no node of shard {shard['id'][:8]} answers"
-            problems.append(problem("shard_down", text, "Start its nodes, or fix the network"))
+        try:
+            report = _ask_any(target_at(server, *addresses(shard["members"]))) if number else first
+        except Error as error:
+            text = f"no node of shard {shard['id'][:8]} can be asked: {error}"
+            advice = "Start its nodes, or check the network and the shard's password"
+            problems.append(problem("shard_down", text, advice))
             shards.append(shard)
             continue
         entry, found = _by_leader(server, report)
@@ -110,14 +117,6 @@ def _status_of(node: Target) -> Json:
     found: Json = json.loads(ask(node, b"CLUSTER", b"STATUS"))
     found.setdefault("details", [problem("shard", text, "") for text in found["problems"]])
     return found
-
-
-def _ask_shard(server: Target, shard: Json) -> Json | None:
-    """The status of any node of another shard; None if none answers."""
-    for address in addresses(shard["members"]):
-        with suppress(Error):
-            return _status_of(target_at(server, address))
-    return None
 
 
 def _by_leader(server: Target, report: Json) -> tuple[Json, list[Json]]:

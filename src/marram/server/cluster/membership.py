@@ -343,8 +343,9 @@ class Membership:
 
     def name_of(self, member: bytes) -> str:
         """A member in messages: by its id, and the address at which it serves clients."""
-        addresses = self.address_of(member)
-        address = addresses.get("resp") or addresses.get("frame")
+        known = self.address_of(member)  # empty while this node joins
+        dialled = [peer.address for peer in self.mesh.peers if peer.node_id == member]
+        address = known.get("resp") or known.get("frame") or max(dialled, default="")
         return f"node {member.hex()[:8]}" + (f" at {address}" if address else "")
 
     def name_of_leader(self) -> str:

@@ -30,7 +30,14 @@ from typing import Any, Final, Protocol
 
 from marram.commands.glob import Glob
 from marram.commands.spec import CommandError
-from marram.foundation.options import INT32_MAX, INT64_MAX, Declaration, Options, declarations
+from marram.foundation.options import (
+    INT32_MAX,
+    INT64_MAX,
+    Declaration,
+    Options,
+    declarations,
+    read_size,
+)
 from marram.foundation.thresholds import Thresholds
 from marram.server.node.notifications import LETTERS, normal_form
 from marram.server.node.passwords import Password
@@ -97,11 +104,14 @@ _UNITS: Final = {
 }
 
 
-class _Size(_Memory):
+class _Size(_Number):
     """A size as `marram serve` reads it: k, kb and kib all mean 1024."""
 
     def parse(self, text: bytes) -> int:
-        return super().parse(re.sub(rb"\s*([kmg])(i?b)?$", rb"\1b", text.lower()))
+        try:
+            return self._within(read_size(text.decode()))
+        except ValueError:
+            raise _Refused("argument must be a memory value") from None
 
 
 class _MemoryOrPercent(_Memory):
