@@ -10,6 +10,7 @@ committed as ordinary source, so that editors, type checkers and help() see real
     client/blocking.py                  client/key_methods.py, client/aio.py, handles/aio_views.py
     embedded/aio_key_methods.py         embedded/db.py, for the methods of client/key_methods.py
     recipes/blocking.py                 the asynchronous classes in recipes/
+    recipes/typed.py                    recipes/aio_typed.py
     handles/element_methods.py          handles/element_calls.py
 
 In each file, the part below the line MARK is generated, and the part above it is written by hand.
@@ -22,6 +23,7 @@ from __future__ import annotations
 
 import argparse
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -49,11 +51,11 @@ EMBEDDED = "api/embedded/db.py"
 # -- a client's methods ----------------------------------------------------------------------------
 
 BY_CLIENTS = Face("block_on", "_db")
-NOT_FOR_THREADS = {"source", "contains", "load", "again", "target", "pool", "timeout_s", "__iter__"}
+NOT_FOR_THREADS = {"contains", "load", "target", "pool", "timeout_s", "__iter__"}
 
 
 class Direct(ast.NodeTransformer):
-    """Removes `await` from self.call() and self.read(), which RemoteDB has in a blocking form.
+    """Removes `await` from _send() and _send_read(), which RemoteDB has in a blocking form.
 
     is_possible: the method waits for nothing else, so the result is valid code for a thread.
     """
@@ -62,7 +64,7 @@ class Direct(ast.NodeTransformer):
 
     def visit_Await(self, node: ast.Await) -> ast.AST:
         """Return the awaited expression."""
-        if not ast.unparse(node.value).startswith(("self.call(", "self.read(")):
+        if not ast.unparse(node.value).startswith(("self._send(", "self._send_read(")):
             self.is_possible = False
         return node.value
 
@@ -111,7 +113,7 @@ def client_blocking() -> Iterator[str]:
 def embedded_key_methods() -> Iterator[str]:
     """Yield AsyncDB's form of each key method that the client has."""
     own = {method.name: method for method in methods(classes(EMBEDDED)["DB"])}
-    for declared in methods(classes(KEY_METHODS)["AsyncKeyMethods"], known=["call"]):
+    for declared in methods(classes(KEY_METHODS)["AsyncKeyMethods"]):
         method = own.get(declared.name)
         if method is None or passed(method.args) != passed(declared.args):
             sys.exit(f"DB in {EMBEDDED} lacks {declared.name}({passed(declared.args)})")
@@ -134,10 +136,21 @@ def recipes_blocking() -> Iterator[str]:
             text = face.method(method, "\n".join(made))
         else:
             text = face.method(method)  # an overload
-        yield text.replace("AsyncTypedDB", "TypedDB")  # which is a mapping, and written by hand
+        yield text.replace("aio_typed", "typed").replace("AsyncTypedDB", "TypedDB")
     yield face.whole(classes("api/recipes/lock.py")["AsyncLock"], "", ["__reduce__"])
     yield face.whole(classes("api/recipes/queue.py")["AsyncQueue"], "(Generic[V])")
     yield face.whole(classes("api/recipes/jobs.py")["AsyncJob"], "(Generic[V])", ["keep"])
+
+
+def typed_methods() -> Iterator[str]:
+    """Yield the methods of AsyncTypedDB without `async` and `await`, comments included."""
+    path = "api/recipes/aio_typed.py"
+    lines = (SOURCE / path).read_text().splitlines(keepends=True)
+    for method in classes(path)["AsyncTypedDB"].body:
+        if isinstance(method, Method) and method.name != "load":  # it takes asynchronous iterables
+            first = min(each.lineno for each in (method, *method.decorator_list))
+            text = "".join(lines[first - 1 : method.end_lineno])
+            yield "\n" + re.sub(r"\b(async |await |Async(?=Typed))", "", text)
 
 
 # -- collections -----------------------------------------------------------------------------------
@@ -182,6 +195,7 @@ FILES: dict[str, tuple[Callable[[], Iterator[str]], str | None]] = {
     "api/client/blocking.py": (client_blocking, KEY_METHODS),
     "api/embedded/aio_key_methods.py": (embedded_key_methods, EMBEDDED),
     "api/recipes/blocking.py": (recipes_blocking, None),
+    "api/recipes/typed.py": (typed_methods, None),
     "api/handles/element_methods.py": (element_methods, None),
 }
 """For each generated file: what yields its text, and the module whose imports it may need."""
@@ -199,8 +213,8 @@ def text_of(path: str) -> str:
         found = [n for n in module(imports_from).body if isinstance(n, ast.Import | ast.ImportFrom)]
         future, *others = map(ast.unparse, found)
         text = text.replace(future, "\n".join([future, *others]), 1)
-        for rules in "I", "I,F401":
-            text = ruff(path, text, "check", "--fix-only", "--select", rules)
+        text = ruff(path, text, "check", "--fix-only", "--select", "I")
+    text = ruff(path, text, "check", "--fix-only", "--select", "I,F401")
     return ruff(path, text, "format")
 
 

@@ -85,14 +85,15 @@ if TYPE_CHECKING:
     from marram.api.embedded.transaction import Transaction as Transaction
     from marram.api.embedded.transaction import WriteBatch as WriteBatch
     from marram.api.handles.aio_views import AsyncTransaction as AsyncTransaction
+    from marram.api.recipes.aio_typed import AsyncTypedDB as AsyncTypedDB
     from marram.api.recipes.blocking import Job as Job
     from marram.api.recipes.blocking import Lock as Lock
     from marram.api.recipes.blocking import Queue as Queue
     from marram.api.recipes.codecs import Codec as Codec
+    from marram.api.recipes.coded import TypedEvent as TypedEvent
     from marram.api.recipes.jobs import AsyncJob as AsyncJob
     from marram.api.recipes.lock import AsyncLock as AsyncLock
     from marram.api.recipes.queue import AsyncQueue as AsyncQueue
-    from marram.api.recipes.typed import AsyncTypedDB as AsyncTypedDB
     from marram.api.recipes.typed import TypedDB as TypedDB
     from marram.foundation.coding.entry import WrongType as WrongType
     from marram.foundation.coding.event import Event as Event
@@ -123,7 +124,8 @@ _LAZY = {
     "Lock": ("marram.api.recipes.blocking", "Lock"),
     "AsyncLock": ("marram.api.recipes.lock", "AsyncLock"),
     "TypedDB": ("marram.api.recipes.typed", "TypedDB"),
-    "AsyncTypedDB": ("marram.api.recipes.typed", "AsyncTypedDB"),
+    "AsyncTypedDB": ("marram.api.recipes.aio_typed", "AsyncTypedDB"),
+    "TypedEvent": ("marram.api.recipes.coded", "TypedEvent"),
     "Position": ("marram.foundation.coding.position", "Position"),
     "WrongType": ("marram.foundation.coding.entry", "WrongType"),
     "Event": ("marram.foundation.coding.event", "Event"),
@@ -189,6 +191,7 @@ __all__ = [
     "StoreFull",
     "Transaction",
     "TypedDB",
+    "TypedEvent",
     "Unsupported",
     "UnsupportedFormat",
     "WriteBatch",

@@ -35,6 +35,7 @@ MODULES: Final = (
     "marram.api.embedded.snapshot",
     "marram.api.embedded.transaction",
     "marram.api.handles.mapping",
+    "marram.api.recipes.key_fields",
     "marram.commands.counters",
     "marram.commands.elements",
     "marram.commands.expiry",

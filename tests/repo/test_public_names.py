@@ -90,7 +90,7 @@ def members(path: str, value: Any) -> Iterator[tuple[str, Any]]:
     yield path, value if path.rpartition(".")[2] in MADE_BY_PROGRAMS else None
     if issubclass(value, Exception):
         yield from ((f"{path} is a {base.__name__}", None) for base in value.__mro__[1:-2])
-    for name in dir(value):
+    for name in type.__dir__(value):  # dir() leaves out internal ones
         member = getattr(value, name)
         if any(getattr(kind, name, None) is member for kind in (Exception, tuple)):
             continue  # Python's own

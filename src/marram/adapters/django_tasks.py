@@ -106,9 +106,9 @@ class MarramBackend(BaseTaskBackend):
             f"{PREFIX}{self.alias}/{name}", "json", lease=self._lease_s, attempts=10**6
         )
 
-    def work(self, name: str, timeout_s: float | None = None) -> bool:
-        """Run the next task of a queue; False if there was none in time."""
-        job = self.queue(name).take(timeout_s)
+    def work(self, name: str, timeout: Any = None, *, timeout_s: Any = None) -> bool:
+        """Run the next task of a queue; False if there was none within `timeout` (timeout_s)."""
+        job = self.queue(name).take(timeout_s if timeout is None else timeout)
         if job is None:
             return False
         with job:

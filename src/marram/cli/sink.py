@@ -154,7 +154,7 @@ class ServerSink:
         from marram.api.client.calls import MAX_KEY_BYTES, MAX_VALUE_BYTES
 
         self._server = server
-        found = server.call(_limits())
+        found = server._send(_limits())
         self.max_key_bytes: int = found.get(b"max-key-bytes", MAX_KEY_BYTES)
         self.max_value_bytes: int = found.get(b"max-value-bytes", MAX_VALUE_BYTES)
         self.max_collection_bytes: int = self.max_value_bytes  # it is sent as one RESTORE argument
@@ -163,7 +163,7 @@ class ServerSink:
         """The server's time."""
         from marram.api.client import calls
 
-        return self._server.call(calls.time_ms())
+        return self._server._send(calls.time_ms())
 
     def apply(self, rows: list[Row]) -> None:
         """Write each collection by itself, then the strings in one batch per shard."""
@@ -182,7 +182,7 @@ class ServerSink:
                 writes.put_until(*strings[index][1:4])
             return writes.commit_if(0)
 
-        self._server.keyspace(rows[0][0]).by_group([row[1] for row in strings], put)
+        self._server.keyspace(rows[0][0])._send_by_shard([row[1] for row in strings], put)
 
     def _store(self, key: bytes, type_: int, value: bytes, deadline_ms: int, keyspace: int) -> None:
         """Write one collection with RESTORE, replacing the key's value."""
@@ -190,11 +190,11 @@ class ServerSink:
 
         until = (b"%d" % deadline_ms, payload_of(type_, value), b"REPLACE", b"ABSTTL")
         call = Call([(b"RESTORE", key, *until)], read_ok, writes=True, key=key)
-        self._server.keyspace(keyspace).call(call)
+        self._server.keyspace(keyspace)._send(call)
 
     def missing(self, keyspace: int, keys: Sequence[bytes]) -> list[bytes]:
         """See Sink.missing()."""
-        found = self._server.keyspace(keyspace).each(keys, lambda at: (b"EXISTS", keys[at]))
+        found = self._server.keyspace(keyspace)._send_each(keys, lambda at: (b"EXISTS", keys[at]))
         return [key for key, reply in zip(keys, found, strict=True) if not reply]
 
     def apply_new(self, rows: list[Row]) -> list[Row]:
@@ -211,7 +211,7 @@ class ServerSink:
             until = (b"PXAT", b"%d" % deadline_ms) if deadline_ms else ()
             return (b"SET", key, value, b"NX", *until)
 
-        replies = self._server.keyspace(rows[0][0]).each([row[1] for row in rows], put)
+        replies = self._server.keyspace(rows[0][0])._send_each([row[1] for row in rows], put)
         return [row for row, reply in zip(rows, replies, strict=True) if reply is not None]
 
 

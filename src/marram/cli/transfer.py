@@ -147,7 +147,7 @@ def _by_wall_clock(row: Row, ahead_ms: int) -> Row:
 def _server_rows(server: RemoteDB, only: int | None, on_progress: Callback | None) -> Rows:
     from marram.api.client import calls
 
-    stats = [each["keyspaces"] for each in server.everywhere(calls.stats())]
+    stats = [each["keyspaces"] for each in server._send_everywhere(calls.stats())]
     keyspaces = stats[0] if len(stats) == 1 else {"0": _sum([each.get("0", {}) for each in stats])}
     numbers = sorted(map(int, keyspaces)) if only is None else [only]
     total = sum(keyspaces.get(str(number), {}).get("keys", 0) for number in numbers)

@@ -21,11 +21,12 @@ from marram.api.embedded.aio import AsyncDB, on_loop
 from marram.api.handles.aio_elements import AsyncElements
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.element_methods import AsyncRun
+from marram.api.handles.hiding import add_former_names
 from marram.api.handles.opening import Chunks, Opening, Pair, ScanArguments
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Closed, Error, Moved
-from marram.foundation.arguments import check_key, check_keyspace
+from marram.foundation.arguments import Duration, check_key, check_keyspace
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
 from marram.shared.handle import SharedDB, backup_path, describe, refusing_backup, repeatable
@@ -41,7 +42,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Work = Callable[[Any], Awaitable[T]]
 
-_OF_SERVERS: Final = ("call", "read", "each", "by_group", "everywhere", "promote", "follow")
+_OF_SERVERS: Final = (
+    "_send", "_send_read", "_send_each", "_send_by_shard", "_send_everywhere", "promote", "follow",
+)  # fmt: skip
 
 
 class _Sides:
@@ -87,7 +90,7 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         self._db_store: Store | None = None  # its store; None for a background owner's
 
     async def put_many(
-        self, items: Mapping[bytes, bytes] | Iterable[Pair], ttl: float | None = None, *,
+        self, items: Mapping[bytes, bytes] | Iterable[Pair], ttl: Duration | None = None, *,
         acks: Any = 0,
     ) -> None:  # fmt: skip
         """Set many keys in one atomic batch."""
@@ -110,14 +113,14 @@ class AsyncSharedDB(AsyncElements, AsyncScans, AsyncRecipes[AsyncTransaction]):
         """`async with db.transaction() as t`: read from a snapshot, and commit at the end."""
         return Opening(lambda: self._call("transaction", acks=acks))
 
-    def source(self, prefix: bytes, after: After, *, copies: bool) -> _Source:
+    def _watch_source(self, prefix: bytes, after: After, *, copies: bool) -> _Source:
         """Return the source of events for watch()."""
 
         def open_source(after: After) -> tuple[Any, Store | None]:
             while True:
                 db, store = self._side()
                 try:
-                    return db.source(prefix, after, copies=copies), store
+                    return db._watch_source(prefix, after, copies=copies), store
                 except Closed as error:
                     self._sharing.check_moved(error, store)
 
@@ -335,5 +338,6 @@ def _forwarded(name: str) -> Callable[..., Any]:
 
 
 for _name in (*dir(AsyncDB), *_OF_SERVERS):
-    if not _name.startswith("_") and not hasattr(AsyncSharedDB, _name):
+    if _name in _OF_SERVERS or not (_name.startswith("_") or hasattr(AsyncSharedDB, _name)):
         setattr(AsyncSharedDB, _name, _forwarded(_name))
+add_former_names(AsyncSharedDB)

@@ -41,7 +41,14 @@ from marram.errors import (
     ServerError,
     Unsupported,
 )
-from marram.foundation.arguments import check_key, check_keyspace, checked_count, scan_bounds
+from marram.foundation.arguments import (
+    NOT_GIVEN,
+    Duration,
+    check_key,
+    check_keyspace,
+    checked_count,
+    scan_bounds,
+)
 from marram.foundation.coding.batch import DELETE, DELETE_RANGE, PUT, Change
 from marram.foundation.coding.event import Event
 from marram.foundation.coding.position import Position
@@ -86,7 +93,7 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
     # -- many keys ---------------------------------------------------------------------------------
 
     def put_many(
-        self, items: Mapping[bytes, bytes] | Iterable[Pair], ttl: float | None = None, *,
+        self, items: Mapping[bytes, bytes] | Iterable[Pair], ttl: Duration | None = None, *,
         acks: Any = 0,
     ) -> None:  # fmt: skip
         """Set many keys in one atomic batch. ttl: the time to live of each, in seconds."""
@@ -148,10 +155,10 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
 
     def watch(
         self, prefix: bytes = b"", after: After = None, *, snapshot: bool = False,
-        timeout_s: float | None = None,
+        timeout: Duration | None = None, timeout_s: Duration | None = NOT_GIVEN,
     ) -> Watch:  # fmt: skip
         """Iterate over the changes of keys with the prefix, as DB.watch() does."""
-        checked_timeout(timeout_s)
+        timeout_s = checked_timeout(timeout, timeout_s)
 
         def open_source(after: After) -> tuple[Any, Store | None]:
             return self._on_either(
@@ -271,25 +278,29 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
 
     # -- what only a server can do: the store moves to a background owner for it -------------------
 
-    def call(self, call: Call[T]) -> T:
-        """As RemoteDB.call()."""
-        return self._at_owner(lambda db: db.call(call))
+    def _send(self, call: Call[T]) -> T:
+        """As RemoteDB._send()."""
+        return self._at_owner(lambda db: db._send(call))
 
-    def read(self, call: Call[T], at_least: Position | None) -> T:
-        """As RemoteDB.read()."""
-        return self._at_owner(lambda db: db.read(call, at_least))
+    def _send_read(self, call: Call[T], at_least: Position | None) -> T:
+        """As RemoteDB._send_read()."""
+        return self._at_owner(lambda db: db._send_read(call, at_least))
 
-    def each(self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]) -> list[Any]:
-        """As RemoteDB.each()."""
-        return self._at_owner(lambda db: db.each(keys, command))
+    def _send_each(
+        self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
+    ) -> list[Any]:
+        """As RemoteDB._send_each()."""
+        return self._at_owner(lambda db: db._send_each(keys, command))
 
-    def by_group(self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]) -> None:
-        """As RemoteDB.by_group()."""
-        self._at_owner(lambda db: db.by_group(keys, call_of))
+    def _send_by_shard(
+        self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
+    ) -> None:
+        """As RemoteDB._send_by_shard()."""
+        self._at_owner(lambda db: db._send_by_shard(keys, call_of))
 
-    def everywhere(self, call: Call[T]) -> list[T]:
-        """As RemoteDB.everywhere()."""
-        return self._at_owner(lambda db: db.everywhere(call))
+    def _send_everywhere(self, call: Call[T]) -> list[T]:
+        """As RemoteDB._send_everywhere()."""
+        return self._at_owner(lambda db: db._send_everywhere(call))
 
     def promote(self) -> Position:
         """As RemoteDB.promote()."""

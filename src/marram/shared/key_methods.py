@@ -12,6 +12,7 @@ from typing import Any
 
 from marram.api.embedded.key_methods import KeyMethods
 from marram.errors import Closed
+from marram.foundation.arguments import Duration
 from marram.foundation.coding.position import Position
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
@@ -62,17 +63,26 @@ class SharedKeyMethods:
                 pass
         return self._call("get", key, default, at_least=at_least)
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None, *, acks: Any = 0) -> None:
+    def put(
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
+        acks: Any = 0,
+    ) -> None:
         """Set `key` to `value`, and return once that is as durable as the options require.
 
         ttl: the time to live in seconds; None for no expiry.
+        keep_ttl: keep the time to live that the key has; a missing key gets none.
         acks: how many replicas must have the write. A shared directory has none.
 
         Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
         if the write may have happened.
         """
         local = self._local
-        if local is not None and not acks:
+        if local is not None and not keep_ttl and acks == 0:
             try:
                 if cython.compiled:
                     local._put(key, value, ttl)
@@ -81,7 +91,7 @@ class SharedKeyMethods:
                 return
             except Closed:
                 pass
-        self._call("put", key, value, ttl, acks=acks)
+        self._call("put", key, value, ttl, keep_ttl=keep_ttl, acks=acks)
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         """Call a method of that name, wherever the store is."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, cast, overload
 from marram.api.embedded.db import DB
 from marram.api.embedded.db import open_db as open_embedded
 from marram.errors import InvalidArgument
+from marram.foundation.arguments import NOT_GIVEN, Duration, renamed, to_seconds
 from marram.foundation.env.api import Env
 from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.options import options_from
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from marram.shared.sharing import Sharing
 
 LINGER_S = 5.0
+_LEAST_LINGER_S = 0.02  # for linger=0; an owner looks for clients four times in this time
 NEAR_BYTES = 64 << 20
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+://")
 
@@ -43,7 +45,7 @@ def open_db(
 @overload
 def open_db(
     directory: Path, *, engine: str | None = None, durability: str | None = None,
-    create: bool = True, shared: Literal[True], linger_s: float = LINGER_S,
+    create: bool = True, shared: Literal[True], linger: Duration = LINGER_S,
     near_bytes: int = NEAR_BYTES, **options: Any,
 ) -> RemoteDB: ...  # fmt: skip
 def open_db(
@@ -51,7 +53,7 @@ def open_db(
 ) -> DB | RemoteDB:
     """Open the store in `directory` and return it. A missing store is created.
 
-    directory: a path; or a URL, as for connect(), which also takes `timeout_s` and
+    directory: a path; or a URL, as for connect(), which also takes `timeout` and
     `max_connections`. The other arguments then have no effect: a server has its own options.
     engine: "memory" or "lsm". A new store gets it, and an existing one must have it. With None, an
     existing store keeps its engine, and a new one gets "memory".
@@ -59,8 +61,8 @@ def open_db(
     create: whether to create a missing store.
     shared: any number of this user's processes may open the store this way at the same time, and
     may fork() afterwards. The methods are the same, and while a process is alone, so is the speed.
-    linger_s: with `shared`, how long the background process that serves several processes keeps
-    running after the last one has disconnected.
+    linger: with `shared`, how long the background process that serves several processes keeps
+    running after the last one has disconnected. Its former name is linger_s.
     near_bytes: with `shared`, the size of this process's client-side cache; 0 for none. An entry is
     invalidated before its key changes, so the cache never returns a stale value.
     env: a replacement for the operating system, by default the real one; not with `shared`.
@@ -72,7 +74,9 @@ def open_db(
     if is_url(directory):
         from marram.api.client.sync import connect
 
-        return connect(str(directory), **_for_client(options, "timeout_s", "max_connections"))
+        return connect(
+            str(directory), **_for_client(options, "timeout", "timeout_s", "max_connections")
+        )
     if not shared:
         return open_embedded(directory, durability=durability or "sync", **options)
     from marram.shared.handle import SharedDB
@@ -88,7 +92,7 @@ def open_async(
 @overload
 def open_async(
     directory: Path, *, engine: str | None = None, durability: str | None = None,
-    create: bool = True, shared: Literal[True], linger_s: float = LINGER_S,
+    create: bool = True, shared: Literal[True], linger: Duration = LINGER_S,
     near_bytes: int = NEAR_BYTES, **options: Any,
 ) -> Opening[AsyncRemoteDB]: ...  # fmt: skip
 def open_async(
@@ -101,7 +105,7 @@ def open_async(
     if is_url(directory):
         from marram.api.client.aio import connect_async
 
-        return connect_async(str(directory), **_for_client(options, "timeout_s"))
+        return connect_async(str(directory), **_for_client(options, "timeout", "timeout_s"))
     if not shared:
         from marram.api.embedded.aio import open_async as open_embedded_async
 
@@ -126,7 +130,7 @@ def is_url(address: Path) -> bool:
 
 def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:
     """Return the options of these names. The others describe a store, and are only checked."""
-    of_directory = {*names, "linger_s", "near_bytes", "max_connections"}
+    of_directory = {*names, "linger", "linger_s", "near_bytes", "max_connections"}
     given = {name: value for name, value in options.items() if value is not None}
     if options_from({name: given[name] for name in given.keys() - of_directory}).read_only:
         raise InvalidArgument("read_only is for directories: log in as a user who may only read")
@@ -134,8 +138,7 @@ def _for_client(options: dict[str, Any], *names: str) -> dict[str, Any]:
 
 
 def _open_shared(
-    directory: Path, *, linger_s: float = LINGER_S, near_bytes: int = NEAR_BYTES,
-    env: Env | None = None, **options: Any,
+    directory: Path, *, near_bytes: int = NEAR_BYTES, env: Env | None = None, **options: Any,
 ) -> Sharing:  # fmt: skip
     """Create the directory if needed, and open its store or wait for its owner."""
     from marram.shared.sharing import Sharing
@@ -146,7 +149,7 @@ def _open_shared(
         )
     if isinstance(near_bytes, bool) or not isinstance(near_bytes, int) or near_bytes < 0:
         raise InvalidArgument(f"near_bytes must be 0 or more bytes, not {near_bytes!r}")
-    sharing = Sharing(*prepare_shared(directory, linger_s, options), linger_s, near_bytes)
+    sharing = Sharing(*prepare_shared(directory, options), near_bytes)
     try:
         sharing.find()
     except BaseException:
@@ -155,20 +158,22 @@ def _open_shared(
     return sharing
 
 
-def prepare_shared(
-    directory: Path, linger_s: float, options: dict[str, Any]
-) -> tuple[str, dict[str, Any]]:
+def prepare_shared(directory: Path, options: dict[str, Any]) -> tuple[str, dict[str, Any], float]:
     """Check the arguments, and create the directory if needed; open nothing.
 
-    Returns its absolute path, and the options for an owner. Raises InvalidArgument, NotAStore,
-    OSError.
+    Returns its absolute path, the options for an owner, and the seconds that one lingers. Raises
+    InvalidArgument, NotAStore, OSError.
     """
     from marram.foundation.env.posix import posix_env
     from marram.storage.store.directory import prepare_directory
 
-    if isinstance(linger_s, bool) or not isinstance(linger_s, int | float) or not linger_s > 0:
-        raise InvalidArgument(f"linger_s must be a positive number, not {linger_s!r}")
     given = {name: value for name, value in options.items() if value is not None}
+    linger = renamed(
+        "linger", given.pop("linger", LINGER_S), LINGER_S, given.pop("linger_s", NOT_GIVEN)
+    )
+    linger_s = to_seconds(linger, "linger")
+    if not linger_s >= 0:
+        raise InvalidArgument(f"linger must be 0 or more seconds, not {linger!r}")
     chosen = options_from(given)
     if chosen.read_only:
         raise InvalidArgument(
@@ -185,4 +190,4 @@ def prepare_shared(
             "connect()"
         )
     given.pop("create", None)
-    return path, given
+    return path, given, linger_s or _LEAST_LINGER_S

@@ -13,7 +13,14 @@ from operator import methodcaller
 from typing import Any
 
 from marram.errors import Closed
-from marram.foundation.arguments import check_key, check_seconds, check_value, ended, to_bytes
+from marram.foundation.arguments import (
+    Duration,
+    check_key,
+    check_seconds,
+    check_value,
+    ended,
+    to_bytes,
+)
 from marram.foundation.coding.position import Position
 from marram.shared.sharing import Sharing
 from marram.storage.store.store import Store
@@ -30,7 +37,7 @@ class Changes:
         self._limits = sharing.limits
         self._steps: list[Callable[[Any], None]] | None = []  # None once the batch has ended
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
         """Set a key when the batch commits."""
         key = check_key(key, self._limits.max_key_bytes)
         value = check_value(value, self._limits.max_value_bytes)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from marram.errors import InvalidArgument, Unsupported
 from marram.foundation.coding.batch import DATABASES
 from marram.foundation.env.layout import OWNER_SOCKET
-from marram.shared.opening import LINGER_S, is_url, prepare_shared
+from marram.shared.opening import is_url, prepare_shared
 
 if TYPE_CHECKING:
     from redis import Redis
@@ -116,8 +116,7 @@ def prepare(
     if not isinstance(store, Mapping | None):
         raise InvalidArgument(f"store must be a dict of marram.open()'s options, not {store!r}")
     options = dict(store or {})
-    linger_s = options.pop("linger_s", LINGER_S)
-    return *prepare_shared(directory, linger_s, options), linger_s
+    return prepare_shared(directory, options)
 
 
 def _check_client(options: dict[str, Any]) -> None:

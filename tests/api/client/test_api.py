@@ -180,7 +180,7 @@ def test_a_bad_argument_is_refused_and_changes_nothing(db):
         lambda: db.put(b"k", b"v", ttl=-1.0),
         lambda: db.put(b"k", b"v", ttl=float("nan")),
         lambda: db.put(b"k", b"v", ttl="10"),
-        lambda: db.expire(b"k", 0),
+        lambda: db.expire(b"k", -1),
         lambda: db.put_many({b"k": b"v", b"": b"v"}),
         lambda: db.put_many({b"k": None}),
         lambda: db.compare_and_set(b"k", "text", b"v"),

@@ -29,7 +29,7 @@ class Sent(Exception):
 
 
 class Recorder(AsyncKeyMethods):
-    def call(self, call):
+    def _send(self, call):
         raise Sent(call)
 
 

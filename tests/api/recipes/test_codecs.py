@@ -5,17 +5,19 @@ from __future__ import annotations
 import enum
 import math
 from dataclasses import InitVar, dataclass, field
-from datetime import date, datetime, time
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from typing import Any
+from typing import Any, NewType
 from uuid import UUID
 
+import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from numpy.typing import NDArray
 
 import marram
-from marram.api.recipes.codecs import decoded, encoded, value_codec
+from marram.api.recipes.codecs import REFUSALS, decoded, decoded_many, encoded, value_codec
 from marram.api.recipes.keys import key_codec
 
 INTS = st.integers(-(2**70), 2**70) | st.integers(-300, 300)
@@ -23,6 +25,9 @@ TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=5) | st.text(
     "a\0\x01ÿ", max_size=4
 )
 BYTES = st.binary(max_size=5) | st.lists(st.sampled_from(b"\0\x01\xff"), max_size=4).map(bytes)
+FLOATS = st.floats(allow_nan=False)
+ZONES = st.sampled_from([UTC, timezone(timedelta(hours=-9))])
+TIMES = st.datetimes(datetime(2, 1, 1), datetime(9998, 1, 1), timezones=ZONES)
 KINDS: list[tuple[Any, st.SearchStrategy[Any]]] = [
     (int, INTS),
     (str, TEXTS),
@@ -30,6 +35,13 @@ KINDS: list[tuple[Any, st.SearchStrategy[Any]]] = [
     (tuple[str, int], st.tuples(TEXTS, INTS)),
     (tuple[int, bytes], st.tuples(INTS, BYTES)),
     (tuple[bytes, str, str], st.tuples(BYTES, TEXTS, TEXTS)),
+    (float, FLOATS),
+    (datetime, st.datetimes()),
+    (tuple[datetime, float], st.tuples(TIMES, FLOATS)),
+    (
+        tuple[UUID, date, str],
+        st.tuples(st.sampled_from([UUID(int=0), UUID(int=2**127)]), st.dates(), TEXTS),
+    ),
 ]
 
 
@@ -40,6 +52,7 @@ def test_keys_have_the_order_of_their_bytes_and_come_back(kind, keys, data):
     first, second = data.draw(keys), data.draw(keys)
     one, two = codec.encode(first), codec.encode(second)
     assert codec.decode(one) == first
+    assert codec.decode_all([b"p/" + one, b"p/" + two], 2) == [first, second]
     assert (one < two, one == two) == (first < second, first == second)
 
 
@@ -55,9 +68,53 @@ def test_strange_bytes_are_read_as_the_key_that_has_them_or_refused(kind, data):
     codec = key_codec(kind)
     try:
         key = codec.decode(data)
-    except (ValueError, LookupError):
+    except REFUSALS:
         return
-    assert codec.decode(codec.encode(key)) == key
+    assert key != key or codec.decode(codec.encode(key)) == key  # noqa: PLR0124 - NaN is no key
+
+
+class Level(enum.IntEnum):
+    LOW = 1
+    HIGH = 300
+
+
+def test_keys_are_stored_as_they_always_will_be():
+    noon = datetime(1970, 1, 1, 13, 0, tzinfo=timezone(timedelta(hours=1)))
+    for kind, key, stored in (
+        (tuple[str, int], ("a\0", -1), "6100ff00017ffe"),
+        (float, 1.5, "bff8000000000000"),
+        (float, -1.5, "4007ffffffffffff"),
+        (datetime, noon, "8000000a0eebb0000001"),
+        (datetime, datetime(1970, 1, 1), "80000000000000000000"),
+        (date, date(1, 1, 2), "000002"),
+        (UUID, UUID(int=7), "07".zfill(32)),
+    ):
+        assert key_codec(kind).encode(key).hex() == stored
+
+
+def test_a_type_that_stands_for_another_is_stored_like_it():
+    for kind, given_, read, plain in (
+        (Level, 300, Level.HIGH, 300), (int, Level.LOW, 1, 1), (NewType("Id", int), 5, 5, 5),
+        (int, np.int64(-7), -7, -7), (np.uint8, 7, np.uint8(7), 7), (str, np.str_("a"), "a", "a"),
+        (float, np.float32(0.5), 0.5, 0.5), (float, 3, 3.0, 3.0), (float, -0.0, 0.0, 0.0),
+    ):  # fmt: skip
+        codec = key_codec(kind)
+        assert codec.encode(given_) == key_codec(type(plain)).encode(plain)
+        assert repr(codec.decode(codec.encode(given_))) == repr(read)
+
+
+def test_timestamps_of_pandas_are_datetimes_that_keep_their_nanoseconds():
+    pd = pytest.importorskip("pandas")
+    coarse = pd.Timestamp("2026-03-29 03:00:00.000001", tz="Europe/Berlin")
+    fine = coarse + pd.Timedelta(1, "ns")
+    for codec_of in (key_codec, value_codec):
+        plain, own = codec_of(datetime), codec_of(pd.Timestamp)
+        assert plain.encode(coarse) == own.encode(coarse) == plain.encode(coarse.to_pydatetime())
+        assert own.decode(own.encode(fine)) == fine
+        assert own.encode(coarse) < own.encode(fine)
+        for codec, wrong in ((plain, fine), (plain, pd.NaT), (own, pd.NaT)):
+            with pytest.raises(marram.InvalidArgument):
+                encoded(codec, wrong, "key")
 
 
 @pytest.mark.parametrize(
@@ -65,15 +122,17 @@ def test_strange_bytes_are_read_as_the_key_that_has_them_or_refused(kind, data):
     [
         (int, True), (int, 1.0), (int, "1"), (str, b"a"), (bytes, "a"), (int, 2**800),
         (tuple[str, int], ("a",)), (tuple[str, int], ("a", True)), (tuple[str, int], ["a", 1]),
-        ("str", 1),
+        ("str", 1), (float, math.nan), (float, 2**53 + 1), (float, True), (date, datetime.min),
+        (datetime, date.min), (UUID, str(UUID(int=1))), (int, np.True_), (int, np.float64(1)),
+        (Level, 2), (np.uint8, 256), (np.float32, 0.1),
     ],
 )  # fmt: skip
 def test_a_key_of_another_type_is_refused(kind, key):
     with pytest.raises(marram.InvalidArgument):
-        key_codec(kind).encode(key)
+        encoded(key_codec(kind), key, "key")
 
 
-@pytest.mark.parametrize("kind", [float, list[int], tuple[float, int], "pickle", None, tuple])
+@pytest.mark.parametrize("kind", [bool, list[int], tuple[complex, int], "pickle", None, tuple])
 def test_types_without_an_order_are_no_keys(kind):
     with pytest.raises(marram.InvalidType, match="keys are str"):
         key_codec(kind)
@@ -261,3 +320,78 @@ def test_models_of_pydantic_come_back_whatever_their_fields_are_called_elsewhere
     kind = pydantic.create_model("User", name=(str, one), age=(int, two))
     codec, user = value_codec(kind), kind.model_validate({"userName": "ada", "in": 7})
     assert codec.decode(codec.encode(user)) == user
+
+
+@dataclass
+class Row:
+    size: float
+    tags: list[UUID]
+    inner: Row | None = None
+    when: date | None = None
+
+
+@dataclass(kw_only=True)
+class Named:
+    size: int
+
+
+def test_many_values_are_decoded_as_each_one_is():
+    row = b'{"size":1.5,"tags":["%s"],"inner":null,"when":"2026-01-02"}' % (b"0" * 32)
+    nested = b'{"size":2,"tags":[],"inner":%s,"when":null}' % row
+    for kind, column in (
+        (Row, [row, nested, row]), (Row, [row, b'{"tags":[],"size":0,"other":1}']),
+        (Named, [b'{"size":1}']), ("json", [b"null", b" [null, 1] ", b"null"]),
+        (list[float] | None, [b"[1.5]", b"null", b"[]", b"[2]"]), (str | None, [b'"a"', b"null"]),
+    ):  # fmt: skip
+        codec = value_codec(kind)
+        assert repr(decoded_many(codec, column)) == repr(list(map(codec.decode, column)))
+
+
+def test_values_that_are_json_only_when_joined_are_refused():
+    for column in ([b"[1", b"2]"], [b"1,2"], [b""], [b'"a', b'b"'], [b"[1", b"2]", b"3,4,5"]):
+        with pytest.raises(REFUSALS):
+            decoded_many(value_codec("json"), column)
+    with pytest.raises(REFUSALS):
+        decoded_many(value_codec(list[int]), [b"[1]", b"[true]"])
+
+
+def test_arrays_come_back_with_their_dtype_and_shape_and_may_be_changed():
+    codec, matrix = value_codec("numpy"), np.arange(6, dtype=">i2").reshape(2, 3)
+    assert codec.encode(matrix[:, 1]) == b">i2 2\n\0\x01\0\x04"
+    arrays = [
+        matrix, matrix.T, np.array(1.5), np.empty((0, 3)), np.array(["é", ""]), np.array([True]),
+        np.array(["2026-01-02"], "datetime64[ms]"),
+    ]  # fmt: skip
+    for column in (arrays, *([array, array] for array in arrays)):
+        stored = list(map(codec.encode, column))
+        for found in (decoded_many(codec, stored), map(codec.decode, stored)):
+            for back, array in zip(found, column, strict=True):
+                assert (back.dtype, back.shape) == (array.dtype, array.shape)
+                assert np.array_equal(back, array)
+                assert back.flags.writeable and back.flags.owndata
+
+
+def test_what_is_not_an_array_of_the_type_is_refused():
+    for kind, value in (
+        ("numpy", [1.0]), (np.ndarray, np.array([None])), (NDArray[np.float32], np.zeros(2)),
+        ("numpy", np.zeros(1, "i4,f4")), ("numpy", np.ma.array([1], mask=[True])),
+        (NDArray[np.floating[Any]], np.zeros(2, int)),
+    ):  # fmt: skip
+        with pytest.raises(marram.InvalidType):
+            encoded(value_codec(kind), value, "value")
+    for data in (b"", b"|O8 1\n12345678", b"<f4 2\n1234", b"<f4 -1\n1234", b"<z4 1\n1234"):
+        with pytest.raises(marram.WrongType):
+            decoded(value_codec("numpy"), data, "key")
+
+
+@dataclass
+class Embedded:
+    count: int
+    score: float
+    vector: NDArray[np.float32]
+
+
+def test_a_dataclass_takes_the_numbers_and_arrays_of_numpy():
+    codec = value_codec(Embedded)
+    back = codec.decode(codec.encode(Embedded(np.int64(3), np.float32(0.5), np.ones(2, "f4"))))
+    assert repr(back) == repr(Embedded(3, 0.5, np.ones(2, "f4")))

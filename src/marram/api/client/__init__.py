@@ -4,7 +4,7 @@ One call, `db.expire(key, 60)` on a RemoteDB, from the method to the socket and 
 
     1  The method (key_methods.py; for threads its copy in blocking.py) checks the arguments and
        builds a Call: the command PEXPIRE, and a function that reads the reply.
-    2  RemoteDB.call() passes the Call to the Router, which looks up the shard that owns the key
+    2  RemoteDB._send() passes the Call to the Router, which looks up the shard that owns the key
        in Shards, and takes that shard's Transport. With only one shard, it skips the Router.
     3  The Transport is a Pool. It takes an idle Connection, or opens one to the node that the
        shard's Route names as the leader.

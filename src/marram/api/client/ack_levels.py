@@ -8,11 +8,12 @@ Threading: immutable values and pure functions.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import InitVar, dataclass
 from typing import Any, TypeVar
 
 from marram.api.client.calls import Call, read_int, read_ok
 from marram.errors import Behind, InvalidArgument
+from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
 
@@ -28,20 +29,25 @@ class Acks:
 
     replicas: 1 to 1000.
     on_disk: they must have it on disk; if False, it is enough that they have applied it.
-    timeout_s: how long to wait for them, in seconds; None for the server's default.
+    timeout: how long to wait for them, in seconds; None for the server's default.
+    timeout_s: its former name, and the attribute that has it.
     """
 
     replicas: int
     on_disk: bool = True
     timeout_s: float | None = None
+    timeout: InitVar[Duration | None] = None
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, timeout: Duration | None) -> None:
+        given = self.timeout_s if timeout is None else timeout
+        if given is not None:
+            object.__setattr__(self, "timeout_s", to_seconds(given, "timeout"))
         if isinstance(self.replicas, bool) or not isinstance(self.replicas, int):
             raise InvalidArgument(f"acks is a number of replicas, not {self.replicas!r}")
         if not 0 <= self.replicas <= _REPLICAS_MAX:
             raise InvalidArgument(f"acks must be 0 .. {_REPLICAS_MAX}, not {self.replicas}")
         if self.timeout_s is not None and not 0 < self.timeout_s <= 10**6:
-            raise InvalidArgument(f"timeout_s must be positive, not {self.timeout_s!r}")
+            raise InvalidArgument(f"timeout must be positive, not {given!r}")
 
 
 def checked_acks(acks: int | Acks) -> Acks:

@@ -17,7 +17,8 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, Self, TypeVar, cast, overload
+from itertools import chain
+from typing import Any, Final, Self, TypeVar, cast, overload
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, reached, wait_ms_of
@@ -37,15 +38,24 @@ from marram.api.client.views import (
     AsyncRemoteSnapshot,
     AsyncRemoteTransaction,
     ScannedChunks,
-    count_range,
     snapshot_of,
+    walk_range,
 )
 from marram.api.client.watch import AsyncRemoteSource
 from marram.api.handles.aio_views import AsyncBatch, AsyncScans, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import Opening, ScanArguments
 from marram.api.recipes.methods import AsyncRecipes
 from marram.errors import Behind, CrossSlot, Error, InvalidArgument, NotFound
-from marram.foundation.arguments import check_keyspace, scan_bounds, to_bytes
+from marram.foundation.arguments import (
+    NOT_GIVEN,
+    Duration,
+    check_keyspace,
+    checked_count,
+    renamed,
+    scan_bounds,
+    to_bytes,
+    to_seconds,
+)
 from marram.foundation.coding.position import Position, Positions
 from marram.foundation.protocol.replies import Reply
 from marram.storage.store.counting import type_number
@@ -53,22 +63,26 @@ from marram.storage.tools.verify import Report
 
 T = TypeVar("T")
 
+TIMEOUT_S: Final = 10.0
 
-def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncRemoteDB]:
+
+def connect_async(
+    url: str, *, timeout: Duration | None = TIMEOUT_S, timeout_s: Duration | None = NOT_GIVEN
+) -> Opening[AsyncRemoteDB]:
     """Connect to a server: `async with marram.connect_async("marram://host:port") as db`.
 
     url: as for connect(). An etcd:// URL gives the same methods over etcd.
-    timeout_s: how long to wait for a server that sends nothing, in seconds; None for no limit.
+    timeout: how long to wait for a server that sends nothing, in seconds; None for no limit.
+    timeout_s: its former name.
 
     Raises InvalidArgument at once. Awaiting the result raises ConnectionLost if no server answers,
     and ServerError if the password is wrong.
     """
+    timeout_s = server_timeout(timeout, timeout_s)
     if is_foreign(url):
         from marram.api.client.foreign.aio import connect_async as connect_foreign
 
         return cast("Opening[AsyncRemoteDB]", connect_foreign(url, timeout_s=timeout_s))
-    if timeout_s is not None and not timeout_s > 0:
-        raise InvalidArgument(f"timeout_s must be positive, not {timeout_s!r}")
     target = parse_url(url)
 
     async def connected() -> AsyncRemoteDB:
@@ -77,6 +91,15 @@ def connect_async(url: str, *, timeout_s: float | None = 10.0) -> Opening[AsyncR
         return db
 
     return Opening(connected)
+
+
+def server_timeout(timeout: Duration | None, timeout_s: Duration | None) -> float | None:
+    """Return the timeout of connect(), under either name, in seconds. Raises InvalidArgument."""
+    timeout = renamed("timeout", timeout, TIMEOUT_S, timeout_s)
+    seconds = None if timeout is None else to_seconds(timeout, "timeout")
+    if seconds is not None and not seconds > 0:
+        raise InvalidArgument(f"timeout must be positive, or None for no limit; not {timeout!r}")
+    return seconds
 
 
 def async_handle(target: Target, timeout_s: float | None) -> AsyncRemoteDB:
@@ -130,38 +153,45 @@ class AsyncRemoteDB(
         """
         near = self._home.near
         if near is None or at_least is not None:
-            return await self.read(calls.get(key, default), at_least)
+            return await self._send_read(calls.get(key, default), at_least)
         key = to_bytes(key, "key")
         found = near.get(key)
         if isinstance(found, Unknown):
-            found = await self.call(near.asked(key))
+            found = await self._send(near.asked(key))
         return default if found is None else found
 
     async def put(
-        self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int | Acks = 0
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`.
 
         ttl: the time to live in seconds; None for no expiry.
+        keep_ttl: keep the time to live that the key has; a missing key gets none.
         acks: how many replicas must have the write on disk before this returns; 0 for the server's
         setting. Pass an Acks object for more options.
 
         Raises NoReplicas if too few replicas are connected: nothing has changed then. Raises
         OutcomeUnknown if too few acknowledged the write in time.
         """
-        call = acked(calls.put(key, value, ttl), acks)
+        call = acked(calls.put(key, value, ttl, keep_ttl), acks)
         near = self._home.near
-        if near is not None and ttl is None:
+        if near is not None and ttl is None and not keep_ttl:
             call = near.putting(call)
-        await self.call(call)
+        await self._send(call)
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Delete `key`; return whether it existed."""
-        return await self.call(acked(calls.delete(key), acks))
+        return await self._send(acked(calls.delete(key), acks))
 
     async def contains(self, key: bytes) -> bool:
         """Return whether `key` exists."""
-        return await self.call(calls.exists(key))
+        return await self._send(calls.exists(key))
 
     async def popitem(self) -> Pair:
         """Delete the first key in order, and return it with its value.
@@ -183,7 +213,7 @@ class AsyncRemoteDB(
     async def put_many(
         self,
         items: Mapping[bytes, bytes] | Iterable[Pair],
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         acks: int | Acks = 0,
     ) -> None:
@@ -196,7 +226,7 @@ class AsyncRemoteDB(
         async def put(part: list[int]) -> None:
             chosen = pairs if len(part) == len(pairs) else [pairs[index] for index in part]
             if ttl is None:
-                await self.call(acked(calls.put_many(chosen), acks))
+                await self._send(acked(calls.put_many(chosen), acks))
                 return
             async with self.batch(acks=acks) as batch:
                 for key, value in chosen:
@@ -214,12 +244,12 @@ class AsyncRemoteDB(
         wanted = [to_bytes(key, "key") for key in keys]
         found: list[bytes | None] = [None] * len(wanted)
         if at_least is not None:
-            await self.read(calls.ping(), at_least)
+            await self._send_read(calls.ping(), at_least)
             self._router.shards.check_position(at_least)  # that read may have updated the slot map
 
         async def get(part: list[int]) -> None:
             chosen = wanted if len(part) == len(wanted) else [wanted[index] for index in part]
-            values = await self.call(calls.get_many(chosen))
+            values = await self._send(calls.get_many(chosen))
             if len(part) == len(wanted):
                 found[:] = values
                 return
@@ -244,7 +274,31 @@ class AsyncRemoteDB(
             return sum(await self._router.everywhere(calls.count(), self._home))
         if high is not None and low >= high:  # on the wire an empty bound means none
             return 0
-        return await count_range(partial(self._open_snapshots, None), low, high, type)
+        call = partial(calls.snapshot_count, stop=high, type_=type)
+        return sum(await walk_range(partial(self._open_snapshots, None), low, call))
+
+    async def keys_of(
+        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
+        stop: bytes | None = None, limit: int | None = None,
+    ) -> list[bytes]:  # fmt: skip
+        """Return the keys of a type with start <= key < stop and the prefix, in order.
+
+        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
+        are the keys that scan() leaves out.
+        limit: the most keys to return. Finding them may take a scan of the whole range.
+        """
+        low, high = scan_bounds(prefix, start, stop)
+        most = checked_count(limit, "limit")
+        type_number(type)
+        if high is not None and low >= high:
+            return []
+
+        def is_enough(parts: list[list[bytes]]) -> bool:
+            return most is not None and sum(map(len, parts)) >= most
+
+        call = partial(calls.snapshot_keys, stop=high, type_=type)
+        parts = await walk_range(partial(self._open_snapshots, None), low, call, is_enough)
+        return sorted(chain.from_iterable(parts))[:most]
 
     async def clear(self) -> None:
         """Delete every key of this keyspace, atomically; in a cluster, shard by shard."""
@@ -262,7 +316,7 @@ class AsyncRemoteDB(
 
         return Opening(opened)
 
-    def source(
+    def _watch_source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncRemoteSource:
         """Return the source of events for watch()."""
@@ -296,22 +350,22 @@ class AsyncRemoteDB(
             async with self.snapshot() as snapshot:
                 return snapshot.position
         except CrossSlot:
-            with closing(self.source(b"", None, copies=False)) as source:
+            with closing(self._watch_source(b"", None, copies=False)) as source:
                 await source.begin()
                 return Positions(source.position)
 
     async def ping(self) -> None:
         """Wait for an answer from the server. Raises ConnectionLost."""
-        await self.call(calls.ping())
+        await self._send(calls.ping())
 
     async def promote(self) -> Position:
         """Make a replica a primary, in a new epoch; return the server's position afterwards."""
-        await self.call(calls.promote())
+        await self._send(calls.promote())
         return await self.position()
 
     async def follow(self, host: str, port: int) -> None:
         """Make the server a read-only replica of the server at `host` and frame port `port`."""
-        await self.call(calls.follow(host, port))
+        await self._send(calls.follow(host, port))
 
     async def checkpoint(self) -> None:
         """Have the server write its state to a new generation, and wait until it has."""
@@ -335,12 +389,12 @@ class AsyncRemoteDB(
         server.
         """
         single_answer(await self._router.everywhere(calls.ping(), self._home))
-        return await self.call(calls.backup(name))
+        return await self._send(calls.backup(name))
 
     async def verify(self) -> Report:
         """Have the server read and check every byte of its files; return the report."""
         single_answer(await self._router.everywhere(calls.ping(), self._home))
-        return await self.call(calls.verify())
+        return await self._send(calls.verify())
 
     async def sync(self) -> None:
         """Make all writes so far durable, whatever the server's durability setting."""
@@ -375,41 +429,41 @@ class AsyncRemoteDB(
 
     # -- calls -------------------------------------------------------------------------------------
 
-    def call(self, call: Call[T]) -> Coroutine[Any, Any, T]:
+    def _send(self, call: Call[T]) -> Coroutine[Any, Any, T]:
         """Run one call (calls.py) at the leader of the shard that owns its key."""
         return self._router.run(call, self._home)
 
-    def again(self, call: Call[T], error: Error) -> Coroutine[Any, Any, T]:
-        """Continue call() after a first attempt that raised ConnectionLost or Redirected."""
+    def _send_again(self, call: Call[T], error: Error) -> Coroutine[Any, Any, T]:
+        """Continue _send() after a first attempt that raised ConnectionLost or Redirected."""
         return self._router.retry(call, self._home, error)
 
-    async def each(
+    async def _send_each(
         self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
     ) -> list[Reply]:
         """Run one command for each key, and return the replies; see Router.each()."""
         return await self._router.each(keys, self._home, command)
 
-    async def by_group(
+    async def _send_by_shard(
         self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
     ) -> None:
         """Run one call for each shard. call_of: makes it from the indexes of the shard's keys."""
 
         async def run(part: list[int]) -> None:
-            await self.call(call_of(part))
+            await self._send(call_of(part))
 
         await self._router.by_shard(keys, self._home, run)
 
-    async def everywhere(self, call: Call[T]) -> list[T]:
+    async def _send_everywhere(self, call: Call[T]) -> list[T]:
         """Run a call at every shard, and return their values."""
         return await self._router.everywhere(call, self._home)
 
-    async def read(self, call: Call[T], at_least: Position | None) -> T:
+    async def _send_read(self, call: Call[T], at_least: Position | None) -> T:
         """Run a read once the server has reached `at_least`, if that is given. Raises Behind."""
         if at_least is None:
-            return await self.call(call)
+            return await self._send(call)
         self._router.shards.check_position(at_least)
         with suppress(Behind):  # wait only 1 ms on the connection that other tasks share
-            return await self.call(reached(call, at_least, 1))
+            return await self._send(reached(call, at_least, 1))
         return await self._home.run_alone(reached(call, at_least, wait_ms_of(self.timeout_s)))
 
     def _chunks(self, wanted: ScanArguments, at_least: Position | None) -> ScannedChunks:
@@ -418,5 +472,5 @@ class AsyncRemoteDB(
     async def _open_snapshots(self, at_least: Position | None) -> list[SnapshotConnection]:
         """Open a snapshot of each shard. Raises Behind."""
         if at_least is not None:
-            await self.read(calls.ping(), at_least)
+            await self._send_read(calls.ping(), at_least)
         return await self._router.ask_all_shards(self._home, snapshot_of)

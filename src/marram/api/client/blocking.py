@@ -28,6 +28,7 @@ from marram.api.client.calls import (
     read_int,
     read_value,
 )
+from marram.api.client.elements import in_one_step
 from marram.api.client.near_cache import Unknown
 from marram.api.client.waiting import block_on, each, rows
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
@@ -35,7 +36,12 @@ from marram.api.handles.mapping import Ordered, Writable
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.api.recipes.counting import added, check_step
 from marram.errors import InvalidArgument, NotFound, ServerError
-from marram.foundation.arguments import check_seconds, to_bytes
+from marram.foundation.arguments import (
+    NOT_GIVEN,
+    Duration,
+    expiry_ms,
+    to_bytes,
+)
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
 from marram.storage.tools.verify import Report
@@ -60,11 +66,11 @@ class RemoteMethods(ABC):
     _home: Pool | None
 
     @abstractmethod
-    def call(self, call: Call[T]) -> T:
+    def _send(self, call: Call[T]) -> T:
         """Run one call (calls.py) at the leader of the shard that owns its key."""
 
     @abstractmethod
-    def read(self, call: Call[T], at_least: Position | None) -> T:
+    def _send_read(self, call: Call[T], at_least: Position | None) -> T:
         """Run a read once the server has reached `at_least`, if that is given. Raises Behind."""
 
     # -- generated from here on --
@@ -85,19 +91,26 @@ class RemoteMethods(ABC):
             return block_on(self._db.get(key, default, at_least=at_least))
         near = self._home.near
         if near is None or at_least is not None:
-            return self.read(calls.get(key, default), at_least)
+            return self._send_read(calls.get(key, default), at_least)
         key = to_bytes(key, "key")
         found = near.get(key)
         if isinstance(found, Unknown):
-            found = self.call(near.asked(key))
+            found = self._send(near.asked(key))
         return default if found is None else found
 
     def put(
-        self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int | Acks = 0
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`.
 
         ttl: the time to live in seconds; None for no expiry.
+        keep_ttl: keep the time to live that the key has; a missing key gets none.
         acks: how many replicas must have the write on disk before this returns; 0 for the server's
         setting. Pass an Acks object for more options.
 
@@ -105,19 +118,19 @@ class RemoteMethods(ABC):
         OutcomeUnknown if too few acknowledged the write in time.
         """
         if self._home is None:
-            block_on(self._db.put(key, value, ttl, acks=acks))
+            block_on(self._db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks))
         else:
-            call = acked(calls.put(key, value, ttl), acks)
+            call = acked(calls.put(key, value, ttl, keep_ttl), acks)
             near = self._home.near
-            if near is not None and ttl is None:
+            if near is not None and ttl is None and (not keep_ttl):
                 call = near.putting(call)
-            self.call(call)
+            self._send(call)
 
     def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Delete `key`; return whether it existed."""
         if self._home is None:
             return block_on(self._db.delete(key, acks=acks))
-        return self.call(acked(calls.delete(key), acks))
+        return self._send(acked(calls.delete(key), acks))
 
     def popitem(self) -> Pair:
         """Delete the first key in order, and return it with its value.
@@ -129,7 +142,7 @@ class RemoteMethods(ABC):
     def put_many(
         self,
         items: Mapping[bytes, bytes] | Iterable[Pair],
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         acks: int | Acks = 0,
     ) -> None:
@@ -164,6 +177,22 @@ class RemoteMethods(ABC):
         """
         return block_on(self._db.count(prefix, start, stop, type=type))
 
+    def keys_of(
+        self,
+        type: str | None = None,
+        prefix: bytes = b"",
+        start: bytes | None = None,
+        stop: bytes | None = None,
+        limit: int | None = None,
+    ) -> list[bytes]:
+        """Return the keys of a type with start <= key < stop and the prefix, in order.
+
+        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
+        are the keys that scan() leaves out.
+        limit: the most keys to return. Finding them may take a scan of the whole range.
+        """
+        return block_on(self._db.keys_of(type, prefix, start, stop, limit))
+
     def clear(self) -> None:
         """Delete every key of this keyspace, atomically; in a cluster, shard by shard."""
         block_on(self._db.clear())
@@ -196,7 +225,7 @@ class RemoteMethods(ABC):
         if self._home is None:
             block_on(self._db.ping())
         else:
-            self.call(calls.ping())
+            self._send(calls.ping())
 
     def promote(self) -> Position:
         """Make a replica a primary, in a new epoch; return the server's position afterwards."""
@@ -207,7 +236,7 @@ class RemoteMethods(ABC):
         if self._home is None:
             block_on(self._db.follow(host, port))
         else:
-            self.call(calls.follow(host, port))
+            self._send(calls.follow(host, port))
 
     def checkpoint(self) -> None:
         """Have the server write its state to a new generation, and wait until it has."""
@@ -249,58 +278,66 @@ class RemoteMethods(ABC):
         block_on(self._db.close())
 
     def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int | Acks = 0
+        self,
+        key: bytes,
+        expected: bytes | None,
+        new: bytes | None,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
     ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
         expected: None means that the key must be missing.
-        new: None deletes the key. A new value has no time to live.
+        new: None deletes the key.
+        ttl, keep_ttl: as for put(). Without either, the new value has no time to live.
         acks: as for put().
         """
         if self._home is None:
-            return block_on(self._db.compare_and_set(key, expected, new, acks=acks))
-        key = checked_key(key)
-        command = [b"COMMITIF", b"1", key]
-        if expected is None:
-            command.append(b"IFNX")
-        else:
-            command += (b"IFEQ", to_bytes(expected, "expected value"))
-        if new is not None:
-            command += (b"1", b"PUT", key, checked_value(new), b"0")
-        elif expected is None:
-            command.append(b"0")
-        else:
-            command += (b"1", b"DEL", key)
-        return self.call(acked(Call([command], read_bool, writes=True, key=key), acks))
+            return block_on(
+                self._db.compare_and_set(key, expected, new, ttl=ttl, keep_ttl=keep_ttl, acks=acks)
+            )
+        call = calls.compare_and_set(key, expected, new, calls.expiry_words(ttl, keep_ttl))
+        return self._send(acked(call, acks))
 
-    def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
+    def increment(
+        self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
+    ) -> int:
         """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        A missing key counts as 0, or raises NotFound with create=False. The time to live is kept.
+        ttl: the time to live of a key that this call creates. An existing key keeps its own.
+
+        A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
         if self._home is None:
-            return block_on(self._db.increment(key, by, create=create))
+            return block_on(self._db.increment(key, by, ttl=ttl, create=create))
         name = checked_key(key)
 
         def read_sum(replies: list[Reply]) -> int:
             try:
-                return read_int(replies)
+                return read_int(replies[-1:])
             except ServerError as error:
                 if error.code != "ERR":
                     raise
                 raise InvalidArgument(f"{name!r}: {str(error).partition(' ')[2]}") from None
 
         incrby = (b"INCRBY", name, b"%d" % check_step(by))
+        expiry = calls.expiry_words(ttl)
         if create:
-            return self.call(Call([incrby], read_sum, writes=True, key=name))
+            call = Call([incrby], read_sum, writes=True, key=name)
+            if expiry:
+                call = in_one_step(
+                    call._replace(commands=[(b"SET", name, b"0", b"NX", *expiry), incrby])
+                )
+            return self._send(call)
         while True:
-            seen = self.call(calls.get(name, None))
+            seen = self._send(calls.get(name, None))
             if seen is None:
                 raise NotFound(repr(key))
             total = added(seen, by)
-            cas = (b"CAS", name, seen, b"%d" % total, b"KEEPTTL")
-            if self.call(Call([cas], read_bool, writes=True, key=name)):
+            if self._send(calls.compare_and_set(name, seen, b"%d" % total, [b"KEEPTTL"])):
                 return total
 
     def ttl(self, key: bytes) -> float | None:
@@ -311,26 +348,31 @@ class RemoteMethods(ABC):
         if self._home is None:
             return block_on(self._db.ttl(key))
         key = checked_key(key)
-        left_ms = self.call(Call([(b"PTTL", key)], read_int, key=key))
+        left_ms = self._send(Call([(b"PTTL", key)], read_int, key=key))
         if left_ms == -2:
             raise NotFound(repr(key))
         return None if left_ms == -1 else left_ms / 1000
 
-    def expire(self, key: bytes, seconds: float) -> bool:
-        """Make `key` expire in `seconds`; return whether the key exists."""
+    def expire(
+        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
+
+        seconds: the former name of `ttl`.
+        """
         if self._home is None:
-            return block_on(self._db.expire(key, seconds))
-        left_ms = check_seconds(seconds, "seconds")
+            return block_on(self._db.expire(key, ttl, seconds=seconds))
+        left_ms = expiry_ms(ttl, seconds)
         key = checked_key(key)
         command = (b"PEXPIRE", key, b"%d" % left_ms)
-        return self.call(Call([command], read_bool, writes=True, key=key))
+        return self._send(Call([command], read_bool, writes=True, key=key))
 
     def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""
         if self._home is None:
             return block_on(self._db.persist(key))
         key = checked_key(key)
-        return self.call(Call([(b"PERSIST", key)], read_bool, writes=True, key=key))
+        return self._send(Call([(b"PERSIST", key)], read_bool, writes=True, key=key))
 
     def pop(self, key: bytes, default: Any = MISSING) -> bytes | Any:
         """Delete `key` and return its value, atomically.
@@ -340,7 +382,7 @@ class RemoteMethods(ABC):
         if self._home is None:
             return block_on(self._db.pop(key, default))
         key = checked_key(key)
-        value = self.call(Call([(b"GETDEL", key)], read_value, writes=True, key=key))
+        value = self._send(Call([(b"GETDEL", key)], read_value, writes=True, key=key))
         if value is not None:
             return value
         if default is MISSING:
@@ -353,7 +395,7 @@ class RemoteMethods(ABC):
             return block_on(self._db.setdefault(key, default))
         key, default = (checked_key(key), checked_value(default))
         command = (b"SET", key, default, b"NX", b"GET")
-        value = self.call(Call([command], read_value, writes=True, key=key))
+        value = self._send(Call([command], read_value, writes=True, key=key))
         return default if value is None else value
 
     def scan(
@@ -405,7 +447,7 @@ class RemoteBatch:
         """Use batch() of a handle."""
         self._waited = waited
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
         """Set a key when the batch commits."""
         self._waited.put(key, value, ttl)
 
@@ -509,7 +551,7 @@ class RemoteTransaction(Writable):
         """Use transaction() of a handle."""
         self._waited = waited
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
         """Set a key when the transaction commits."""
         self._waited.put(key, value, ttl)
 

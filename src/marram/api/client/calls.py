@@ -23,7 +23,9 @@ from marram.api.client.refusals import refusal
 from marram.commands.call import Call as Call  # noqa: PLC0414 - re-exported
 from marram.errors import Error, InvalidArgument, ProtocolError
 from marram.foundation.arguments import (
+    Duration,
     check_key,
+    check_no_ttl,
     check_seconds,
     check_value,
     checked_count,
@@ -61,13 +63,40 @@ def get(key: bytes, default: Any) -> Call[Any]:
     return Call([(b"GET", key)], read, key=key)
 
 
-def put(key: bytes, value: bytes, ttl: float | None) -> Call[None]:
-    """SET, with PX where there is a ttl."""
+def put(key: bytes, value: bytes, ttl: Duration | None, keep_ttl: bool = False) -> Call[None]:
+    """SET."""
     key = checked_key(key)
     command = [b"SET", key, checked_value(value)]
-    if ttl is not None:
-        command += (b"PX", b"%d" % check_seconds(ttl, "ttl"))
+    if ttl is not None or keep_ttl:
+        command += expiry_words(ttl, keep_ttl)
     return Call([command], read_ok, writes=True, key=key)
+
+
+def expiry_words(ttl: Duration | None, keep_ttl: bool = False) -> tuple[bytes, ...]:
+    """Return the options of SET and CAS for a time to live. Raises InvalidArgument."""
+    if keep_ttl:
+        check_no_ttl(ttl)
+        return (b"KEEPTTL",)
+    return () if ttl is None else (b"PX", b"%d" % check_seconds(ttl, "ttl"))
+
+
+def compare_and_set(
+    key: bytes, expected: bytes | None, new: bytes | None, expiry: Sequence[bytes]
+) -> Call[bool]:
+    """CAS, SET NX or COMMITIF: whether the value was as expected. expiry: from expiry_words()."""
+    key = checked_key(key)
+    check = [b"IFNX"] if expected is None else [b"IFEQ", to_bytes(expected, "expected value")]
+    if new is None:
+        write = [b"0"] if expected is None else [b"1", b"DEL", key]
+        command = [b"COMMITIF", b"1", key, *check, *write]
+    elif not expiry:
+        command = [b"COMMITIF", b"1", key, *check, b"1", b"PUT", key, checked_value(new), b"0"]
+    elif expected is not None:
+        command = [b"CAS", key, check[1], checked_value(new), *expiry]
+    else:
+        command = [b"SET", key, checked_value(new), b"NX", b"GET", *expiry]
+        return Call([command], lambda replies: read_value(replies) is None, writes=True, key=key)
+    return Call([command], read_bool, writes=True, key=key)
 
 
 def delete(key: bytes) -> Call[bool]:
@@ -102,7 +131,7 @@ def get_many(keys: Iterable[bytes]) -> Call[list[bytes | None]]:
 
 
 def pairs_of(
-    items: Mapping[bytes, bytes] | Iterable[Pair], ttl: float | None, *, is_split: bool
+    items: Mapping[bytes, bytes] | Iterable[Pair], ttl: Duration | None, *, is_split: bool
 ) -> list[Pair]:
     """Return the argument of put_many() as a list.
 
@@ -393,6 +422,21 @@ def snapshot_count(
     return Call([command], read)
 
 
+def snapshot_keys(
+    snapshot: Opened, start: bytes, stop: bytes | None, type_: str | None
+) -> Call[tuple[bytes | None, list[bytes]]]:
+    """SNAPSHOT KEYS: where to go on, or None at the end; and the keys before that."""
+    command = [b"SNAPSHOT", b"KEYS", snapshot.id, start, stop or b""]
+    if type_ is not None:
+        command += (b"TYPE", type_.encode())
+
+    def read(replies: list[Reply]) -> tuple[bytes | None, list[bytes]]:
+        onward, keys = _fields(replies[0], 2)
+        return optional_bytes(onward), _strings(keys)
+
+    return Call([command], read)
+
+
 class Slices:
     """A cursor that walks through a range, one slice at a time. [low, high) is still to be read.
 
@@ -497,7 +541,7 @@ class Writes:
         """Whether a write has a ttl, whose deadline is computed from the server's clock."""
         return bool(self._ttls)
 
-    def put(self, key: bytes, value: bytes, ttl: float | None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None) -> None:
         """Add a PUT; its ttl counts from the commit."""
         key, value = checked_key(key), checked_value(value)
         if ttl is not None:

@@ -50,7 +50,7 @@ def _answers(replies: Sequence[Reply]) -> list[Reply]:
 
 
 class _Calls(Protocol):
-    async def call(self, call: Call[T]) -> T: ...
+    async def _send(self, call: Call[T]) -> T: ...
 
 
 class AsyncRemoteElements(AsyncElements):
@@ -60,6 +60,6 @@ class AsyncRemoteElements(AsyncElements):
 
     def _runs(self: _Calls, key: bytes) -> tuple[AsyncRun, bytes]:
         async def run(call: Call[T], /) -> T:
-            return await self.call(in_one_step(call))
+            return await self._send(in_one_step(call))
 
         return run, checked_key(key)

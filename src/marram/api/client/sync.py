@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from marram.api.client.aio import AsyncRemoteDB
+from marram.api.client.aio import TIMEOUT_S, AsyncRemoteDB, server_timeout
 from marram.api.client.blocking import RemoteMethods, RemoteTransaction
 from marram.api.client.calls import Call
 from marram.api.client.elements import in_one_step
@@ -32,9 +32,10 @@ from marram.api.handles.element_methods import Run
 from marram.api.handles.elements import Elements
 from marram.api.handles.loading import Portion
 from marram.api.handles.mapping import WholeStore
-from marram.api.handles.watch import Watch
+from marram.api.handles.watch import Watch, checked_timeout
 from marram.api.recipes.blocking import Recipes
 from marram.errors import InvalidArgument, Unsupported
+from marram.foundation.arguments import NOT_GIVEN, Duration
 from marram.foundation.coding.position import Position
 from marram.foundation.protocol.replies import Reply
 
@@ -44,21 +45,28 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def connect(url: str, *, timeout_s: float | None = 10.0, max_connections: int = 16) -> RemoteDB:
+def connect(
+    url: str,
+    *,
+    timeout: Duration | None = TIMEOUT_S,
+    max_connections: int = 16,
+    timeout_s: Duration | None = NOT_GIVEN,
+) -> RemoteDB:
     """Connect to a server: marram://[:password@]host[:port][/keyspace].
 
     For a cluster, list several nodes with commas between them; the client finds the leader.
     etcd://host[:port][/prefix] gives the same methods over etcd, except those that docs/etcd.md
     lists.
 
-    timeout_s: how long to wait for a server that sends nothing, in seconds; None for no limit.
+    timeout: how long to wait for a server that sends nothing, in seconds; None for no limit.
     max_connections: how many calls may be in flight at once; further threads wait. Each open
     snapshot or transaction has a connection in addition to these.
+    timeout_s: the former name of `timeout`.
 
     Raises InvalidArgument, ConnectionLost if no server answers, and ServerError if the password is
     wrong.
     """
-    db = handle(url, timeout_s, max_connections)
+    db = handle(url, server_timeout(timeout, timeout_s), max_connections)
     try:
         db.ping()
     except BaseException:
@@ -74,8 +82,6 @@ def handle(to: str | Target, timeout_s: float | None = 10.0, max_connections: in
     """
     if max_connections < 1:
         raise InvalidArgument(f"max_connections must be at least 1, not {max_connections}")
-    if timeout_s is not None and not timeout_s > 0:
-        raise InvalidArgument(f"timeout_s must be positive, not {timeout_s!r}")
     if isinstance(to, str) and is_foreign(to):
         from marram.api.client.foreign.aio import opened
 
@@ -102,7 +108,8 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         after: str | Position | None = None,
         *,
         snapshot: bool = False,
-        timeout_s: float | None = None,
+        timeout: Duration | None = None,
+        timeout_s: Duration | None = NOT_GIVEN,
     ) -> Watch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
@@ -110,7 +117,10 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
         or a change of leader. This call and the iteration raise LogGone, or ConnectionLost if no
         server answers within the handle's timeout.
         """
-        return Watch(BlockingSource(self._db.source(prefix, after, copies=snapshot)), timeout_s)
+        timeout_s = checked_timeout(timeout, timeout_s)
+        return Watch(
+            BlockingSource(self._db._watch_source(prefix, after, copies=snapshot)), timeout_s
+        )
 
     def __len__(self) -> int:
         return self.count()
@@ -121,31 +131,38 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
 
     # -- calls -------------------------------------------------------------------------------------
 
-    def call(self, call: Call[T]) -> T:
+    def _send(self, call: Call[T]) -> T:
         """Run one call (calls.py) at the leader of the shard that owns its key."""
         home = self._home
         if home is None or home.shards.slots is not None or not call.commands:
-            return block_on(self._db.call(call))
+            return block_on(self._db._send(call))
         try:
             return home.run_blocking(call)  # as Router.run() does, without its coroutines
         except LOST as error:
-            return block_on(self._own().again(call, error))
+            return block_on(self._own()._send_again(call, error))
 
-    def each(self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]) -> list[Reply]:
+    def _send_each(
+        self, keys: Sequence[bytes], command: Callable[[int], Sequence[bytes]]
+    ) -> list[Reply]:
         """Run one command for each key, and return the replies; see Router.each()."""
-        return block_on(self._own().each(keys, command))
+        return block_on(self._own()._send_each(keys, command))
 
-    def by_group(self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]) -> None:
+    def _send_by_shard(
+        self, keys: Sequence[bytes], call_of: Callable[[list[int]], Call[None]]
+    ) -> None:
         """Run one call for each shard. call_of: makes it from the indexes of the shard's keys."""
-        block_on(self._own().by_group(keys, call_of))
+        block_on(self._own()._send_by_shard(keys, call_of))
 
-    def everywhere(self, call: Call[T]) -> list[T]:
+    def _send_everywhere(self, call: Call[T]) -> list[T]:
         """Run a call at every shard, and return their values."""
-        return block_on(self._own().everywhere(call))
+        return block_on(self._own()._send_everywhere(call))
 
     @property
     def _portion(self) -> Portion:
         return self._db._portion
+
+    if TYPE_CHECKING:
+        call = _send
 
     def _own(self) -> AsyncRemoteDB:
         """Return the asynchronous handle. Raises Unsupported if it is on a foreign engine."""
@@ -153,9 +170,13 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
             raise Unsupported("only marram's own servers do that")
         return self._db
 
-    def read(self, call: Call[T], at_least: Position | None) -> T:
+    def _send_read(self, call: Call[T], at_least: Position | None) -> T:
         """Run a read once the server has reached `at_least`, if that is given. Raises Behind."""
-        return self.call(call) if at_least is None else block_on(self._own().read(call, at_least))
+        return (
+            self._send(call)
+            if at_least is None
+            else block_on(self._own()._send_read(call, at_least))
+        )
 
     def _runs(self, key: bytes) -> tuple[Run, bytes]:
         _, key = self._db._runs(key)
@@ -163,7 +184,7 @@ class RemoteDB(RemoteMethods, Elements, WholeStore, Recipes[RemoteTransaction]):
 
     def _run(self, call: Call[T], /) -> T:
         """Run a collection's call. This is a method so that it can be pickled with the handle."""
-        return self.call(in_one_step(call))
+        return self._send(in_one_step(call))
 
     # -- a handle ----------------------------------------------------------------------------------
 

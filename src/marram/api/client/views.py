@@ -21,7 +21,7 @@ from typing import Final, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, checked_acks
-from marram.api.client.calls import Pair, Slices, Writes
+from marram.api.client.calls import Call, Opened, Pair, Slices, Writes
 from marram.api.client.reads import Overlay, ReadsAndWrites
 from marram.api.client.route import LOST, Redirected
 from marram.api.client.router import Router, SnapshotConnection, Transport
@@ -49,27 +49,33 @@ async def snapshot_of(transport: Transport) -> SnapshotConnection:
     return await transport.open_snapshot()
 
 
-async def count_range(
+async def walk_range(
     open_: Callable[[], Awaitable[list[SnapshotConnection]]],
-    start: bytes, stop: bytes | None, type_: str | None,
-) -> int:  # fmt: skip
-    """Count the keys of a range in all shards; start again if a server is lost.
+    start: bytes,
+    call_at: Callable[[Opened, bytes], Call[tuple[bytes | None, T]]],
+    is_enough: Callable[[list[T]], bool] = lambda _: False,
+) -> list[T]:
+    """Follow a cursor through a range in all shards; start again if a server is lost.
 
     open_: opens a snapshot of each shard.
+    call_at: makes the call for a cursor. That returns the next cursor, and a part of the result.
+    is_enough: whether one shard's parts so far make its others unnecessary.
     """
 
-    async def attempt() -> int:
-        snapshots, total = await open_(), 0
+    async def attempt() -> list[T]:
+        snapshots = await open_()
+        found: list[T] = []
         try:
             for snapshot in snapshots:
                 at: bytes | None = start
-                while at is not None:
-                    call = calls.snapshot_count(snapshot.opened, at, stop, type_)
-                    at, found = await _of_snapshot(snapshot.run(call))
-                    total += found
+                parts: list[T] = []
+                while at is not None and not is_enough(parts):
+                    at, part = await _of_snapshot(snapshot.run(call_at(snapshot.opened, at)))
+                    parts.append(part)
+                found += parts
         finally:
             await _close_all(snapshots)
-        return total
+        return found
 
     for _ in range(_TRIES - 1):
         with suppress(*LOST):

@@ -36,7 +36,7 @@ from marram.api.handles.watch import parse_after
 from marram.api.recipes.methods import AsyncRecipes
 from marram.commands.call import Call
 from marram.errors import Error
-from marram.foundation.arguments import scan_bounds, to_bytes
+from marram.foundation.arguments import Duration, scan_bounds, to_bytes
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.event import Scope
 from marram.foundation.coding.position import Position
@@ -191,10 +191,24 @@ class AsyncDB(
                 await self._await_commit()
 
     async def put(
-        self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
+        acks: int = 0,
     ) -> None:
-        """Set `key` to `value`. ttl: the time to live in seconds; None for no expiry."""
-        await self._run(self._db.put, key, value, ttl, acks=acks)
+        """Set `key` to `value`.
+
+        ttl: the time to live in seconds; None for no expiry.
+        keep_ttl: keep the time to live that the key has; a missing key gets none.
+        """
+        try:
+            self._db.put(key, value, ttl, keep_ttl=keep_ttl, acks=acks)
+        finally:
+            if self._committer.noted:
+                await self._await_commit()
 
     async def delete(self, key: bytes, *, acks: int = 0) -> bool:
         """Delete `key`; return whether it existed."""
@@ -227,7 +241,7 @@ class AsyncDB(
     async def put_many(
         self,
         items: Mapping[bytes, bytes] | Iterable[Pair],
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         acks: int = 0,
     ) -> None:
@@ -256,6 +270,20 @@ class AsyncDB(
             return await self._in_thread(lambda: self._blocking._count_slowly(counted))
         return found
 
+    async def keys_of(
+        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
+        stop: bytes | None = None, limit: int | None = None,
+    ) -> list[bytes]:  # fmt: skip
+        """Return the keys of a type with start <= key < stop and the prefix, in order.
+
+        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
+        are the keys that scan() leaves out.
+        limit: the most keys to return. Finding them may take a scan of the whole range.
+        """
+        return await self._in_thread(
+            lambda: self._blocking.keys_of(type, prefix, start, stop, limit)
+        )
+
     async def clear(self) -> None:
         """Delete every key of this keyspace, atomically."""
         await self._run(self._db.clear)
@@ -273,7 +301,7 @@ class AsyncDB(
 
         return Opening(opened)
 
-    def source(
+    def _watch_source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncLocalSource:
         """Return the source of events for watch()."""

@@ -14,6 +14,10 @@ from typing import Any, ParamSpec, TypeVar
 
 from marram.api.embedded.db import DB
 from marram.api.handles.element_calls import MISSING
+from marram.foundation.arguments import (
+    NOT_GIVEN,
+    Duration,
+)
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -33,22 +37,36 @@ class AsyncDBKeyMethods(ABC):
     # -- generated from here on --
 
     async def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int = 0
+        self,
+        key: bytes,
+        expected: bytes | None,
+        new: bytes | None,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        acks: int = 0,
     ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
         expected: None means that the key must be missing.
-        new: None deletes the key. A new value has no time to live.
+        new: None deletes the key.
+        ttl, keep_ttl: as for put(). Without either, the new value has no time to live.
         """
-        return await self._run(self._db.compare_and_set, key, expected, new, acks=acks)
+        return await self._run(
+            self._db.compare_and_set, key, expected, new, ttl=ttl, keep_ttl=keep_ttl, acks=acks
+        )
 
-    async def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
+    async def increment(
+        self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
+    ) -> int:
         """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        A missing key counts as 0, or raises NotFound with create=False. The time to live is kept.
+        ttl: the time to live of a key that this call creates. An existing key keeps its own.
+
+        A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
-        return await self._run(self._db.increment, key, by, create=create)
+        return await self._run(self._db.increment, key, by, ttl=ttl, create=create)
 
     async def ttl(self, key: bytes) -> float | None:
         """Return the seconds until `key` expires, or None if it has no time to live.
@@ -57,9 +75,14 @@ class AsyncDBKeyMethods(ABC):
         """
         return await self._run(self._db.ttl, key)
 
-    async def expire(self, key: bytes, seconds: float) -> bool:
-        """Make `key` expire in `seconds`; return whether the key exists."""
-        return await self._run(self._db.expire, key, seconds)
+    async def expire(
+        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
+
+        seconds: the former name of `ttl`.
+        """
+        return await self._run(self._db.expire, key, ttl, seconds=seconds)
 
     async def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""

@@ -38,17 +38,21 @@ from marram.api.embedded.transaction import DBBatch, Transaction, WriteBatch
 from marram.api.embedded.watch import LocalSource
 from marram.api.handles.element_calls import MISSING
 from marram.api.handles.mapping import WholeStore
-from marram.api.handles.watch import Watch, parse_after
+from marram.api.handles.watch import Watch, checked_timeout, parse_after
 from marram.api.recipes.blocking import Recipes
 from marram.api.recipes.counting import added
 from marram.errors import Error, InvalidArgument, NotFound
 from marram.foundation.arguments import (
+    NOT_GIVEN,
+    Duration,
     check_key,
     check_keyspace,
+    check_no_ttl,
     check_seconds,
     check_value,
     checked_columns,
     checked_count,
+    expiry_ms,
     scan_bounds,
     to_bytes,
 )
@@ -62,7 +66,7 @@ from marram.foundation.env.layout import MEMBER, ROLE
 from marram.foundation.env.uninterrupted import shielded, shielded_if_plain
 from marram.foundation.options import options_from
 from marram.storage.engines.contract import Progress
-from marram.storage.store.counting import Counted, count, count_at_once, type_number
+from marram.storage.store.counting import Counted, count, count_at_once, list_keys, type_number
 from marram.storage.store.store import Store
 from marram.storage.store.wait_queue import ThreadListener
 from marram.storage.tools.backup import backup as backup_store
@@ -127,12 +131,20 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
     # -- single keys; get(), put() and delete() are in KeyMethods ----------------------------------
 
     def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int = 0
+        self,
+        key: bytes,
+        expected: bytes | None,
+        new: bytes | None,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        acks: int = 0,
     ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
         expected: None means that the key must be missing.
-        new: None deletes the key. A new value has no time to live.
+        new: None deletes the key.
+        ttl, keep_ttl: as for put(). Without either, the new value has no time to live.
         """
         if acks:
             raise no_replicas_error()
@@ -141,29 +153,38 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
             expected = to_bytes(expected, "expected value")
         if new is not None:
             new = check_value(new, self._max_value)
+        if keep_ttl:
+            check_no_ttl(ttl)
+        deadline_ms = self._deadline_ms(ttl)
 
         def change(entry: Stored | None) -> list[Change] | None:
             if (None if entry is None else string_of(entry)) != expected:
                 return None
             if new is None:
                 return [] if entry is None else [delete(self._keyspace, key)]
-            return [put(self._keyspace, key, new)]
+            until_ms = deadline_of(entry) if keep_ttl and entry is not None else deadline_ms
+            return [put(self._keyspace, key, new, until_ms)]
 
         return self._modify(key, change)
 
-    def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
+    def increment(
+        self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
+    ) -> int:
         """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        A missing key counts as 0, or raises NotFound with create=False. The time to live is kept.
+        ttl: the time to live of a key that this call creates. An existing key keeps its own.
+
+        A missing key counts as 0, or raises NotFound with create=False.
         Raises InvalidArgument if the value is not an integer, or the sum does not fit in 64 bits.
         """
         sums: list[int] = []
+        first_deadline_ms = self._deadline_ms(ttl)
 
         def change(entry: Stored | None) -> list[Change] | None:
             if entry is None and not create:
                 return None
             sums.append(added(None if entry is None else string_of(entry), by))
-            deadline_ms = 0 if entry is None else deadline_of(entry)
+            deadline_ms = first_deadline_ms if entry is None else deadline_of(entry)
             return [put(self._keyspace, key, b"%d" % sums[0], deadline_ms)]
 
         key = check_key(key, self._max_key)
@@ -188,13 +209,20 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         deadline_ms = deadline_of(entry)
         return (deadline_ms - now_ms) / 1000 if deadline_ms else None
 
-    def expire(self, key: bytes, seconds: float) -> bool:
-        """Make `key` expire in `seconds`; return whether the key exists."""
+    def expire(
+        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
+
+        seconds: the former name of `ttl`.
+        """
         key = check_key(key, self._max_key)
-        deadline_ms = self._store.now_ms() + check_seconds(seconds, "seconds")
+        left_ms = expiry_ms(ttl, seconds)
+        deadline_ms = self._store.now_ms() + left_ms
+        step = expire(self._keyspace, key, deadline_ms) if left_ms else delete(self._keyspace, key)
 
         def change(entry: Stored | None) -> list[Change] | None:
-            return None if entry is None else [expire(self._keyspace, key, deadline_ms)]
+            return None if entry is None else [step]
 
         return self._modify(key, change)
 
@@ -214,7 +242,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
     def put_many(
         self,
         items: Mapping[bytes, bytes] | Iterable[tuple[bytes, bytes]],
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         acks: int = 0,
     ) -> None:
@@ -222,7 +250,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         if acks:
             raise no_replicas_error()
         pairs = items.items() if isinstance(items, Mapping) else items
-        deadline_ms = 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
+        deadline_ms = self._deadline_ms(ttl)
         keys, values = checked_columns(pairs, self._max_key, self._max_value)
         if deadline_ms:
             rows = zip(keys, values, strict=True)
@@ -274,6 +302,23 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         counted = Counted(self._keyspace, *scan_bounds(prefix, start, stop), type_number(type))
         found = self._count_at_once(counted)
         return self._count_slowly(counted) if found is None else found
+
+    @shielded
+    def keys_of(
+        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
+        stop: bytes | None = None, limit: int | None = None,
+    ) -> list[bytes]:  # fmt: skip
+        """Return the keys of a type with start <= key < stop and the prefix, in order.
+
+        type: "string", "hash", "list", "set", "zset" or "stream"; None for all but strings, which
+        are the keys that scan() leaves out.
+        limit: the most keys to return. Finding them may take a scan of the whole range.
+        """
+        where = (self._keyspace, *scan_bounds(prefix, start, stop))
+        limit = checked_count(limit, "limit")
+        keys, sequence = list_keys(self._store, where, type_number(type), limit)
+        self._wait(sequence)
+        return keys
 
     def batch(self, *, acks: int = 0) -> WriteBatch:
         """`with db.batch() as b`: collect puts and deletes, and commit them atomically.
@@ -341,18 +386,21 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         after: str | Position | None = None,
         *,
         snapshot: bool = False,
-        timeout_s: float | None = None,
+        timeout: Duration | None = None,
+        timeout_s: Duration | None = NOT_GIVEN,
     ) -> Watch:
         """Iterate over the changes of keys with the prefix: in commit order, each exactly once.
 
         after: resume after this position, which is an event's or db.position. None starts now.
         snapshot: if `after` is None or no longer in the log, start with a copy of all keys. A
         "delete_range" event comes before the copy.
-        timeout_s: end the iteration if no event arrives for so many seconds; None waits for ever.
+        timeout: end the iteration if no event arrives for so many seconds; None waits for ever.
+        timeout_s: its former name.
 
         Raises LogGone if the changes after `after` are no longer kept; the option replica_log_bytes
         sets how much is. Iterating raises it, too, if the reader falls that far behind.
         """
+        timeout_s = checked_timeout(timeout, timeout_s)
         scope = Scope(self._keyspace, to_bytes(prefix, "prefix"))
         source = LocalSource(
             self._store, scope, parse_after(after), ThreadListener(), copies=snapshot
@@ -519,6 +567,9 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         raise Error("a DB owns its directory and cannot be pickled; pass the path and open it")
 
     # -- private -----------------------------------------------------------------------------------
+
+    def _deadline_ms(self, ttl: Duration | None) -> int:
+        return 0 if ttl is None else self._store.now_ms() + check_seconds(ttl, "ttl")
 
     @shielded_if_plain
     def _write(self, batch: Batch) -> None:

@@ -19,9 +19,16 @@ from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from marram.errors import Behind, InvalidArgument, Moved, Reentered, StoreFailed, StoreFull
-from marram.foundation.arguments import check_key, check_seconds, check_value, to_bytes
+from marram.foundation.arguments import (
+    Duration,
+    check_key,
+    check_no_ttl,
+    check_seconds,
+    check_value,
+    to_bytes,
+)
 from marram.foundation.coding.batch import delete_of, put_of
-from marram.foundation.coding.entry import Stored, string_of
+from marram.foundation.coding.entry import Stored, deadline_of, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
 from marram.foundation.env.api import Env
@@ -108,20 +115,46 @@ class KeyMethods:
             return entry
         return default if entry is None else self._unwrap(key, entry, default)
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int = 0) -> None:
+    def put(
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
+        acks: int = 0,
+    ) -> None:
         """Set `key` to `value`, and return once that is as durable as the options require.
 
         ttl: the time to live in seconds; None for no expiry.
+        keep_ttl: keep the time to live that the key has; a missing key gets none.
         acks: how many replicas must have the write. An embedded store has none, so it must be 0.
 
         Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
         if the write may have happened.
         """
-        if acks:
-            raise no_replicas_error()
+        if keep_ttl or acks != 0:  # HOT: compiled, comparing with 0 is cheaper than a truth test
+            if acks:
+                raise no_replicas_error()
+            if keep_ttl:
+                check_no_ttl(ttl)
+                self._put_keeping_ttl(key, value)
+                return
         self._put(key, value, ttl)
 
-    def _put(self, key: bytes, value: bytes, ttl: float | None) -> None:
+    def _put_keeping_ttl(self, key: bytes, value: bytes) -> None:
+        key = check_key(key, self._max_key)
+        value = check_value(value, self._max_value)
+        store = self._store
+        self._writer.group_commit.check_outermost()
+        with store.lock:
+            store.check_open()
+            entry = live_entry(store, self._keyspace, key)
+            deadline_ms = 0 if entry is None else deadline_of(entry)
+            sequence = store.write(put_of(None, self._keyspace, key, value, deadline_ms))
+        self._wait(sequence)
+
+    def _put(self, key: bytes, value: bytes, ttl: Duration | None) -> None:
         key = check_key(key, self._max_key)
         value = check_value(value, self._max_value)
         self._writer.group_commit.check_outermost()

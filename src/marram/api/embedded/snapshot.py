@@ -15,6 +15,7 @@ from itertools import chain
 from typing import Any, Self, TypeVar, overload
 
 from marram.api.embedded.key_methods import Wait
+from marram.api.handles.hiding import Hiding
 from marram.api.handles.mapping import Ordered
 from marram.errors import InvalidArgument
 from marram.foundation.arguments import checked_count, scan_bounds, to_bytes
@@ -39,13 +40,15 @@ _MISSING: Any = object()
 _RELEASED: Any = Absent(InvalidArgument("the snapshot is closed"))
 
 
-class Snapshot(Ordered):
+class Snapshot(Ordered, Hiding):
     """A read-only view of the store at one point in time.
 
     Close it, so that old versions can be dropped.
     """
 
     __slots__ = ("_keyspace", "_now_ms", "_pin", "_sequence", "_store", "is_closed")
+
+    _hidden = ("entries", "first", "held", "pin")
 
     def __init__(self, store: Store, keyspace: int, wait: Wait) -> None:
         """Use DB.snapshot(). Returns once the snapshot's position is committed."""

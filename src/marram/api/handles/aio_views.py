@@ -11,25 +11,26 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterable, Iterable
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, overload
+from typing import Any, ClassVar, Protocol, Self, TypeVar, overload
 
 from marram.api.handles.aio_watch import AsyncSource, AsyncWatch
+from marram.api.handles.hiding import Hiding
 from marram.api.handles.loading import PORTION, Items, Pair, Portion, async_batches
 from marram.api.handles.opening import CHUNK_ROWS, Chunks, Keys, Lists, Rows, ScanArguments
+from marram.api.handles.watch import checked_timeout
+from marram.foundation.arguments import NOT_GIVEN, Duration
 from marram.foundation.coding.entry import WrongType
 from marram.foundation.coding.position import Position
-
-if TYPE_CHECKING:
-    from marram.foundation.arguments import Duration
 
 T = TypeVar("T")
 
 
-class AsyncScans(ABC):
+class AsyncScans(Hiding):
     """The methods of a handle that iterate: over its keys, their changes, or pairs to store."""
 
     __slots__ = ()
 
+    _hidden = ("pool", "target")
     _portion: ClassVar[Portion] = PORTION
 
     async def load(
@@ -102,21 +103,25 @@ class AsyncScans(ABC):
         after: str | Position | None = None,
         *,
         snapshot: bool = False,
-        timeout_s: float | None = None,
+        timeout: Duration | None = None,
+        timeout_s: Duration | None = NOT_GIVEN,
     ) -> AsyncWatch:
         """`async for event in db.watch()`: iterate over changes as they are committed.
 
         The arguments are those of DB.watch(). The feed starts when the watch is awaited, entered
         with `async with`, or asked for its first event; LogGone is raised then.
         """
-        return AsyncWatch(self.source(prefix, after, copies=snapshot), timeout_s)
+        timeout_s = checked_timeout(timeout, timeout_s)
+        return AsyncWatch(self._watch_source(prefix, after, copies=snapshot), timeout_s)
 
     @abstractmethod
     async def put_many(self, items: Items, ttl: Any = None, *, acks: Any = 0) -> None:
         """Set many keys in one atomic batch."""
 
     @abstractmethod
-    def source(self, prefix: bytes, after: str | Position | None, *, copies: bool) -> AsyncSource:
+    def _watch_source(
+        self, prefix: bytes, after: str | Position | None, *, copies: bool
+    ) -> AsyncSource:
         """Return the source of events for watch()."""
 
     @abstractmethod
@@ -126,7 +131,7 @@ class AsyncScans(ABC):
 class Collects(Protocol):
     """Collects the changes of a transaction."""
 
-    def put(self, key: bytes, value: bytes, ttl: float | None) -> object:
+    def put(self, key: bytes, value: bytes, ttl: Any) -> object:
         """Add a put. Raises InvalidType, InvalidArgument."""
         ...
 
@@ -150,7 +155,7 @@ class AsyncBatch(ABC):
 
     __slots__ = ()
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
         """Set a key when the batch commits."""
         self._changes.put(key, value, ttl)
 
@@ -272,7 +277,7 @@ class AsyncTransaction(_AsyncView):
 
     __slots__ = ()
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> None:
+    def put(self, key: bytes, value: bytes, ttl: Duration | None = None) -> None:
         """Set a key when the transaction commits."""
         self._writes.put(key, value, ttl)
 

@@ -5,7 +5,7 @@ Threading: everything on its event loop.
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Awaitable, Generator
 from typing import Any, Protocol, Self
 
 from marram.api.handles.watch import BufferedWatch, Closable
@@ -24,10 +24,24 @@ class AsyncSource(Closable, Protocol):
         ...
 
 
+class _Done:
+    """An awaitable that has nothing to wait for. Unlike a coroutine, it need not be awaited."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[Any, Any, None]:
+        yield from ()
+
+
 class AsyncWatch(BufferedWatch[AsyncSource]):
     """Like Watch, for `async for`. `await` and `async with` start it, and raise LogGone."""
 
     __slots__ = ()
+
+    def close(self) -> Awaitable[None]:  # type: ignore[override]
+        """End the iteration at once; idempotent. It may be awaited, as every other close() is."""
+        super().close()
+        return _Done()
 
     def __aiter__(self) -> Self:
         return self

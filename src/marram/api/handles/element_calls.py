@@ -29,7 +29,7 @@ from marram.errors import (
     ProtocolError,
     ServerError,
 )
-from marram.foundation.arguments import check_seconds, to_bytes
+from marram.foundation.arguments import NOT_GIVEN, Duration, expiry_ms, to_bytes
 from marram.foundation.protocol.replies import ErrorReply, Reply, SetReply
 
 T = TypeVar("T")
@@ -118,12 +118,15 @@ def hash_increment(key: bytes, field: bytes, by: int = 1) -> Call[int]:
     return _changes(key, [b"HINCRBY", key, _field(field), _whole(by, "by")], _int)
 
 
-def hash_expire(key: bytes, field: bytes, seconds: float) -> Call[bool]:
-    """Make `field` expire in `seconds`; return whether it exists.
+def hash_expire(
+    key: bytes, field: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+) -> Call[bool]:
+    """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
     Setting the field again removes its time to live. The time is capped at a thousand years.
+    seconds: the former name of `ttl`.
     """
-    left_ms = min(check_seconds(seconds, "seconds"), _LONGEST_MS)
+    left_ms = min(expiry_ms(ttl, seconds), _LONGEST_MS)
     command = [b"HPEXPIRE", key, b"%d" % left_ms, *_one(field)]
     return _changes(key, command, lambda reply: _first(reply) > 0)
 

@@ -15,6 +15,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from marram.api.handles import element_calls as calls
 from marram.api.handles.element_calls import MISSING, Items, Scores
 from marram.commands.call import Call
+from marram.foundation.arguments import NOT_GIVEN, Duration
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -101,12 +102,15 @@ class HashMethods(Keyed[Run]):
         """
         return self._run(calls.hash_increment(self.key, field, by))
 
-    def expire(self, field: bytes, seconds: float) -> bool:
-        """Make `field` expire in `seconds`; return whether it exists.
+    def expire(
+        self, field: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
         Setting the field again removes its time to live. The time is capped at a thousand years.
+        seconds: the former name of `ttl`.
         """
-        return self._run(calls.hash_expire(self.key, field, seconds))
+        return self._run(calls.hash_expire(self.key, field, ttl, seconds=seconds))
 
     def persist(self, field: bytes) -> bool:
         """Remove the time to live of `field`; return whether it had one."""
@@ -169,12 +173,15 @@ class AsyncHashMethods(Keyed[AsyncRun]):
         """
         return await self._run(calls.hash_increment(self.key, field, by))
 
-    async def expire(self, field: bytes, seconds: float) -> bool:
-        """Make `field` expire in `seconds`; return whether it exists.
+    async def expire(
+        self, field: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `field` expire in `ttl` seconds, or now for 0; return whether it exists.
 
         Setting the field again removes its time to live. The time is capped at a thousand years.
+        seconds: the former name of `ttl`.
         """
-        return await self._run(calls.hash_expire(self.key, field, seconds))
+        return await self._run(calls.hash_expire(self.key, field, ttl, seconds=seconds))
 
     async def persist(self, field: bytes) -> bool:
         """Remove the time to live of `field`; return whether it had one."""

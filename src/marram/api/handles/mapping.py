@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any, Protocol
 
+from marram.api.handles.hiding import Hiding
 from marram.api.handles.loading import PORTION, Items, Portion, batches
 from marram.api.recipes.pairs import ScannedItems, ScannedValues
 from marram.errors import InvalidArgument, NotFound
@@ -87,10 +88,12 @@ class Writable(Readable):
         self.delete(key)
 
 
-class WholeStore(Ordered, MutableMapping[bytes, bytes]):
+class WholeStore(Ordered, Hiding, MutableMapping[bytes, bytes]):
     """A store as a MutableMapping. Unlike a dict, it equals only itself, and is always true."""
 
     __slots__ = ()
+
+    _hidden = ("commit", "store")
 
     def __setitem__(self: _Writes, key: bytes, value: bytes) -> None:
         self.put(key, value)

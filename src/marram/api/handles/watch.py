@@ -14,6 +14,7 @@ from collections import deque
 from typing import Generic, Protocol, Self, TypeVar
 
 from marram.errors import InvalidArgument, InvalidType
+from marram.foundation.arguments import Duration, renamed, to_seconds
 from marram.foundation.coding.event import Event, FeedPosition, read_feed_position
 from marram.foundation.coding.position import Position
 
@@ -45,7 +46,7 @@ class BufferedWatch(Generic[S]):
     def __init__(self, source: S, timeout_s: float | None) -> None:
         """timeout_s: end the iteration if no event arrives for so long; None waits for ever."""
         self._source = source
-        self._timeout_s = checked_timeout(timeout_s)
+        self._timeout_s = timeout_s
         self._events: deque[Event] = deque()
         self._is_open = True
 
@@ -96,8 +97,10 @@ def parse_after(after: str | Position | None) -> FeedPosition | None:
         raise InvalidArgument(str(error)) from None
 
 
-def checked_timeout(timeout_s: float | None) -> float | None:
-    """Return the `timeout_s` argument of watch(). Raises InvalidArgument."""
-    if timeout_s is not None and (isinstance(timeout_s, bool) or not timeout_s >= 0):
-        raise InvalidArgument(f"timeout_s must be a number of seconds, not {timeout_s!r}")
-    return timeout_s
+def checked_timeout(timeout: Duration | None, timeout_s: Duration | None) -> float | None:
+    """Return the timeout of watch(), under either name, in seconds. Raises InvalidArgument."""
+    timeout = renamed("timeout", timeout, None, timeout_s)
+    seconds = None if timeout is None else to_seconds(timeout, "timeout")
+    if seconds is not None and not seconds >= 0:
+        raise InvalidArgument(f"timeout must be 0 or more seconds, not {timeout!r}")
+    return seconds

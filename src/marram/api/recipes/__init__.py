@@ -21,10 +21,16 @@ Locks, queues and memoization
     memo.py         memoize(): caches the results of functions
 
 Typed views
-    typed.py        typed(): a mapping with typed keys and values
+    coded.py        what a view contains; encodes arguments and decodes results
+    aio_typed.py    typed(): a view with typed keys and values, for asyncio
+    typed.py        the same for threads, as a mapping; partly generated
+    typed_watch.py  the change feed of a view
+    sampling.py     the random choice of sample()
     keys.py         order-preserving encodings of keys
+    key_fields.py   splits encoded keys; compiled
     codecs.py       encodings of values
     shapes.py       converts dataclasses to and from JSON
+    arrays.py       the encoding of numpy arrays
 
 Used by the handles themselves
     counting.py     the integers of increment()

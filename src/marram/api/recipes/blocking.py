@@ -168,14 +168,16 @@ class Recipes(Generic[Tx]):
     def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> TypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
-        key: str, int, bytes, or a tuple[...] of these.
-        value: "json", "msgpack", "str", "bytes", a dataclass, or a pydantic or msgspec class.
+        key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
+        value: "json", "msgpack", "str", "bytes", "numpy", or a type: int, list[str],
+        NDArray[float32], a dataclass, a class of pydantic or msgspec, and the like.
         prefix: what all keys of the view start with; it sees no other keys.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
-        from marram.api.recipes.typed import TypedDB, codecs_of
+        from marram.api.recipes.coded import codecs_of
+        from marram.api.recipes.typed import TypedDB
 
         return TypedDB(self, *codecs_of(key, value, prefix))
 
@@ -266,7 +268,9 @@ class Queue(Generic[V]):
     def take(self, timeout: Duration | None) -> Job[V] | None: ...
 
     @overload
-    def take(self, *, timeout_s: Duration | None) -> Job[V] | None: ...
+    def take(
+        self, timeout: Duration | None = None, *, timeout_s: Duration | None
+    ) -> Job[V] | None: ...
 
     def take(
         self, timeout: Duration | None = None, *, timeout_s: Duration | None = NOT_GIVEN

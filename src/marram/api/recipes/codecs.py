@@ -3,6 +3,7 @@
     "bytes" "str"           unchanged; text in UTF-8
     "json"                  any JSON value; decoded by json.loads(), so a tuple comes back as a list
     "msgpack"               the same plus bytes, and more compact; needs the package msgspec
+    "numpy", NDArray[...]   dtype, shape and the raw elements (arrays.py); needs the package numpy
     a pydantic class        JSON, validated by pydantic; also list[...] of one, and similar types
     a msgspec class         JSON, validated by msgspec
     any other type          JSON through shapes.py: dataclasses, numbers, lists, dicts, X | None
@@ -17,16 +18,20 @@ Threading: pure functions; codecs hold no state.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, Generic, TypeVar, get_args
+from typing import Any, Final, Generic, NamedTuple, TypeVar, get_args
 
+from marram.api.recipes.arrays import Arrays, is_array
 from marram.errors import Error, InvalidType, Unsupported
 from marram.foundation.coding.entry import WrongType
 
 T = TypeVar("T")
+
+REFUSALS: Final = (ValueError, TypeError, LookupError, ArithmeticError)
+"""What a decoder raises for bytes that are not of its type."""
 
 
 @dataclass(frozen=True)  # no slots: CPython 3.11 fails on Codec[int](...) of a generic class then
@@ -42,9 +47,13 @@ class Codec(Generic[T]):
 
 @dataclass(frozen=True)
 class KindCodec(Codec[T]):
-    """The codec for a name or a type. It is pickled as that name or type."""
+    """The codec for a name or a type. It is pickled as that name or type.
+
+    decode_many: decode() for one or more values at once, which is faster.
+    """
 
     kind: Any
+    decode_many: Callable[[Sequence[bytes]], list[T]]
 
     def __reduce__(self) -> Any:
         return value_codec, (self.kind,)
@@ -64,8 +73,15 @@ def decoded(codec: Codec[Any], data: bytes, key: object) -> Any:
     """Decode a value. key: where it is stored, for the error. Raises WrongType."""
     try:
         return codec.decode(data)
-    except (ValueError, TypeError, LookupError, ArithmeticError) as error:
+    except REFUSALS as error:
         raise WrongType(f"{key!r} is not of this view: {error}") from error
+
+
+def decoded_many(codec: Codec[T], column: Sequence[bytes]) -> list[T]:
+    """Decode one or more values. After one of REFUSALS, decoded() tells which value is wrong."""
+    if isinstance(codec, KindCodec):
+        return codec.decode_many(column)
+    return list(map(codec.decode, column))
 
 
 def to_json(value: Any, errors: str = "strict") -> bytes:
@@ -87,11 +103,20 @@ def value_codec(kind: Any) -> Codec[Any]:
     """
     if isinstance(kind, Codec):
         return kind
-    codec = _build_codec(kind)
-    return KindCodec(codec.encode, codec.decode, kind)
+    encode, decode, decode_many = _functions_of(kind)
+    decode_many = decode_many or (lambda column: list(map(decode, column)))
+    return KindCodec(encode, decode, kind, decode_many)
 
 
-def _build_codec(kind: Any) -> Codec[Any]:
+class _Functions(NamedTuple):
+    """The functions of a KindCodec. decode_many: None if it has no faster way than decode()."""
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+    decode_many: Callable[[Sequence[bytes]], list[Any]] | None = None
+
+
+def _functions_of(kind: Any) -> _Functions:
     if isinstance(kind, str):
         if kind not in CODECS:
             raise InvalidType(f"{kind!r} is no codec: there are {', '.join(sorted(CODECS))}")
@@ -100,6 +125,8 @@ def _build_codec(kind: Any) -> Codec[Any]:
         return CODECS[kind.__name__]()
     if kind is Any:
         return _json()
+    if is_array(kind):
+        return _numpy(kind)
     if _has_attribute(kind, "__pydantic_core_schema__"):
         pydantic = import_module("pydantic")
         if tuple(map(int, pydantic.VERSION.split(".")[:2])) < _PYDANTIC:
@@ -107,22 +134,37 @@ def _build_codec(kind: Any) -> Codec[Any]:
                               "it has to be 2.11 or newer")  # fmt: skip
         adapter = pydantic.TypeAdapter(kind)
         # Write the fields' own names: a model may use other aliases for input than for output.
-        return Codec(
+        return _Functions(
             partial(adapter.dump_json, by_alias=False, round_trip=True, warnings="error"),
             partial(adapter.validate_json, by_alias=True, by_name=True),
         )
     if _has_attribute(kind, "__struct_config__"):
         msgspec = import_module("msgspec")
-        return Codec(
+        return _Functions(
             lambda value: msgspec.json.encode(msgspec.convert(value, kind)),
             msgspec.json.Decoder(kind).decode,
         )
     from marram.api.recipes.shapes import shape_of
 
     shape = shape_of(kind)
-    return Codec(
-        lambda value: to_json(shape.write(value)), lambda data: shape.read(json.loads(data))
+    return _Functions(
+        lambda value: to_json(shape.write(value)),
+        lambda data: shape.read(json.loads(data)),
+        lambda column: shape.read_all(_loads_many(column)),
     )
+
+
+def _loads_many(column: Sequence[bytes]) -> list[Any]:
+    """Parse JSON values as one array, which avoids 1 us a value. Raises ValueError.
+
+    Broken values could join to a valid array: b"[1" and b"2]". So a null is put between
+    them, which must come out as every second item.
+    """
+    items = json.loads(b"[%s]" % b",null,".join(column))
+    if len(items) != 2 * len(column) - 1 or items[1::2].count(None) != len(column) - 1:
+        raise ValueError("a value is not JSON")
+    found: list[Any] = items[::2]
+    return found
 
 
 def _has_attribute(kind: Any, mark: str) -> bool:
@@ -141,27 +183,32 @@ def _only(kind: type, encode: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     return checked
 
 
-def _bytes() -> Codec[bytes]:
-    return Codec(_only(bytes, bytes), bytes)
+def _bytes() -> _Functions:
+    return _Functions(_only(bytes, bytes), bytes, list)
 
 
-def _str() -> Codec[str]:
-    return Codec(_only(str, str.encode), bytes.decode)
+def _str() -> _Functions:
+    return _Functions(_only(str, str.encode), bytes.decode)
 
 
-def _json() -> Codec[Any]:
-    return Codec(to_json, json.loads)
+def _json() -> _Functions:
+    return _Functions(to_json, json.loads, _loads_many)
 
 
-def _msgpack() -> Codec[Any]:
+def _msgpack() -> _Functions:
     try:
         msgpack = import_module("msgspec").msgpack
     except ModuleNotFoundError as error:
         raise Unsupported('the codec "msgpack" needs msgspec: pip install msgspec') from error
-    return Codec(msgpack.encode, msgpack.decode)
+    return _Functions(msgpack.encode, msgpack.decode)
 
 
-CODECS: Final[dict[str, Callable[[], Codec[Any]]]] = {
-    "bytes": _bytes, "str": _str, "json": _json, "msgpack": _msgpack,
+def _numpy(kind: Any = None) -> _Functions:
+    arrays = Arrays(kind)
+    return _Functions(arrays.encode, arrays.decode, arrays.decode_many)
+
+
+CODECS: Final[dict[str, Callable[[], _Functions]]] = {
+    "bytes": _bytes, "str": _str, "json": _json, "msgpack": _msgpack, "numpy": _numpy,
 }  # fmt: skip
-"""For each codec name, the function that creates the codec."""
+"""For each codec name, what returns its functions."""

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 from marram.foundation.arguments import Duration
 
 if TYPE_CHECKING:
+    from marram.api.recipes.aio_typed import AsyncTypedDB
     from marram.api.recipes.codecs import Codec
     from marram.api.recipes.lock import AsyncLock
     from marram.api.recipes.memo import Memoize
     from marram.api.recipes.queue import AsyncQueue
-    from marram.api.recipes.typed import AsyncTypedDB
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -157,13 +157,15 @@ class AsyncRecipes(Generic[Tx]):
     def typed(self, key: Any, value: Any, prefix: bytes | str = b"") -> AsyncTypedDB[Any, Any]:
         """Return a view of this store with typed keys and values, as an ordered mapping.
 
-        key: str, int, bytes, or a tuple[...] of these.
-        value: "json", "msgpack", "str", "bytes", a dataclass, or a pydantic or msgspec class.
+        key: str, bytes, int, float, datetime, date, UUID, or a tuple[...] of these.
+        value: "json", "msgpack", "str", "bytes", "numpy", or a type: int, list[str],
+        NDArray[float32], a dataclass, a class of pydantic or msgspec, and the like.
         prefix: what all keys of the view start with; it sees no other keys.
 
         `key` and `value` may also be a marram.Codec, which is a pair of functions. Raises
         InvalidType if there is no codec for a type, and Unsupported if a package is missing.
         """
-        from marram.api.recipes.typed import AsyncTypedDB, codecs_of
+        from marram.api.recipes.aio_typed import AsyncTypedDB
+        from marram.api.recipes.coded import codecs_of
 
         return AsyncTypedDB(self, *codecs_of(key, value, prefix))

@@ -153,7 +153,9 @@ class AsyncQueue(Generic[V]):
     @overload
     async def take(self, timeout: Duration | None) -> AsyncJob[V] | None: ...
     @overload
-    async def take(self, *, timeout_s: Duration | None) -> AsyncJob[V] | None: ...
+    async def take(
+        self, timeout: Duration | None = None, *, timeout_s: Duration | None
+    ) -> AsyncJob[V] | None: ...
     async def take(
         self, timeout: Duration | None = None, *, timeout_s: Duration | None = NOT_GIVEN
     ) -> AsyncJob[V] | None:

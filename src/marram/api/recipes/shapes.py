@@ -3,12 +3,15 @@
     bool int float str None Any      the JSON value; an int is accepted for a float if a float can
                                      represent it
     datetime date time UUID Decimal  a string, as by str(), with a T between date and time
-    bytes                            a string in base 64
+    pandas.Timestamp                 the same, with its nanoseconds
+    bytes, numpy arrays              a string in base 64; of an array, its encoding (arrays.py)
     list[X]  set[X]  tuple[X, ...]   an array; for tuple[X, Y], with exactly these items
     dict[str, X]                     an object
     X | Y | None                     the first type that fits; reading must choose the same one
     a dataclass                      an object with the fields that __init__() takes
     an enum                          its value
+
+numpy's numbers are accepted for int and float, and a Timestamp without nanoseconds for datetime.
 
 A missing field gets its default, and an unknown field is ignored. So a class can gain fields with
 defaults, or lose any field, and still read older data. Every other mismatch raises ValueError with
@@ -24,23 +27,38 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import inspect
 import types
 import typing
 from base64 import b64decode, b64encode
 from collections.abc import Callable
 from datetime import date, datetime, time
 from decimal import Decimal
+from functools import partial
+from itertools import chain, islice
+from numbers import Real
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 from uuid import UUID  # noqa: TID251 - only the type
 
+from marram.api.recipes.arrays import Arrays, is_array
 from marram.errors import InvalidType
 
 
 class Shape(NamedTuple):
-    """The conversions of one type to JSON values and back. Both raise ValueError."""
+    """The conversions of one type to JSON values and back. They raise ValueError.
+
+    read_column: a shortcut for read_all(), which returns None where it does not apply.
+    """
 
     write: Callable[[Any], Any]
     read: Callable[[Any], Any]
+    read_column: Callable[[list[Any]], list[Any] | None] = lambda column: None
+
+    def read_all(self, column: list[Any]) -> list[Any]:
+        """Read many values. This may return `column` itself if none needs a conversion."""
+        found = self.read_column(column)
+        return list(map(self.read, column)) if found is None else found
 
 
 def shape_of(kind: Any) -> Shape:
@@ -54,7 +72,11 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
     if plain is not None:
         return plain
     if kind is Any:
-        return Shape(_same, _same)
+        return Shape(_same, _same, _same)
+    if hasattr(kind, "__supertype__"):  # a NewType
+        return _shape(kind.__supertype__, known)
+    if is_array(kind):
+        return _array(Arrays(kind))
     origin, parts = typing.get_origin(kind), typing.get_args(kind)
     if kind in (list, set, frozenset, dict):
         origin, parts = kind, (str, Any) if kind is dict else (Any,)
@@ -72,7 +94,10 @@ def _shape(kind: Any, known: dict[Any, Shape]) -> Shape:
         shapes = [_shape(part, known) for part in parts]
         if int in parts:  # an int that no float represents exactly must be read as the int
             shapes = [Shape(_exact, _exact) if shape is _FLOAT else shape for shape in shapes]
-        return _union(shapes)
+        union = _union(shapes)
+        return _optional(union, shapes[0]) if parts[1:] == (types.NoneType,) else union
+    if isinstance(kind, type) and issubclass(kind, datetime) and hasattr(kind, "nanosecond"):
+        return _text(kind, kind.isoformat, kind)
     if isinstance(kind, type) and issubclass(kind, enum.Enum):
         return _enum(kind)
     if isinstance(kind, type) and dataclasses.is_dataclass(kind):
@@ -96,7 +121,22 @@ def _exactly(kind: type) -> Shape:
             raise ValueError(f"{value!r:.60} is no {kind.__name__}")
         return value
 
-    return Shape(check, check)
+    return Shape(check, check, partial(_if_all, kind))
+
+
+def _if_all(kind: type, column: list[Any]) -> list[Any] | None:
+    """Return the column if all its values have exactly this type."""
+    return column if set(map(type, column)) <= {kind} else None
+
+
+def _builtin(value: Any) -> Any:
+    """Return one of numpy's numbers as an int or float; anything else as it is."""
+    is_number = isinstance(value, Real) and hasattr(value, "dtype") and value.dtype.kind in "iuf"
+    return value.item() if is_number else value
+
+
+def _write_int(value: Any) -> Any:
+    return value if type(value) is int else _INT.write(_builtin(value))
 
 
 def _nearest(value: Any) -> float:
@@ -111,13 +151,17 @@ def _nearest(value: Any) -> float:
 
 def _exact(value: Any) -> float:
     """Return a number as a float. Raises ValueError if that would change its value."""
+    if type(value) is float:
+        return value
+    value = _builtin(value)
     found = _nearest(value)
     if type(value) is int and found != value:
         raise ValueError(f"no float has the value {value}")
     return found
 
 
-_FLOAT: Final = Shape(_exact, _nearest)
+_INT: Final = _exactly(int)
+_FLOAT: Final = Shape(_exact, _nearest, partial(_if_all, float))
 
 
 def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -> Shape:
@@ -129,14 +173,23 @@ def _text(kind: type, write: Callable[[Any], str], read: Callable[[str], Any]) -
         except (ValueError, ArithmeticError) as error:
             raise ValueError(f"{value!r:.60} is no {kind.__name__}") from error
 
-    return Shape(lambda value: write(_exactly(kind).write(value)), parse)
+    check = _exactly(kind).write
+    return Shape(lambda value: write(check(value)), parse)
+
+
+def _write_datetime(value: Any) -> str:
+    if type(value) is not datetime and getattr(value, "nanosecond", None) != 0:
+        raise ValueError(f"{value!r:.60} is no datetime, and no Timestamp in whole microseconds")
+    return datetime.isoformat(value)
 
 
 _PLAIN: Final[dict[Any, Shape]] = {
-    **{kind: _exactly(kind) for kind in (bool, int, str, types.NoneType)},
+    **{kind: _exactly(kind) for kind in (bool, str, types.NoneType)},
+    int: _INT._replace(write=_write_int),
     None: _exactly(types.NoneType),
     float: _FLOAT,
-    **{kind: _text(kind, kind.isoformat, kind.fromisoformat) for kind in (datetime, date, time)},
+    **{kind: _text(kind, kind.isoformat, kind.fromisoformat) for kind in (date, time)},
+    datetime: _text(datetime, str, datetime.fromisoformat)._replace(write=_write_datetime),
     **{kind: _text(kind, str, kind) for kind in (UUID, Decimal)},
     bytes: _text(
         bytes, lambda value: b64encode(value).decode(), lambda text: b64decode(text, validate=True)
@@ -150,6 +203,14 @@ def _at(place: object, work: Callable[[Any], Any], value: Any) -> Any:
         return work(value)
     except ValueError as error:
         raise ValueError(f"{place}: {error}") from None
+
+
+def _array(arrays: Arrays) -> Shape:
+    text = _PLAIN[bytes]
+    return Shape(
+        lambda value: text.write(arrays.encode(value)),
+        lambda value: arrays.decode(text.read(value)),
+    )
 
 
 def _enum(kind: Any) -> Shape:
@@ -175,7 +236,17 @@ def _list(item: Shape) -> Shape:
             _at(index, work, part) for index, part in enumerate(_instance(value, list))
         ]
 
-    return Shape(each(item.write), each(item.read))
+    def read_column(column: list[Any]) -> list[Any] | None:
+        if _if_all(list, column) is None:
+            return None
+        parts = list(chain.from_iterable(column))
+        found = item.read_all(parts)
+        if found is parts:
+            return column
+        rest = iter(found)
+        return [list(islice(rest, len(value))) for value in column]
+
+    return Shape(each(item.write), each(item.read), read_column)
 
 
 def _as_list(kind: Any, item: Shape) -> Shape:
@@ -236,6 +307,20 @@ def _union(shapes: list[Shape]) -> Shape:
     return Shape(write, lambda value: first(readers, value)[1])
 
 
+def _optional(union: Shape, item: Shape) -> Shape:
+    """Return the Shape of `X | None`, given that of the union and that of X."""
+
+    def read_column(column: list[Any]) -> list[Any]:
+        present = [value for value in column if value is not None]
+        found = item.read_all(present)
+        if found is present:
+            return column
+        rest = iter(found)
+        return [None if value is None else next(rest) for value in column]
+
+    return union._replace(read_column=read_column)
+
+
 def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
     shapes: dict[str, Shape] = {}
     fields = [field for field in dataclasses.fields(kind) if field.init]
@@ -255,7 +340,19 @@ def _dataclass(kind: Any, known: dict[Any, Shape]) -> Shape:
         except TypeError as error:  # a field is missing and has no default
             raise ValueError(str(error)) from None
 
-    known[kind] = shape = Shape(write, read)
+    def read_column(column: list[Any]) -> list[Any] | None:
+        if not column or not is_positional or _if_all(dict, column) is None:
+            return None
+        try:
+            given = [list(map(itemgetter(name), column)) for name in shapes]
+        except KeyError:  # read() gives that field its default
+            return None
+        return list(map(kind, *map(Shape.read_all, shapes.values(), given)))
+
+    parameters = inspect.signature(kind).parameters.values()
+    places = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
+    is_positional = bool(fields) and places == [field.name for field in fields]
+    known[kind] = shape = Shape(write, read, read_column)
     try:
         hints = typing.get_type_hints(kind)
     except NameError as error:

@@ -1,81 +1,33 @@
-"""Typed views: the keys below a prefix, as an ordered mapping with typed keys and values.
+"""Typed views for threads: the keys below a prefix, as an ordered mapping with types.
 
-A view encodes the arguments of each call, passes it to the handle, and decodes the result.
+    TypedDB     a view of a handle
+    TypedPart   a view of a transaction, snapshot or batch: view.on(transaction)
 
-    TypedDB, AsyncTypedDB       a view of a handle
-    TypedPart, AsyncTypedPart   a view of a transaction, snapshot or batch: view.on(transaction)
+Below the marked line, TypedDB's methods are generated from those of AsyncTypedDB (aio_typed.py).
+Edit that file, then run `python tools/generate.py`.
 
-* A view sees only the keys below its prefix. That includes clear() and len().
-* Stored bytes that are not of the view's types raise WrongType, which names the key. They are never
-  skipped silently.
-
-Not here: the encodings of keys (keys.py) and of values (codecs.py).
-Threading: as the handle. A view has no state of its own, so it is cheap to create many.
+Not here: what a view contains, and encoding and decoding (coded.py).
+Threading: as the handle.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, MutableMapping
-from typing import Any, Generic, Self, TypeVar, overload
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from contextlib import suppress
+from itertools import chain, islice
+from typing import Any, Final, Literal, TypeVar, overload
 
-from marram.api.recipes.codecs import Codec, decoded, encoded, value_codec
-from marram.api.recipes.keys import KeyCodec, key_codec
+from marram.api.recipes.coded import GAPS_MAX, MISSING, Bound, Coded, K, Pair, V, gaps
 from marram.api.recipes.pairs import ScannedItems, ScannedValues
-from marram.errors import InvalidArgument, NotFound
-from marram.foundation.coding.prefix import after_prefix
+from marram.api.recipes.sampling import Reservoir
+from marram.api.recipes.typed_watch import TypedWatch
+from marram.errors import NotFound
+from marram.foundation.arguments import Duration, checked_count
+from marram.foundation.coding.position import Position
 
-K = TypeVar("K")
-V = TypeVar("V")
 D = TypeVar("D")
-T = TypeVar("T")
 
-_MISSING: Any = object()
-
-
-class Coded(Generic[K, V]):
-    """The base of all views: a handle (or transaction, snapshot, batch), codecs and a prefix."""
-
-    __slots__ = ("_db", "_keys", "_prefix", "_values")
-
-    def __init__(self, db: Any, keys: Codec[K], values: Codec[V], prefix: bytes) -> None:
-        """Use typed() of a handle."""
-        self._db = db
-        self._keys = keys
-        self._values = values
-        self._prefix = prefix
-
-    def key(self, key: K) -> bytes:
-        """Return `key` as it is stored, including the view's prefix. Raises InvalidType."""
-        return self._prefix + encoded(self._keys, key, "key")
-
-    def _pair(self, pair: tuple[K, V]) -> tuple[bytes, bytes]:
-        return self.key(pair[0]), encoded(self._values, pair[1], "value")
-
-    def _value(self, key: K, data: bytes | None, default: Any = None) -> Any:
-        return default if data is None else decoded(self._values, data, key)
-
-    def _read_key(self, data: bytes) -> K:
-        key: K = decoded(self._keys, data[len(self._prefix) :], data)
-        return key
-
-    def _read_pair(self, pair: tuple[bytes, bytes]) -> tuple[K, V]:
-        return self._read_key(pair[0]), decoded(self._values, pair[1], pair[0])
-
-    def _range(self, prefix: Any, start: K | None, stop: K | None) -> dict[str, Any]:
-        """Return the arguments for the handle's scan()."""
-        whole = self._prefix
-        if prefix is not None:
-            if not isinstance(self._keys, KeyCodec):
-                raise InvalidArgument("keys of this codec have no prefixes; give start= and stop=")
-            whole += self._keys.begin(prefix)
-        return {
-            "prefix": whole,
-            "start": None if start is None else self.key(start),
-            "stop": None if stop is None else self.key(stop),
-        }
-
-
-# -- for threads -----------------------------------------------------------------------------------
+_TRANSACTION_ROWS: Final = 100  # that the scan of a transaction decodes at once
 
 
 class TypedPart(Coded[K, V]):
@@ -93,33 +45,46 @@ class TypedPart(Coded[K, V]):
         """Return the value of `key`, or `default` if the key does not exist."""
         return self._value(key, self._db.get(self.key(key)), default)
 
-    def put(self, key: K, value: V, ttl: float | None = None) -> None:
-        """Set `key` to `value`. ttl: the seconds until the key expires; None for never."""
-        self._db.put(*self._pair((key, value)), ttl)
+    def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
+        """Set `key` to `value` when the transaction or batch commits; see TypedDB.put()."""
+        self._put(key, value, ttl, keep_ttl)
 
     def delete(self, key: K) -> object:
         """Remove `key`."""
         return self._db.delete(self.key(key))
 
+    @overload
     def scan(
-        self,
-        prefix: Any = None,
-        start: K | None = None,
-        stop: K | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-    ) -> Iterator[tuple[K, V]]:
+        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
+        reverse: bool = False, limit: int | None = None, *, keys_only: Literal[False] = False,
+    ) -> Iterator[tuple[K, V]]: ...  # fmt: skip
+    @overload
+    def scan(
+        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
+        reverse: bool = False, limit: int | None = None, *, keys_only: Literal[True],
+    ) -> Iterator[K]: ...  # fmt: skip
+    def scan(
+        self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None,
+        reverse: bool = False, limit: int | None = None, *, keys_only: bool = False,
+    ) -> Iterator[Any]:  # fmt: skip
         """Iterate over the (key, value) pairs with start <= key < stop, in key order.
 
         prefix: only keys that start with it. For str and bytes keys it is their first characters;
             for tuple keys, a tuple of their first items.
+        start, stop: keys, or the first items of tuple keys.
+        keys_only: yield only the keys, and don't decode the values.
         """
-        found = self._db.scan(**self._range(prefix, start, stop), reverse=reverse, limit=limit)
-        return map(self._read_pair, found)
+        arguments = (*self._range(prefix, start, stop), reverse, limit)
+        if hasattr(self._db, "scan_chunks"):
+            chunks = self._db.scan_chunks(*arguments)
+        else:
+            rows = self._db.scan(*arguments)
+            chunks = iter(lambda: list(islice(rows, _TRANSACTION_ROWS)), [])
+        return chain.from_iterable(map(self._read_keys if keys_only else self._read_pairs, chunks))
 
     def __getitem__(self, key: K) -> V:
-        value = self.get(key, _MISSING)
-        if value is _MISSING:
+        value = self.get(key, MISSING)
+        if value is MISSING:
             raise NotFound(repr(key))
         found: V = value
         return found
@@ -136,36 +101,17 @@ class TypedPart(Coded[K, V]):
         return self.key(key) in self._db  # type: ignore[arg-type]  # key() checks the type
 
     def __iter__(self) -> Iterator[K]:
-        return (self._read_key(key) for key, _ in self._db.scan(prefix=self._prefix))
+        return self.scan(keys_only=True)
 
 
 class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
     """A typed view of a handle, as an ordered mapping.
 
-    Unlike a dict, it is equal only to itself, and true even if it is empty.
+    `view[key] = value` is put(): it removes a time to live. Unlike a dict, a view is equal only to
+    itself, and true even if it is empty.
     """
 
     __slots__ = ()
-
-    def on(self, part: Any) -> TypedPart[K, V]:
-        """Return this view on a transaction, snapshot or batch of the same handle."""
-        return TypedPart(part, self._keys, self._values, self._prefix)
-
-    def delete(self, key: K) -> bool:
-        """Remove `key`; return whether it existed."""
-        return bool(self._db.delete(self.key(key)))
-
-    def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """Return the values of `keys` in the same order, with None for each missing key."""
-        wanted = list(keys)
-        found = self._db.get_many([self.key(key) for key in wanted])
-        return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
-
-    def put_many(
-        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: float | None = None
-    ) -> None:
-        """Set many keys in one atomic batch."""
-        self._db.put_many(_pairs(items, self._pair), ttl)
 
     def __delitem__(self, key: K) -> None:
         if not self.delete(key):
@@ -173,7 +119,7 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
 
     def __reversed__(self) -> Iterator[K]:
         """Iterate over the keys in descending order."""
-        return (self._read_key(key) for key, _ in self._db.scan(prefix=self._prefix, reverse=True))
+        return self.scan(reverse=True, keys_only=True)
 
     def items(self) -> ScannedItems[K, V]:
         """Return the pairs in key order. Each iteration reads a snapshot taken when it starts."""
@@ -183,10 +129,21 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
         """Return the values in key order. Each iteration reads a snapshot taken when it starts."""
         return ScannedValues(self)
 
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the first pair in key order. Raises NotFound if the view is empty."""
+        while keys := list(self.scan(limit=1, keys_only=True)):
+            with suppress(NotFound):  # another writer was faster
+                return keys[0], self.pop(keys[0])
+        raise NotFound("the view is empty")
+
+    def load(
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Duration | None = None
+    ) -> int:
+        """Store any number of pairs in bounded memory, but not atomically; return how many."""
+        return int(self._db.load(self._pairs(items), ttl))
+
     def __len__(self) -> int:
-        if not self._prefix:
-            return len(self._db)
-        return sum(map(len, self._db.scan_chunks(prefix=self._prefix)))
+        return self.count()
 
     def __bool__(self) -> bool:
         return True
@@ -196,13 +153,35 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
 
     __hash__ = object.__hash__
 
+    # -- generated from here on --
+
+    def on(self, part: Any) -> TypedPart[K, V]:
+        """Return this view on a transaction, snapshot or batch of the same handle."""
+        return TypedPart(part, self._keys, self._values, self._prefix)
+
+    def put(self, key: K, value: V, ttl: Duration | None = None, *, keep_ttl: bool = False) -> None:
+        """Set `key` to `value`.
+
+        ttl: the seconds until the key expires. Without one it never expires, even if it had one.
+        keep_ttl: keep the time to live that the key has. A key that has expired meanwhile is
+        created without one; update() raises NotFound instead.
+        """
+        self._put(key, value, ttl, keep_ttl)
+
+    def delete(self, key: K) -> bool:
+        """Remove `key`; return whether it existed."""
+        return bool(self._db.delete(self.key(key)))
+
     @overload
     def pop(self, key: K) -> V: ...
+
     @overload
     def pop(self, key: K, default: V) -> V: ...
+
     @overload
     def pop(self, key: K, default: D) -> V | D: ...
-    def pop(self, key: K, default: Any = _MISSING) -> Any:
+
+    def pop(self, key: K, default: Any = MISSING) -> Any:
         """Atomically remove `key` and return its value.
 
         If the key does not exist, return `default`, or raise NotFound if none is given.
@@ -212,183 +191,150 @@ class TypedDB(TypedPart[K, V], MutableMapping[K, V]):
             value = self._value(key, data)  # decode first, so that WrongType deletes nothing
             if self._db.compare_and_set(stored_key, data, None):
                 return value
-        if default is _MISSING:
+        if default is MISSING:
             raise NotFound(repr(key))
         return default
 
-    def popitem(self) -> tuple[K, V]:
-        """Remove and return the first pair in key order. Raises NotFound if the view is empty."""
-        for key, _ in self.scan():
-            value = self.pop(key, _MISSING)
-            if value is not _MISSING:
-                return key, value
-        raise NotFound("the view is empty")
-
     def setdefault(self, key: K, default: V) -> V:
         """Return the value of `key`; if it is missing, atomically set it to `default` first."""
-        found: V = self._value(key, self._db.setdefault(*self._pair((key, default))))
+        found: V = self._value(key, self._db.setdefault(self.key(key), self._data(default)))
         return found
 
-    def update(self, *args: Any, **kwargs: Any) -> None:
-        """Call put_many() with a mapping or pairs, and again with the keyword arguments."""
+    @overload
+    def update(
+        self, key: K, function: Callable[[V], V | None], /, *, default: V = ...,
+        ttl: Duration | None = None,
+    ) -> V: ...  # fmt: skip
+
+    @overload
+    def update(self, items: Any = (), /, **more: V) -> None: ...
+
+    def update(self, /, *args: Any, **kwargs: Any) -> Any:
+        """update(key, function): change a value atomically, keep its time to live, and return it.
+
+        function: gets the value, and returns the new one; or changes it in place, and returns None.
+        If another writer changes the key meanwhile, it is called again with that writer's value.
+        default: what the function gets for a missing key. Without it that raises NotFound.
+        ttl: a new time to live, in place of the present one.
+
+        update(items), with a mapping, pairs or keyword arguments, calls put_many(), as for a dict.
+        """
+        if len(args) == 2 and callable(args[1]):
+            return self._update(*args, **kwargs)
         items: Any
         for items in (*args, kwargs):
             self.put_many(items)
+        return None
 
-    def clear(self, prefix: Any = None) -> None:
-        """Atomically remove all keys of the view, or those that start with `prefix`.
+    def increment(self, key: K, by: V | int = 1, *, ttl: Duration | None = None) -> V:
+        """Add `by` to a number, atomically; return the sum. A missing key counts as 0.
 
-        prefix: as for scan().
+        ttl: the time to live of a key that this call creates. An existing key keeps its own.
         """
-        begin = self._range(prefix, None, None)["prefix"]
+        stored_key = self.key(key)
+        total: V
+        if getattr(self._values, "kind", None) is int:  # stored as the handle's increment() does
+            total = self._db.increment(stored_key, by, ttl=ttl)
+            return total
+        while True:
+            data = self._db.get(stored_key)
+            new = self._sum(key, data, by)
+            options = {"ttl": ttl} if data is None else {"keep_ttl": True}
+            if self._db.compare_and_set(stored_key, data, new, **options):
+                total = self._value(key, new)
+                return total
+
+    def ttl(self, key: K) -> float | None:
+        """Return the seconds until `key` expires, or None if it never does. Raises NotFound."""
+        left_s: float | None = self._db.ttl(self.key(key))
+        return left_s
+
+    def expire(self, key: K, ttl: Duration) -> bool:
+        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists."""
+        return bool(self._db.expire(self.key(key), ttl))
+
+    def persist(self, key: K) -> bool:
+        """Remove the time to live of `key`; return whether it had one."""
+        return bool(self._db.persist(self.key(key)))
+
+    def get_many(self, keys: Iterable[K]) -> list[V | None]:
+        """Return the values of `keys` in the same order, with None for each missing key."""
+        wanted = list(keys)
+        found = self._db.get_many([self.key(key) for key in wanted])
+        return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
+
+    def put_many(
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: Duration | None = None
+    ) -> None:
+        """Set many keys in one atomic batch."""
+        self._db.put_many(list(self._pairs(items)), ttl)
+
+    def count(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> int:
+        """Return how many keys scan() yields for these arguments, without fetching them."""
+        return int(self._db.count(*self._range(prefix, start, stop), type="string"))
+
+    def sample(
+        self, n: int, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None
+    ) -> list[tuple[K, V]]:
+        """Return `n` different pairs in random order, or all if there are fewer.
+
+        Each pair that scan() yields for the other arguments is equally likely. That takes a whole
+        scan, of which only the sample is decoded: draw one large sample, not many small ones.
+        """
+        bounds, size = self._range(prefix, start, stop), checked_count(n, "n")
+        if not size:
+            return []
+        reservoir: Reservoir[Pair] = Reservoir(size)
+        for chunk in self._db.scan_chunks(*bounds):
+            reservoir.add(chunk)
+        return list(self._read_pairs(reservoir.shuffled()))
+
+    def clear(self, prefix: Any = None, start: Bound[K] = None, stop: Bound[K] = None) -> None:
+        """Atomically remove the keys that scan() yields for these arguments; by default, all.
+
+        Collections below the view's prefix are kept, unless they are created during this call.
+        """
+        bounds = self._range(prefix, start, stop)
+        kept = self._db.keys_of(None, *bounds, limit=GAPS_MAX + 1)
         with self._db.batch() as batch:
-            batch.delete_range(begin, after_prefix(begin))
+            if len(kept) <= GAPS_MAX:
+                for low, high in gaps(bounds, kept):
+                    batch.delete_range(low, high)
+            else:
+                for key in self._db.keys_of("string", *bounds):
+                    batch.delete(key)
+
+    def delete_range(self, start: Bound[K], stop: Bound[K]) -> None:
+        """Atomically remove the keys in [start, stop), as clear() does. None means no bound."""
+        self.clear(None, start, stop)
+
+    def watch(
+        self, prefix: Any = None, after: str | Position | None = None, *, snapshot: bool = False,
+        timeout: Duration | None = None,
+    ) -> TypedWatch[K, V]:  # fmt: skip
+        """`for event in view.watch()`: the view's changes, with decoded keys and values.
+
+        prefix: as for scan(). The other arguments are those of the handle's watch().
+        """
+        watch = self._db.watch(self._begin(prefix), after, snapshot=snapshot, timeout=timeout)
+        return TypedWatch(watch, self._read_event)
 
     def __repr__(self) -> str:
         return f"<marram.TypedDB {self._prefix!r} of {self._db!r}>"
 
-
-def _pairs(items: Any, convert: Callable[[Any], Any]) -> list[Any]:
-    return [convert(pair) for pair in (items.items() if isinstance(items, Mapping) else items)]
-
-
-# -- for event loops -------------------------------------------------------------------------------
-
-
-class Converted(Generic[T]):
-    """An asynchronous scan whose rows are decoded. Dropping it releases the scan."""
-
-    __slots__ = ("_convert", "_found")
-
-    def __init__(self, found: AsyncIterator[Any], convert: Callable[[Any], T]) -> None:
-        self._found = found
-        self._convert = convert
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        return self._convert(await anext(self._found))
-
-
-class AsyncTypedPart(Coded[K, V]):
-    """A typed view of an asynchronous transaction, snapshot or batch."""
-
-    __slots__ = ()
-
-    @overload
-    async def get(self, key: K) -> V | None: ...
-    @overload
-    async def get(self, key: K, default: V) -> V: ...
-    @overload
-    async def get(self, key: K, default: D) -> V | D: ...
-    async def get(self, key: K, default: Any = None) -> Any:
-        """Return the value of `key`, or `default` if the key does not exist."""
-        return self._value(key, await self._db.get(self.key(key)), default)
-
-    async def contains(self, key: K) -> bool:
-        """Return whether `key` exists."""
-        return bool(await self._db.contains(self.key(key)))
-
-    def put(self, key: K, value: V, ttl: float | None = None) -> Any:
-        """Set `key` to `value` when the transaction or batch commits."""
-        return self._db.put(*self._pair((key, value)), ttl)
-
-    def delete(self, key: K) -> Any:
-        """Remove `key` when the transaction or batch commits."""
-        return self._db.delete(self.key(key))
-
-    def scan(
-        self,
-        prefix: Any = None,
-        start: K | None = None,
-        stop: K | None = None,
-        reverse: bool = False,
-        limit: int | None = None,
-    ) -> Converted[tuple[K, V]]:
-        """Iterate over the pairs with start <= key < stop, in key order; see TypedPart.scan()."""
-        found = self._db.scan(**self._range(prefix, start, stop), reverse=reverse, limit=limit)
-        return Converted(found, self._read_pair)
-
-    def __aiter__(self) -> Converted[K]:
-        """Iterate over the keys in order."""
-        return Converted(self._db.scan(prefix=self._prefix), lambda pair: self._read_key(pair[0]))
-
-
-class AsyncTypedDB(AsyncTypedPart[K, V]):
-    """A typed view of an asynchronous handle."""
-
-    __slots__ = ()
-
-    def on(self, part: Any) -> AsyncTypedPart[K, V]:
-        """Return this view on a transaction, snapshot or batch of the same handle."""
-        return AsyncTypedPart(part, self._keys, self._values, self._prefix)
-
-    async def put(self, key: K, value: V, ttl: float | None = None) -> None:
-        """Set `key` to `value`. ttl: the seconds until the key expires; None for never."""
-        await self._db.put(*self._pair((key, value)), ttl)
-
-    async def delete(self, key: K) -> bool:
-        """Remove `key`; return whether it existed."""
-        return bool(await self._db.delete(self.key(key)))
-
-    async def get_many(self, keys: Iterable[K]) -> list[V | None]:
-        """Return the values of `keys` in the same order, with None for each missing key."""
-        wanted = list(keys)
-        found = await self._db.get_many([self.key(key) for key in wanted])
-        return [self._value(key, data) for key, data in zip(wanted, found, strict=True)]
-
-    async def put_many(
-        self, items: Mapping[K, V] | Iterable[tuple[K, V]], ttl: float | None = None
-    ) -> None:
-        """Set many keys in one atomic batch."""
-        await self._db.put_many(_pairs(items, self._pair), ttl)
-
-    async def count(self) -> int:
-        """Return the number of keys in the view."""
-        if not self._prefix:
-            return int(await self._db.count())
-        return sum([len(pairs) async for pairs in self._db.scan_chunks(prefix=self._prefix)])
-
-    @overload
-    async def pop(self, key: K) -> V: ...
-    @overload
-    async def pop(self, key: K, default: V) -> V: ...
-    @overload
-    async def pop(self, key: K, default: D) -> V | D: ...
-    async def pop(self, key: K, default: Any = _MISSING) -> Any:
-        """Atomically remove `key` and return its value.
-
-        If the key does not exist, return `default`, or raise NotFound if none is given.
-        """
+    def _update(
+        self, key: K, function: Callable[[V], V | None], *, default: Any = MISSING,
+        ttl: Duration | None = None,
+    ) -> V:  # fmt: skip
         stored_key = self.key(key)
-        while (data := await self._db.get(stored_key)) is not None:
-            value = self._value(key, data)  # decode first, so that WrongType deletes nothing
-            if await self._db.compare_and_set(stored_key, data, None):
+        while True:
+            data = self._db.get(stored_key)
+            if data is None and default is MISSING:
+                raise NotFound(repr(key))
+            # The default is decoded, too, so that the function changes a copy of it.
+            value: V = self._value(key, self._data(default) if data is None else data)
+            returned = function(value)
+            value = value if returned is None else returned
+            new = self._data(value)
+            if self._db.compare_and_set(stored_key, data, new, ttl=ttl, keep_ttl=ttl is None):
                 return value
-        if default is _MISSING:
-            raise NotFound(repr(key))
-        return default
-
-    async def setdefault(self, key: K, default: V) -> V:
-        """Return the value of `key`; if it is missing, atomically set it to `default` first."""
-        found: V = self._value(key, await self._db.setdefault(*self._pair((key, default))))
-        return found
-
-    async def clear(self, prefix: Any = None) -> None:
-        """Atomically remove all keys of the view, or those that start with `prefix`.
-
-        prefix: as for scan().
-        """
-        begin = self._range(prefix, None, None)["prefix"]
-        async with self._db.batch() as batch:
-            batch.delete_range(begin, after_prefix(begin))
-
-    def __repr__(self) -> str:
-        return f"<marram.AsyncTypedDB {self._prefix!r} of {self._db!r}>"
-
-
-def codecs_of(key: Any, value: Any, prefix: bytes | str) -> tuple[Codec[Any], Codec[Any], bytes]:
-    """Convert the arguments of typed() to those of a view. Raises InvalidType, Unsupported."""
-    whole = prefix.encode() if isinstance(prefix, str) else bytes(prefix)
-    return key_codec(key), value_codec(value), whole

@@ -21,7 +21,7 @@ from typing import Any
 
 import click
 
-from marram.api.recipes.codecs import CODECS, Codec, to_json
+from marram.api.recipes.codecs import CODECS, Codec, to_json, value_codec
 from marram.cli import progress
 from marram.cli.imports.old_stores import Item, Pickled, kind_of, read
 from marram.cli.imports.skipped import SkippedKeys, number_of, skipped_text
@@ -106,7 +106,7 @@ def migrate(
     kind = kind_of(source)
     if table is not None and kind != "sqlitedict":
         raise click.UsageError(f"--table is for sqlitedict, and {source} is of {kind}")
-    values = None if codec is None else CODECS[codec]()
+    values = None if codec is None else value_codec(codec)
     plan = _Plan(location.keyspace, os.fsencode(prefix), values, allow_pickle)
     tally = _Tally()
     with ExitStack() as stack:

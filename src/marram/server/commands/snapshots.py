@@ -52,12 +52,12 @@ from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
 from marram.server.node.snapshots import OpenSnapshot
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.counting import Counted, type_number
+from marram.storage.store.counting import Counted, keys_among, type_number
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
 
-_COUNTED_KEYS: Final = 8192  # that one SNAPSHOT COUNT examines, in 1 to 2 ms
+_COUNTED_KEYS: Final = 8192  # that one SNAPSHOT COUNT or KEYS examines, in 1 to 2 ms
 
 Range = tuple[bytes, bytes | None]
 
@@ -154,10 +154,7 @@ def _count(context: Context, args: Args) -> Reply:
     The cursor is the next call's start; null at the end.
     """
     snapshot = _find(context, args[2])
-    if len(args) != 5 and (len(args) != 7 or args[5].upper() != b"TYPE"):
-        raise CommandError(SYNTAX)
-    type_ = type_number(args[6].decode("ascii", "replace").lower() if args[5:] else None)
-    wanted = Counted(snapshot.keyspace, args[3], args[4] or None, type_)
+    wanted = Counted(snapshot.keyspace, args[3], args[4] or None, _type_option(args))
     store, now_ms = context.node.store, snapshot.now_ms
     found = examined = 0
     for rows in store.engine.scan_keys(snapshot.pin, wanted.where, now_ms, store.lock):
@@ -166,6 +163,34 @@ def _count(context: Context, args: Args) -> Reply:
         if examined >= _COUNTED_KEYS:
             return [rows[-1][0] + b"\0", found]
     return [None, found]
+
+
+def _keys(context: Context, args: Args) -> Reply:
+    """SNAPSHOT KEYS id start stop [TYPE type]: [cursor or null, the keys of that type before it].
+
+    Without TYPE, the keys that SNAPSHOT SCAN leaves out: those of all types but string.
+    """
+    snapshot = _find(context, args[2])
+    where, type_ = (snapshot.keyspace, args[3], args[4] or None), _type_option(args)
+    store, now_ms = context.node.store, snapshot.now_ms
+    found: list[bytes] = []
+    examined = size = 0
+    for rows in store.engine.scan_keys(snapshot.pin, where, now_ms, store.lock):
+        for key in keys_among(rows, type_, now_ms, snapshot.served):
+            if size >= MAX_ANSWER_BYTES:
+                return [key, found]
+            found.append(key)
+            size += len(key)
+        examined += len(rows)
+        if examined >= _COUNTED_KEYS:
+            return [rows[-1][0] + b"\0", found]
+    return [None, found]
+
+
+def _type_option(args: Args) -> int | None:
+    if len(args) != 5 and (len(args) != 7 or args[5].upper() != b"TYPE"):
+        raise CommandError(SYNTAX)
+    return type_number(args[6].decode("ascii", "replace").lower() if args[5:] else None)
 
 
 def _changed(context: Context, args: Args) -> Reply:
@@ -367,6 +392,12 @@ ROWS: Final[tuple[Command, ...]] = (
                        optional(word("REV")), optional(word("DEADLINES"))), categories="read"),
             _row("snapshot|count", _count, -5,
                  summary="Gives a cursor, and the number of keys of a range before it.",
+                 complexity="O(log(N)) for N stored keys; O(M) calls for M keys in the range",
+                 find_ranges=lambda args: [(args[3], args[4] or None)],
+                 args=(_ID, _START, _STOP, Arg("type", "string", "TYPE", True)),
+                 categories="read"),
+            _row("snapshot|keys", _keys, -5,
+                 summary="Gives a cursor, and a range's keys of one type, or of all collections.",
                  complexity="O(log(N)) for N stored keys; O(M) calls for M keys in the range",
                  find_ranges=lambda args: [(args[3], args[4] or None)],
                  args=(_ID, _START, _STOP, Arg("type", "string", "TYPE", True)),

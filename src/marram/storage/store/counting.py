@@ -1,11 +1,12 @@
-"""Counting keys without keeping other readers and writers waiting.
+"""Counting and listing keys without keeping other readers and writers waiting.
 
 The engine usually knows how many keys a keyspace has. If it doesn't, count() has it find out in
 steps, so that the next request is answered at once. A range, and a keyspace that changes too fast
 for those steps, are counted by scanning a snapshot.
 
 Not here: how the lsm engine keeps its count (engines/lsm/counts.py, census.py).
-Threading: count() from any thread, without the store's lock. The others say what they need.
+Threading: count() and list_keys() from any thread, without the store's lock. The others say
+what they need.
 """
 
 from __future__ import annotations
@@ -61,6 +62,7 @@ class Counted(NamedTuple):
 
 def type_number(name: str | None) -> int | None:
     """Return the number of a type that is named as Redis names it. Raises InvalidArgument."""
+    name = "zset" if name == "sorted_set" else name  # as the handles' method is called
     if name is not None and name not in TYPE_NUMBERS:
         raise InvalidArgument(f"unknown type {name!r} (choose from: {', '.join(TYPE_NUMBERS)})")
     return None if name is None else TYPE_NUMBERS[name]
@@ -117,3 +119,38 @@ def count(store: Store, counted: Counted) -> tuple[int, int]:
                 steps_left -= 1
             finally:
                 store.release(pin)
+
+
+def keys_among(rows: Rows, type_: int | None, now_ms: int, served: bytes | None) -> list[bytes]:
+    """Return the keys of a scan's rows that have a type; with None, those of all collections."""
+    if type_ != TYPE_STRING:
+        rows = [row for row in rows if type(row[1]) is Entry and row[1].type != TYPE_STRING]
+    return [
+        key
+        for key, entry in rows
+        if type(entry) is not Entry or (type_ in (None, entry.type) and not is_gone(entry, now_ms))
+        if served is None or served[slot_of(key)]
+    ]
+
+
+def list_keys(
+    store: Store, where: Range, type_: int | None, limit: int | None
+) -> tuple[list[bytes], int]:
+    """Return the first keys_among() a range, and the sequence number as count() does."""
+    store.group_commit.check_outermost()
+    found: list[bytes] = []
+    with store.until_moved():
+        with store.lock:
+            store.check_open()
+            engine, served, now_ms = store.engine, store.served, store.now_ms()
+            pin: Pin = engine.snapshot(store.last)
+        try:
+            for rows in engine.scan_keys(pin, where, now_ms, store.lock):
+                found += keys_among(rows, type_, now_ms, served)
+                if limit is not None and len(found) >= limit:
+                    break
+                store.check_open()
+                store.env.pause()
+            return found[:limit], pin.position
+        finally:
+            store.release(pin)

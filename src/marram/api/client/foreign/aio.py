@@ -46,8 +46,16 @@ from marram.api.handles.opening import Opening, ScanArguments
 from marram.api.handles.watch import parse_after
 from marram.api.recipes.counting import added
 from marram.api.recipes.methods import AsyncRecipes
-from marram.errors import Behind, Conflict, Error, InvalidArgument, NotFound, Unsupported
-from marram.foundation.arguments import check_keyspace, check_seconds, scan_bounds, to_bytes
+from marram.errors import Behind, Conflict, Error, NotFound, Unsupported
+from marram.foundation.arguments import (
+    NOT_GIVEN,
+    Duration,
+    check_keyspace,
+    check_seconds,
+    expiry_ms,
+    scan_bounds,
+    to_bytes,
+)
 from marram.foundation.coding.entry import TYPE_STRING
 from marram.foundation.coding.position import Position
 from marram.storage.store.counting import type_number
@@ -61,8 +69,6 @@ def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
 
     Raises InvalidArgument, or Unsupported if a package is missing.
     """
-    if timeout_s is not None and not timeout_s > 0:
-        raise InvalidArgument(f"timeout_s must be positive, not {timeout_s!r}")
     known = ENGINES[target.scheme]
     try:
         module = import_module(known.module)
@@ -148,15 +154,27 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return default if value is None else value
 
     async def put(
-        self, key: bytes, value: bytes, ttl: float | None = None, *, acks: int | Acks = 0
+        self,
+        key: bytes,
+        value: bytes,
+        ttl: Duration | None = None,
+        *,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
     ) -> None:
         """Set `key` to `value`. ttl: the time to live in seconds; None for no expiry.
+
+        keep_ttl: keep the time to live that the key has; a missing key gets none.
 
         Raises InvalidType, InvalidArgument or StoreFull if nothing has changed, and OutcomeUnknown
         if the write may have happened.
         """
         self._check_acks(acks)
-        await self._keys.commit(Changes().put(key, value, ttl))
+        changes = Changes().put(key, value, ttl, keep_ttl=keep_ttl)
+        while True:
+            with suppress(Conflict):  # only with keep_ttl, which reads the key first
+                await self._keys.commit(changes)
+                return
 
     async def delete(self, key: bytes, *, acks: int | Acks = 0) -> bool:
         """Delete `key`; return whether it existed."""
@@ -168,7 +186,14 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         return await self.get(key) is not None
 
     async def compare_and_set(
-        self, key: bytes, expected: bytes | None, new: bytes | None, *, acks: int | Acks = 0
+        self,
+        key: bytes,
+        expected: bytes | None,
+        new: bytes | None,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        acks: int | Acks = 0,
     ) -> bool:
         """Set `key` to `new` if its value is `expected`, atomically; return whether it was.
 
@@ -179,7 +204,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
             expected = to_bytes(expected, "expected value")
         changes = Changes()
         if new is not None:
-            changes.put(key, new)
+            changes.put(key, new, ttl, keep_ttl=keep_ttl)
         else:
             changes.delete(key)
         _, done = await self._modify(
@@ -187,21 +212,28 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         )
         return done
 
-    async def increment(self, key: bytes, by: int = 1, *, create: bool = True) -> int:
+    async def increment(
+        self, key: bytes, by: int = 1, *, ttl: Duration | None = None, create: bool = True
+    ) -> int:
         """Add `by` to the integer that `key` stores as text, atomically; return the sum.
 
-        A missing key counts as 0, or raises NotFound with create=False.
+        A missing key counts as 0, or raises NotFound with create=False. ttl: as DB.increment().
         """
         key, keys = checked_key(key), self._keys
+        if ttl is not None:
+            check_seconds(ttl, "ttl")
         while True:
             (row,) = (await keys.read([key])).rows
             if row is None and not create:
                 raise NotFound(repr(key))
             count = added(value_of(row), by)
-            puts = [(keys.prefix + key, b"%d" % count, 0 if row is None else row.lease)]
-            then = {keys.prefix + key: 0 if row is None else row.changed}
             with suppress(Conflict):
-                await keys.engine.commit(Commit(puts=puts, unchanged=then))
+                if row is None:
+                    await keys.commit(Changes().put(key, b"%d" % count, ttl), {key: 0})
+                else:  # the row has its lease, so Keys.commit() need not read it again
+                    whole = keys.prefix + key
+                    puts = [(whole, b"%d" % count, row.lease)]
+                    await keys.engine.commit(Commit(puts=puts, unchanged={whole: row.changed}))
                 return count
 
     async def ttl(self, key: bytes) -> float | None:
@@ -215,11 +247,18 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
             raise NotFound(repr(key))
         return left_s
 
-    async def expire(self, key: bytes, seconds: float) -> bool:
-        """Make `key` expire in `seconds`; return whether the key exists."""
-        check_seconds(seconds, "seconds")
+    async def expire(
+        self, key: bytes, ttl: Duration = NOT_GIVEN, *, seconds: Duration = NOT_GIVEN
+    ) -> bool:
+        """Make `key` expire in `ttl` seconds, or now for 0; return whether the key exists.
+
+        seconds: the former name of `ttl`.
+        """
+        left_s = expiry_ms(ttl, seconds) / 1000
+        if not left_s:
+            return await self.delete(key)
         _, done = await self._modify(
-            key, lambda row: None if row is None else Changes().put(key, row.value, seconds)
+            key, lambda row: None if row is None else Changes().put(key, row.value, left_s)
         )
         return done
 
@@ -269,7 +308,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
     async def put_many(
         self,
         items: Mapping[bytes, bytes] | Iterable[Pair],
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         *,
         acks: int | Acks = 0,
     ) -> None:
@@ -300,6 +339,15 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         if type_number(type) not in (None, TYPE_STRING) or not has_room(within):
             return 0
         return (await self._keys.engine.count(within)).keys
+
+    async def keys_of(
+        self, type: str | None = None, prefix: bytes = b"", start: bytes | None = None,
+        stop: bytes | None = None, limit: int | None = None,
+    ) -> list[bytes]:  # fmt: skip
+        """As DB.keys_of(). A foreign engine has only strings."""
+        self._keys.engine.check_open()
+        rows = self.scan(prefix, start, stop, limit=limit)
+        return [key async for key, _ in rows] if type_number(type) == TYPE_STRING else []
 
     async def clear(self) -> None:
         """Delete every key below the prefix, atomically."""
@@ -332,7 +380,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
 
         return Opening(opened)
 
-    def source(
+    def _watch_source(
         self, prefix: bytes, after: str | Position | None, *, copies: bool
     ) -> AsyncForeignSource:
         """Return the source of events for watch()."""
@@ -414,7 +462,7 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         """Raises Unsupported."""
         self._refuse("follow")
 
-    async def call(self, call: Call[T]) -> NoReturn:
+    async def _send(self, call: Call[T]) -> NoReturn:
         """Raises Unsupported."""
         self._refuse("call")
 

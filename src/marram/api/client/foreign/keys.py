@@ -17,11 +17,13 @@ from marram.api.client.calls import Pair, Slice, Slices, checked_key, checked_va
 from marram.api.client.foreign.engine import Commit, Count, Done, Engine, Found, Page, Range, Row
 from marram.api.handles.opening import CHUNK_ROWS
 from marram.errors import InvalidArgument, Unsupported
-from marram.foundation.arguments import check_seconds, to_bytes
+from marram.foundation.arguments import Duration, check_no_ttl, check_seconds, to_bytes
 from marram.foundation.coding.position import Position
 from marram.foundation.coding.prefix import prefix_range
 
 _LONG_SCAN_PAGES: Final = 4
+
+_KEEP: Final = -1  # in place of a ttl
 
 
 class Keys:
@@ -77,15 +79,21 @@ class Keys:
         quiet: Sequence[Range] = (),
         since: int = 0,
     ) -> Done:
-        """Engine.commit(). A ttl counts from now."""
+        """Engine.commit(). A ttl counts from now. A key that keeps its ttl counts as read."""
+        kept: dict[bytes, int] = {}  # their leases
+        if keys := [key for key, (_, ttl_ms) in changes.puts.items() if ttl_ms == _KEEP]:
+            rows = dict(zip(keys, (await self.read(keys)).rows, strict=True))
+            kept = {key: row.lease if row else 0 for key, row in rows.items()}
+            seen = {key: row.changed if row else 0 for key, row in rows.items()}
+            unchanged = {**seen, **(unchanged or {})}
         leases = {0: 0}
-        for ttl_ms in {ttl_ms for _, ttl_ms in changes.puts.values()} - {0}:
+        for ttl_ms in {ttl_ms for _, ttl_ms in changes.puts.values()} - {0, _KEEP}:
             self.need("ttl")
             leases[ttl_ms] = await self.engine.grant(ttl_ms)
         return await self.engine.commit(
             Commit(
                 puts=[
-                    (self.prefix + key, value, leases[ttl_ms])
+                    (self.prefix + key, value, kept[key] if ttl_ms == _KEEP else leases[ttl_ms])
                     for key, (value, ttl_ms) in changes.puts.items()
                 ],
                 deletes=self._ranges(changes.deletes()),
@@ -117,17 +125,27 @@ class Changes:
 
     def __init__(self) -> None:
         self._count = 0
-        self.puts: dict[bytes, tuple[bytes, int]] = {}  # value, and ttl in ms or 0
+        self.puts: dict[bytes, tuple[bytes, int]] = {}  # value, and ttl in ms, 0 or _KEEP
         self._deletes: dict[bytes, None] = {}
         self._ranges: list[Range] = []  # each may have a later put within it
 
     def __len__(self) -> int:
         return self._count
 
-    def put(self, key: bytes, value: bytes, ttl: float | None = None) -> Changes:
-        """Add a put. Raises InvalidType, InvalidArgument."""
+    def put(
+        self, key: bytes, value: bytes, ttl: Duration | None = None, *, keep_ttl: bool = False
+    ) -> Changes:
+        """Add a put. Raises InvalidType, InvalidArgument.
+
+        keep_ttl: keep the time to live that the key has before these changes.
+        """
         key, value = checked_key(key), checked_value(value)
-        self.puts[key] = value, 0 if ttl is None else check_seconds(ttl, "ttl")
+        if keep_ttl:
+            check_no_ttl(ttl)
+        self.puts[key] = (
+            value,
+            _KEEP if keep_ttl else 0 if ttl is None else check_seconds(ttl, "ttl"),
+        )
         self._deletes.pop(key, None)
         self._count += 1
         return self

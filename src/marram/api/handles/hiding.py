@@ -1,0 +1,51 @@
+"""Keeps the internal methods of handles out of dir(), and so out of completion and pydoc.
+
+Earlier releases gave them public names, so they stay callable under these. Editors and type
+checkers don't see the former names either, because those are added when a class is created.
+
+Threading: classes are changed only while they are created.
+"""
+
+from __future__ import annotations
+
+from abc import ABCMeta
+from typing import Any, ClassVar, Final
+
+FORMER_NAMES: Final = {
+    "again": "_send_again",
+    "by_group": "_send_by_shard",
+    "call": "_send",
+    "each": "_send_each",
+    "everywhere": "_send_everywhere",
+    "read": "_send_read",
+    "source": "_watch_source",
+}
+"""For each former name, the method that it stands for."""
+
+
+class _HidingType(ABCMeta):
+    def __dir__(cls) -> list[str]:
+        hidden = {*FORMER_NAMES, *getattr(cls, "_hidden", ())}
+        return [name for name in super().__dir__() if name not in hidden]
+
+
+class Hiding(metaclass=_HidingType):
+    """A base for classes with internal methods. _hidden: more names that dir() leaves out."""
+
+    __slots__ = ()
+
+    _hidden: ClassVar[tuple[str, ...]] = ()
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        add_former_names(cls)
+
+    def __dir__(self) -> list[str]:
+        return [*dir(type(self)), *getattr(self, "__dict__", ())]
+
+
+def add_former_names(cls: type) -> None:
+    """Give the internal methods that a class has their former names, too."""
+    for former, name in FORMER_NAMES.items():
+        if hasattr(cls, name):
+            setattr(cls, former, getattr(cls, name))

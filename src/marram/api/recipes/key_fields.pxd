@@ -1,0 +1,15 @@
+cimport cython
+from libc.stdint cimport uint64_t
+
+cdef int _TEXT, _BYTES, _INT
+
+@cython.locals(
+    columns=list, column=list, key=bytes, at=Py_ssize_t, place=Py_ssize_t, last=Py_ssize_t, kind=int
+)
+cpdef list read_fields(list keys, Py_ssize_t start, bytes layout)
+
+@cython.locals(end=Py_ssize_t, item=bytes)
+cdef Py_ssize_t _read_item(bytes key, Py_ssize_t at, int kind, list column) except -1
+
+@cython.locals(size=Py_ssize_t, end=Py_ssize_t, offset=Py_ssize_t, small=uint64_t)
+cdef Py_ssize_t _read_number(bytes key, Py_ssize_t at, int kind, list column) except -1

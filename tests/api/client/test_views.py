@@ -1,0 +1,297 @@
+"""Times to live, collections beside typed views, and a view's other methods, on every face."""
+
+from __future__ import annotations
+
+import inspect
+import pydoc
+from collections import Counter
+from dataclasses import dataclass, field
+from datetime import timedelta
+from decimal import Decimal
+from typing import Any
+
+import pytest
+
+import marram
+from marram.api.handles.hiding import FORMER_NAMES
+from marram.api.recipes import coded
+from marram.api.recipes.sampling import Reservoir
+from marram.commands.call import Call
+from tests.api.client.faces import APART, FACES, FOREIGN, Blocking, Face, opened, url_of
+from tests.server.serving import DEADLINE_S, Running, config_for
+
+HOUR = timedelta(hours=1)
+OWN = [*FACES, "SharedDB", "AsyncVisitedSharedDB", APART]
+
+
+@pytest.fixture(scope="module", params=[*OWN, *FOREIGN])
+def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
+    with opened(request.param, tmp_path_factory.mktemp("store")) as db:
+        yield request.param, db
+
+
+@pytest.fixture
+def db(store: Any) -> Any:
+    store[1].clear()
+    return store[1]
+
+
+@dataclass
+class Session:
+    basket: list[str] = field(default_factory=list)
+
+
+def view(db: Any, key: Any, value: Any) -> Any:
+    """A view whose calls are waited for, and whose keys are in one shard."""
+    found = db.typed(key, value, prefix="{v}/")
+    return Blocking(db._loop, found) if isinstance(db, Blocking) else found
+
+
+def hours(left_s: float | None) -> int | None:
+    return None if left_s is None else round(left_s / 3600)
+
+
+# -- times to live ---------------------------------------------------------------------------------
+
+
+def test_a_write_keeps_the_time_to_live_only_if_it_is_asked_to(db):
+    db.put(b"k", b"1", HOUR)
+    db.put(b"k", b"2", keep_ttl=True)
+    assert db.compare_and_set(b"k", b"2", b"3", keep_ttl=True)
+    assert (db.get(b"k"), hours(db.ttl(b"k"))) == (b"3", 1)
+    assert not db.compare_and_set(b"k", None, b"4", ttl=3 * HOUR)
+    assert not db.compare_and_set(b"k", b"2", b"4", ttl=3 * HOUR)
+    assert db.compare_and_set(b"k", b"3", b"4", ttl=2 * HOUR)
+    assert db.compare_and_set(b"new", None, b"1", ttl=3 * HOUR)
+    db.put(b"none", b"1", keep_ttl=True)
+    assert [hours(db.ttl(key)) for key in (b"k", b"new", b"none")] == [2, 3, None]
+    with pytest.raises(marram.InvalidArgument, match="only one"):
+        db.put(b"k", b"5", 60, keep_ttl=True)
+    with pytest.raises(marram.InvalidArgument, match="only one"):
+        db.compare_and_set(b"k", b"4", b"5", ttl=60, keep_ttl=True)
+    assert db.compare_and_set(b"k", b"4", b"5")
+    assert db.ttl(b"k") is None
+
+
+def test_increment_gives_its_ttl_only_to_a_key_that_it_creates(db):
+    assert [db.increment(b"n", 2, ttl=HOUR), db.increment(b"n", ttl=2 * HOUR)] == [2, 3]
+    assert hours(db.ttl(b"n")) == 1
+    db.put(b"text", b"x")
+    with pytest.raises(marram.InvalidArgument):
+        db.increment(b"text", ttl=60)
+    assert db.ttl(b"text") is None
+    with pytest.raises(marram.InvalidArgument, match="None never expires"):
+        db.increment(b"n", ttl=0)
+
+
+def test_expire_takes_either_name_and_deletes_for_0(db):
+    db.put(b"k", b"v")
+    assert db.expire(b"k", seconds=3600)
+    assert db.expire(b"k", ttl=2 * HOUR)
+    assert hours(db.ttl(b"k")) == 2
+    for wrong in ({}, {"ttl": None}, {"ttl": -1}, {"ttl": "1"}, {"ttl": 1, "seconds": 1}):
+        with pytest.raises(marram.InvalidArgument):
+            db.expire(b"k", **wrong)
+    assert [db.expire(b"k", 0), db.expire(b"k", timedelta(0))] == [True, False]
+    assert db.get(b"k") is None
+
+
+def test_a_session_that_is_changed_still_expires(db):
+    sessions = view(db, str, Session)
+    sessions.put("ada", Session(), ttl=HOUR)
+    assert sessions.update("ada", lambda s: s.basket.append("tea")) == Session(["tea"])
+    assert sessions.update("ada", lambda s: Session([*s.basket, "jam"])) == Session(["tea", "jam"])
+    sessions.put("ada", Session(["egg"]), keep_ttl=True)
+    assert hours(sessions.ttl("ada")) == 1
+    sessions.update("ada", lambda s: None, ttl=2 * HOUR)
+    assert (sessions.get("ada"), hours(sessions.ttl("ada"))) == (Session(["egg"]), 2)
+    assert sessions.persist("ada")
+    assert sessions.expire("ada", 0)
+    with pytest.raises(marram.NotFound):
+        sessions.update("ada", lambda s: s)
+    empty = Session()
+    assert sessions.update("ada", lambda s: s.basket.append("x"), default=empty) == Session(["x"])
+    assert (empty, sessions.ttl("ada")) == (Session(), None)
+
+
+@pytest.mark.parametrize("face", ["DB", "RemoteDB"])
+def test_update_starts_again_if_another_writer_was_faster(face, tmp_path):
+    with opened(face, tmp_path) as db:
+        numbers, seen = db.typed(str, int), []
+        numbers["n"] = 1
+
+        def double(number: int) -> int:
+            seen.append(number)
+            numbers["n"] = 5
+            return 2 * number
+
+        assert (numbers.update("n", double), seen, numbers["n"]) == (10, [1, 5], 10)
+
+
+def test_a_view_increments_numbers_of_its_type(db):
+    for kind, by, total in (
+        (int, 2, 3),
+        (float, 0.5, 1.5),
+        (Decimal, Decimal("0.1"), Decimal("1.1")),
+    ):
+        numbers = view(db, str, kind)
+        numbers.delete("n")
+        assert repr(numbers.increment("n", ttl=HOUR)) == repr(kind(1))
+        assert numbers.increment("n", by, ttl=2 * HOUR) == total == numbers.get("n")
+        assert hours(numbers.ttl("n")) == 1
+        with pytest.raises(marram.InvalidType):
+            numbers.increment("n", "1")
+    with pytest.raises(marram.InvalidType):
+        view(db, str, "str").increment("n")
+
+
+# -- ranges ----------------------------------------------------------------------------------------
+
+
+def test_the_first_items_of_a_tuple_bound_a_scan_a_count_and_a_deletion(db):
+    visits = view(db, tuple[str, int], int)
+    keys = [("a", 1), ("b", -1), ("b", 300), ("ba", 0), ("c", 0)]
+    assert visits.load((key, key[1]) for key in keys) == 5
+    for start, stop in ((("b",), ("c",)), (("b", 0), ("ba",)), ((), ("b",)), (("c",), ("a",))):
+        inside = [key for key in keys if start <= key < stop]
+        assert list(visits.scan(start=start, stop=stop, keys_only=True)) == inside
+        assert visits.count(start=start, stop=stop) == len(inside)
+        assert sorted(visits.sample(9, None, start, stop)) == [(key, key[1]) for key in inside]
+    assert (visits.count(), visits.count(("b",))) == (5, 2)
+    assert (len(dict(visits.sample(3))), visits.sample(0)) == (3, [])
+    visits.delete_range(("b", 0), ("c",))
+    visits.clear(start=("c",), stop=("a",))
+    assert list(visits.items()) == [(("a", 1), 1), (("b", -1), -1), (("c", 0), 0)]
+    assert list(visits.values()) == [1, -1, 0]
+
+
+def test_a_scan_yields_the_rows_before_a_wrong_one_and_then_names_it(db):
+    numbers, found = view(db, int, int), []
+    numbers.put_many({number: number for number in range(5)})
+    db.put(numbers.key(3), b"1,2")
+    with pytest.raises(marram.WrongType, match=r"x81\\x03"):
+        found.extend(numbers.scan())
+    assert found == [(0, 0), (1, 1), (2, 2)]
+    assert list(numbers.scan(keys_only=True)) == [0, 1, 2, 3, 4]
+
+
+def test_every_row_is_as_likely_to_be_sampled():
+    counts: Counter[int] = Counter()
+    for _ in range(2000):
+        reservoir: Reservoir[int] = Reservoir(3)
+        for chunk in ([0, 1], [2], [], [3, 4, 5, 6], [7, 8, 9, 10, 11]):
+            reservoir.add(chunk)
+        counts.update(set(reservoir.shuffled()))
+    assert counts.total() == 6000
+    assert all(370 < counts[row] < 630 for row in range(12))  # 500, give or take 6.7 sigma
+
+
+# -- collections -----------------------------------------------------------------------------------
+
+
+def test_a_view_neither_lists_nor_clears_collections(store, db, monkeypatch):
+    if store[0] in FOREIGN:
+        db.put_many({b"a": b"", b"b": b""})
+        assert (db.keys_of(), db.keys_of("string", limit=1)) == ([], [b"a"])
+        return
+    names = view(db, str, int)
+    db.hash(b"{v}/").put(b"f", b"v")
+    db.list(b"{v}/b").append(b"x")
+    db.sorted_set(b"{v}/d").put(b"m", 1)
+    db.hash(b"other").put(b"f", b"v")
+    collections = [b"{v}/", b"{v}/b", b"{v}/d"]
+    for gaps_max in (coded.GAPS_MAX, 2):
+        for module in ("typed", "aio_typed"):
+            monkeypatch.setattr(f"marram.api.recipes.{module}.GAPS_MAX", gaps_max)
+        names.put_many({"a": 1, "b\0": 2, "c": 3, "e": 4})
+        assert (names.count(), len(list(names.scan()))) == (4, 4)
+        assert db.keys_of("string", stop=b"{v}/c") == [b"{v}/a", b"{v}/b\0"]
+        names.clear()
+        assert (db.count(), db.keys_of(prefix=b"{v}/")) == (4, collections)
+    assert db.keys_of("hash") == [b"other", b"{v}/"]
+    assert db.keys_of("sorted_set") == db.keys_of("zset") == [b"{v}/d"]
+    assert db.keys_of(limit=2) == [b"other", b"{v}/"]
+    assert db.keys_of(limit=0) == db.keys_of(stop=b"") == db.keys_of("set") == []
+    with pytest.raises(marram.InvalidArgument, match="choose from"):
+        db.keys_of(b"{v}/")
+
+
+@pytest.mark.parametrize("face", ["DB", "RemoteDB"])
+def test_keys_of_finds_a_collection_behind_many_strings_of_an_lsm_store(
+    face, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("marram.server.commands.snapshots._COUNTED_KEYS", 1)
+    monkeypatch.setattr("marram.server.commands.snapshots.MAX_ANSWER_BYTES", 1000)
+    with opened(face, tmp_path, engine="lsm") as db:
+        keys = [b"%05d" % number for number in range(3000)]
+        db.put_many(dict.fromkeys(keys, b""))
+        db.set(b"last").add(b"x")
+        db.compact()
+        assert (db.keys_of(), db.keys_of("string")) == ([b"last"], keys)
+
+
+# -- changes ---------------------------------------------------------------------------------------
+
+
+def test_the_watch_of_a_view_has_its_types(store, db):
+    if store[0] == "DictDB":
+        pytest.skip("it has no change feed")
+    sessions = view(db, int, Session)
+    position = db.position()
+    sessions.put(1, Session(["tea"]))
+    db.put(b"other", b"x")
+    if store[0] not in FOREIGN:
+        db.hash(b"{v}/h").put(b"f", b"v")
+        db.delete(b"{v}/h")
+    sessions.delete(1)
+    events = sessions.watch(after=position, timeout=timedelta(seconds=DEADLINE_S))
+    put, deleted = next(events), next(events)
+    events.close()
+    assert (put.kind, put.key, put.value) == ("put", 1, Session(["tea"]))
+    assert (deleted.kind, deleted.key, deleted.value) == ("delete", 1, None)
+    again = sessions.watch(after=put.position, timeout=DEADLINE_S)
+    assert next(again) == deleted
+    again.close()
+
+
+def test_an_asynchronous_watch_is_closed_with_or_without_await(tmp_path):
+    async def main(db: marram.AsyncDB) -> None:
+        one, two = await db.watch(), await db.typed(str, int).watch()
+        one.close()
+        await two.close()
+        assert [await anext(one, None), await anext(two, None)] == [None, None]
+
+    with opened("AsyncDB", tmp_path) as db:
+        db._loop.run(main(db._thing))
+
+
+# -- names -----------------------------------------------------------------------------------------
+
+
+def test_connect_and_open_take_durations_under_either_name(tmp_path):
+    with Running(config_for(tmp_path)) as running:
+        for opener in (marram.connect, marram.open):
+            for name in ("timeout", "timeout_s"):
+                with opener(url_of(running), **{name: HOUR}) as db:
+                    assert db._db.timeout_s == 3600
+                    assert list(db.watch(**{name: timedelta(0)})) == []
+        for wrong in ({"timeout": 0}, {"timeout": "1"}, {"timeout": 1, "timeout_s": 1}):
+            with pytest.raises(marram.InvalidArgument):
+                marram.connect(url_of(running), **wrong)
+    assert marram.Acks(1, timeout=HOUR) == marram.Acks(1, timeout_s=3600)
+    with marram.open(tmp_path / "shared", shared=True, linger=HOUR) as db:
+        assert db._sharing.linger_s == 3600
+    with pytest.raises(marram.InvalidArgument, match="linger"):
+        marram.open(tmp_path / "shared", shared=True, linger=-1)
+
+
+def test_internal_methods_are_hidden_but_callable(store, db):
+    handle = db._db if isinstance(db, Face) else db._thing
+    shown = {*dir(handle), *dir(type(handle))}
+    assert {"get", "typed", "keys_of"} <= shown
+    assert not shown & {*FORMER_NAMES, "commit", "store", "pool"}
+    if store[0] == "RemoteDB":
+        assert " by_group" not in pydoc.render_doc(handle, renderer=pydoc.plaintext)
+        assert list(inspect.signature(handle.by_group).parameters) == ["keys", "call_of"]
+    if store[0] in ("RemoteDB", "AsyncRemoteDB", "AsyncVisitedSharedDB"):
+        assert db.everywhere(Call([(b"ECHO", b"x")], lambda replies: replies[0])) == [b"x"]
