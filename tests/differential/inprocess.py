@@ -38,6 +38,8 @@ def _idle_writer(start_ms: int) -> Writer:
 class InProcess:
     """One client's session. `now_ms` is the clock: it stands unless it is set."""
 
+    in_transaction = True  # no command can wait here
+
     def __init__(self, now_ms: int = 1_700_000_000_000) -> None:
         self.engine: Engine = MemoryEngine()
         self.now_ms = now_ms

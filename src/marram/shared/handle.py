@@ -66,6 +66,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_CONNECTIONS: Final = 64
+_ROWS: Final = 1000  # that scan() fetches at once; from an owner, each fetch is a round trip
 
 
 class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
@@ -129,7 +130,7 @@ class SharedDB(SharedKeyMethods, Elements, Recipes[Any], WholeStore):
         reverse: bool = False, limit: int | None = None, *, at_least: Position | None = None,
     ) -> Iterator[Pair]:  # fmt: skip
         """Iterate over the pairs with start <= key < stop and the prefix, as DB.scan() does."""
-        chunks = self.scan_chunks(prefix, start, stop, reverse, limit, at_least=at_least)
+        chunks = self.scan_chunks(prefix, start, stop, reverse, limit, _ROWS, at_least=at_least)
         return chain.from_iterable(chunks)
 
     def scan_chunks(

@@ -28,6 +28,7 @@ from marram.foundation.arguments import (
     check_no_ttl,
     check_seconds,
     check_value,
+    checked_columns,
     checked_count,
     scan_bounds,
     to_bytes,
@@ -147,11 +148,12 @@ def pairs_of(
 
 def put_many(items: Mapping[bytes, bytes] | Iterable[Pair]) -> Call[None]:
     """MSET; no command if there is nothing to set."""
-    command = [b"MSET"]
-    for key, value in items.items() if isinstance(items, Mapping) else items:
-        command += (checked_key(key), checked_value(value))
-    if len(command) == 1:
+    pairs = items.items() if isinstance(items, Mapping) else items
+    keys, values = checked_columns(pairs, MAX_KEY_BYTES, MAX_VALUE_BYTES)
+    if not keys:
         return Call([], lambda replies: None)
+    command = [b"MSET", *keys, *values]
+    command[1::2], command[2::2] = keys, values
     _check_arguments(len(command))
     return Call([command], read_ok, writes=True, key=command[1])
 

@@ -52,7 +52,7 @@ def _time(context: Context, args: Args) -> Reply:
 
 def _dbsize(context: Context, args: Args) -> Reply:
     """DBSIZE. A long count runs in the background, except in a transaction, which can't wait."""
-    counted = Counted(context.session.keyspace, with_expired=True)
+    counted = Counted(context.view.keyspace, with_expired=True)
     if context.in_transaction or count_at_once(context.node.store, counted) is not None:
         return context.view.count()
     return context.node.upkeep.count(counted)

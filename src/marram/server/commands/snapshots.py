@@ -17,7 +17,8 @@ Threading: control handlers, which run on the node's thread.
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, NamedTuple
+from itertools import chain
+from typing import Any, Final, NamedTuple
 
 from marram.commands.containers import container, subcommand
 from marram.commands.grammar import KEY, KEYS, VALUE, block, one_of, optional, repeated, word
@@ -52,7 +53,7 @@ from marram.foundation.protocol.replies import OK
 from marram.server.node.context import Context
 from marram.server.node.snapshots import OpenSnapshot
 from marram.storage.store.clock import store_time, wall_time
-from marram.storage.store.counting import Counted, keys_among, type_number
+from marram.storage.store.counting import Counted, are_plain, keys_among, type_number
 
 NO_SNAPSHOT: Final = "ERR no such snapshot"
 CONFLICT: Final = "CONFLICT something that was read has been written or has expired since"
@@ -110,6 +111,12 @@ def _scan(context: Context, args: Args) -> Reply:
         found, onward = snapshot.pin.chunk(
             snapshot.keyspace, start, stop, min(left, SLICE), snapshot.now_ms, reverse=reverse
         )
+        if served is None and not has_deadlines and are_plain(found):  # HOT: no loop in Python
+            flat: list[Any] = [*chain.from_iterable(found)]
+            flat_size = sum(map(len, flat))
+            if found and size + flat_size <= MAX_ANSWER_BYTES:
+                rows += flat
+                left, size, last, found = left - len(found), size + flat_size, flat[-2], []
         for key, stored in found:
             if size >= MAX_ANSWER_BYTES:
                 onward = last if reverse else last + b"\0"

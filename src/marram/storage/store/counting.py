@@ -11,6 +11,7 @@ what they need.
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from marram.errors import InvalidArgument
@@ -53,11 +54,16 @@ class Counted(NamedTuple):
         """Return how many rows of a scan count. served: as Store.served."""
         if served is not None:
             rows = [row for row in rows if served[slot_of(row[0])]]
-        others = [entry for _, entry in rows if type(entry) is Entry]
+        others = [] if are_plain(rows) else [entry for _, entry in rows if type(entry) is Entry]
         strings = len(rows) - len(others) if self.type in (None, TYPE_STRING) else 0
         return strings + sum(
             self.type in (None, entry.type) and not is_gone(entry, now_ms) for entry in others
         )
+
+
+def are_plain(rows: Rows) -> bool:
+    """Whether all values are strings without a deadline. It is much faster than a Python loop."""
+    return {*map(type, map(itemgetter(1), rows))} <= {bytes}
 
 
 def type_number(name: str | None) -> int | None:
