@@ -45,8 +45,9 @@ def test_entries_are_a_dict_in_order(size: int, data: st.DataObject) -> None:
             assert not entries.remove(gone)
             del model[gone]
         if turn >= size:
-            assert older.steps(1) == b"".join(step(1, [id_, *it]) for id_, it in before.items())
-    steps = entries.steps(1)
+            kept = b"".join(step(1, [id_, *it]) for id_, it in before.items())
+            assert older.steps(1, 0, len(before)) == kept
+    steps = entries.steps(1, 0, len(model) // 3) + entries.steps(1, len(model) // 3, 2**31)
     assert steps == b"".join(step(1, [id_, *fields]) for id_, fields in model.items())
     assert (entries.count(), entries.weight()) == (len(model), len(steps))
     places = [b"\0" * 16, b"\xff" * 16, entry_id(ms, number), *list(model)[::97], *list(model)[-2:]]

@@ -26,7 +26,9 @@ Threading: under the store's lock.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import islice
 from math import isnan
 from typing import Any, Final, Self
 
@@ -40,6 +42,7 @@ from marram.foundation.native.elements import (
     Names,
     Ranking,
     Table,
+    read_items,
     read_steps,
     score_bytes,
     score_of,
@@ -71,6 +74,10 @@ The numbers 10 to 17 are the steps of streams.
 FEW: Final = 128
 """A sorted set of up to this many members may be stored in score order, not in insertion order."""
 
+SLICE_ELEMENTS: Final = 1024
+"""So many elements of a collection are encoded or decoded at a time, or fewer if they are long."""
+_SLICE_BYTES: Final = 256 * 1024
+
 # Copies that compiled code reads without a lookup by name.
 _ADD, _PUSH_HEAD, _PUSH_TAIL, _POP_HEAD, _POP_TAIL = ADD, PUSH_HEAD, PUSH_TAIL, POP_HEAD, POP_TAIL
 _REMOVE, _UNTIL, _HASH = REMOVE, UNTIL, HASH
@@ -94,8 +101,16 @@ def read_number(item: bytes) -> int:
     return u64(item, 0)
 
 
-def _ms(score: float) -> bytes:
-    return number(int(score))
+def _ms(scored: bytes) -> bytes:
+    """The deadline whose score_bytes() these bytes begin with, as an item."""
+    return number(int(score_of(scored[:_SCORE_BYTES])))
+
+
+def _drained(items: list[bytes]) -> Iterator[bytes]:
+    """Yield the items, and empty the list on the way, so that they are not freed all at once."""
+    items.reverse()
+    while items:
+        yield items.pop()
 
 
 def cost(*items: bytes) -> int:
@@ -105,6 +120,33 @@ def cost(*items: bytes) -> int:
 
 def _weight(*items: bytes) -> int:
     return sum(map(len, items)) + _SIZE_BYTES * len(items)
+
+
+def slices(count: int, size_bytes: int) -> Iterator[tuple[int, int]]:
+    """Cut `count` elements, which have this size together, into ranges [start, stop)."""
+    some = max(1, min(SLICE_ELEMENTS, _SLICE_BYTES * count // (size_bytes + 1)))
+    for start in range(0, count, some):
+        yield start, min(start + some, count)
+
+
+def _head(kind: int, count: int) -> bytes:
+    """The start of a step that has `count` items."""
+    return bytes((kind,)) + count.to_bytes(_SIZE_BYTES, "little")
+
+
+def _encoded(elements: Any, first: int = 0) -> Iterable[bytes]:
+    """The items of a Table or a Queue from index `first` on, a slice at a time."""
+    count, size_bytes = elements.count(), elements.weight()
+    if count <= SLICE_ELEMENTS and size_bytes < _SLICE_BYTES:  # HOT
+        return (elements.encoded(first, count),)
+    ranges = slices(count - first, size_bytes)
+    return (elements.encoded(first + start, first + stop) for start, stop in ranges)
+
+
+def _scored(ranking: Ranking, start: int, stop: int) -> list[tuple[bytes, bytes]]:
+    """(score_bytes(), member) for the indexes [start, stop), which must exist."""
+    items = read_items(ranking.encoded(start, stop), 0, 2 * (stop - start))[0]
+    return list(zip(items[::2], items[1::2], strict=True))
 
 
 def _check_elements(kind: int) -> None:
@@ -128,15 +170,24 @@ class Hash(Table):
     def __len__(self) -> int:
         return self._size()
 
-    def __bytes__(self) -> bytes:
-        fields = step(ADD, self.halves())
-        timed = self.deadlines
-        if timed is None:
-            return fields
-        items = [
-            item for at_ms, field in timed.pairs(0, timed.count()) for item in (_ms(at_ms), field)
-        ]
-        return step(DUE, items[:1]) + fields + step(UNTIL, items)
+    def parts(self) -> Iterator[bytes]:
+        """See Collection."""
+        timed, runs = self.deadlines, []
+        if timed is not None:
+            # Deadlines are stored in their order, which a copied Ranking would have to rebuild in
+            # one go. So slices are sorted and merged. Positive doubles sort as their bytes do.
+            for start, stop in slices(timed.count(), timed.weight()):
+                runs.append(sorted(map(b"".join, _scored(timed, start, stop))))
+                yield b""
+            yield step(DUE, [_ms(min([run[0] for run in runs]))])
+        yield _head(ADD, 2 * self.count())
+        yield from _encoded(self)
+        if timed is not None:
+            yield _head(UNTIL, 2 * timed.count())
+            ordered = merge(*map(_drained, runs))
+            while some := list(islice(ordered, SLICE_ELEMENTS)):
+                items = [item for both in some for item in (_ms(both), both[_SCORE_BYTES:])]
+                yield step(UNTIL, items)[_HEAD_BYTES:]
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
@@ -236,10 +287,11 @@ class Remaining(Hash):
         self._now_ms: int = now_ms
         self._fields: list[bytes] | None = None  # cached by names()
 
-    def __bytes__(self) -> bytes:
+    def parts(self) -> Iterator[bytes]:
+        """See Collection."""
         left = self._whole.copy(0)
         left.take(REMOVE, left.due(self._now_ms, left.count()))
-        return bytes(left)
+        return left.parts()
 
     def stored(self) -> Hash:
         """See Hash."""
@@ -330,8 +382,10 @@ class Set(Names):
 
     type = SET
 
-    def __bytes__(self) -> bytes:
-        return step(ADD, self.names())
+    def parts(self) -> Iterator[bytes]:
+        """See Collection."""
+        yield _head(ADD, self.count())
+        yield from _encoded(self)
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
@@ -354,17 +408,16 @@ class SortedSet(Ranking):
 
     type = SORTED_SET
 
-    def __bytes__(self) -> bytes:
+    def parts(self) -> Iterator[bytes]:
         """The members in insertion order, which cursors rely on; but the first FEW by score.
 
         That is the order in which a small sorted set may be stored.
         """
-        names, scores = self.names(), self.values()
-        first = sorted(zip(map(score_of, scores[:FEW]), names[:FEW], strict=True))
+        few = min(FEW, self.count())
+        first = sorted([(score_of(score), member) for score, member in _scored(self, 0, few)])
         items = [item for score, member in first for item in (score_bytes(score), member)]
-        for at in range(FEW, len(names)):
-            items += (scores[at], names[at])
-        return step(ADD, items)
+        yield _head(ADD, 2 * self.count()) + step(ADD, items)[_HEAD_BYTES:]
+        yield from _encoded(self, few)
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
@@ -393,8 +446,10 @@ class List(Queue):
 
     type = LIST
 
-    def __bytes__(self) -> bytes:
-        return step(PUSH_TAIL, self.slice(0, self.count()))
+    def parts(self) -> Iterator[bytes]:
+        """See Collection."""
+        yield _head(PUSH_TAIL, self.count())
+        yield from _encoded(self)
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:

@@ -12,7 +12,8 @@ Threading: entries are immutable. A live collection inside one is not (live.py).
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
 
 from marram.errors import Error
 
@@ -31,7 +32,14 @@ NEVER_MS: Final = 2**64
 TYPE_STRING = 0
 """The type of byte strings. collections.py and streams.py have the others. No number is reused."""
 
+LARGE_BYTES: Final = 128 * 1024
+"""A collection whose bytes are this long is large. Decoding it takes some milliseconds."""
+
 _ZEROS = bytes(64 * 1024)
+_PAUSE_BYTES: Final = 16 * 1024
+
+Pause = Callable[[], None]
+"""Lets other threads run: Env.pause."""
 
 
 class WrongType(Error):
@@ -78,9 +86,39 @@ def deadline_of(entry: Stored) -> int:
     return 0 if type(entry) is bytes else entry.deadline_ms  # type: ignore[union-attr]
 
 
-def flat(entry: Entry) -> Entry:
-    """The entry with a live collection replaced by its bytes."""
-    return entry if type(entry.value) is bytes else entry._replace(value=bytes(entry.value))
+def flat(entry: Entry, pause: Pause | None = None) -> Entry:
+    """The entry with a live collection replaced by its bytes. pause: see flat_values()."""
+    if type(entry.value) is bytes:
+        return entry
+    return entry._replace(value=flat_values([entry.value], pause)[0])
+
+
+def flat_values(values: Iterable[Any], pause: Pause | None) -> list[bytes]:
+    """The bytes of each value, which is bytes already or a live collection.
+
+    pause: called after each slice of work. Pass it only for values that cannot change meanwhile,
+    such as those of a snapshot.
+    """
+    found = []
+    unpaused = 0  # bytes that were encoded since the last pause
+    for value in values:
+        if type(value) is bytes:
+            found.append(value)
+            continue
+        parts = []
+        for part in value.parts():
+            parts.append(part)
+            unpaused += len(part) or _PAUSE_BYTES  # an empty part stands for other work
+            if pause is not None and unpaused >= _PAUSE_BYTES:
+                pause()
+                unpaused = 0
+        found.append(b"".join(parts))  # a long join() releases the GIL
+    return found
+
+
+def is_large(entry: Stored | None) -> bool:
+    """Whether it is a collection, live or not, that takes long to encode and to decode."""
+    return type(entry) is Entry and entry.type != TYPE_STRING and len(entry.value) >= LARGE_BYTES
 
 
 def by_other_clock(deadline_ms: int, ahead_ms: int) -> int:

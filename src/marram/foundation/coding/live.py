@@ -5,20 +5,37 @@ stores the object, which is called live, and EDITs change it in place.
 
 A reader that pinned an earlier state must not see these changes, so the object is copied on write.
 Its `since` is the batch that created it. If a pin is at least that new, an EDIT changes a copy,
-which replaces the object in the map.
+which replaces the object in the map. The two share the elements that have not changed, so the copy
+costs little however large they are (native/elements.py).
+
+A large collection is encoded (entry.flat()) and decoded a slice at a time, so that a background
+thread can do it without keeping the GIL.
 
 Threading: under the store's lock.
 """
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Iterator
 from typing import Any, Final
 
+from marram.compiled import state
 from marram.errors import LaterFormat
-from marram.foundation.coding.collections import Hash, List, Set, SortedSet, first_due_of, remaining
-from marram.foundation.coding.entry import TYPE_STRING, Entry, Stored
+from marram.foundation.coding.collections import (
+    ADD,
+    SLICE_ELEMENTS,
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    first_due_of,
+    remaining,
+    slices,
+)
+from marram.foundation.coding.entry import LARGE_BYTES, TYPE_STRING, Entry, Pause, Stored
 from marram.foundation.coding.streams import Stream
-from marram.foundation.native.elements import Collection, read_steps
+from marram.foundation.native.elements import Collection, read_items, read_steps
 
 _CLASSES: Final = {kind.type: kind for kind in (Hash, List, Set, SortedSet, Stream)}
 
@@ -30,6 +47,8 @@ TYPE_NAMES: Final = {
 DECODED: Final = 4
 """Roughly how much larger a live value is than its bytes, as a factor."""
 _ELEMENT_BYTES: Final = 100  # the most memory that an element needs in addition to its bytes
+_COPIES_SHARE: Final = state() == "compiled"
+_STEP: Final = struct.Struct("<BI")  # kind, count
 
 TYPE_NUMBERS: Final = {name: number for number, name in TYPE_NAMES.items()}
 
@@ -65,17 +84,59 @@ def live_in(entry: Stored | None, type_: int) -> Collection | None:
     return value if isinstance(value, Collection) else None
 
 
-def decoded(entry: Stored | None, type_: int, since: int) -> Collection:
+def decoded(entry: Stored | None, type_: int, since: int, pause: Pause | None = None) -> Collection:
     """A new live collection with the stored value's elements; empty if that has another type.
 
-    The result is not shared with the map. Raises ValueError if the stored bytes are damaged.
+    Changing the result does not change the map. pause: lets other threads run between the slices
+    of a large value. Raises ValueError if the stored bytes are damaged.
     """
     value: Any = entry.value if type(entry) is Entry and entry.type == type_ else b""
     if isinstance(value, Collection):
         return value.copy(since)
     made = _CLASSES[type_](since)
-    made.apply(value)
+    if len(value) < LARGE_BYTES:
+        made.apply(value)
+        return made
+    # Growing a hash table in steps would take longer, and the last steps keep the GIL for long.
+    kind, count = _STEP.unpack_from(value)
+    expected = min(count, len(value) // 4) // (1 if type_ == Set.type else 2) if kind == ADD else 0
+    for steps in read_slices(type_, value):
+        for kind, items in steps:
+            made.take(kind, items)
+        if expected and made.count() > SLICE_ELEMENTS:
+            made.reserve(expected)
+            expected = 0
+        if pause is not None:
+            pause()
     return made
+
+
+def read_slices(type_: int, value: bytes) -> Iterator[list[tuple[int, list[bytes]]]]:
+    """Like read_steps() of a stored value, but a slice of its elements at a time.
+
+    A step with many items is cut into several of the same kind; a stream's steps stay whole.
+    """
+    if len(value) < LARGE_BYTES:
+        yield read_steps(value)
+        return
+    steps: list[tuple[int, list[bytes]]] = []
+    at = item_count = 0
+    while at < len(value):
+        if len(value) - at < _STEP.size:
+            raise ValueError("a step is cut short")
+        kind, count = _STEP.unpack_from(value, at)
+        at += _STEP.size
+        is_whole = type_ == Stream.type or count < 2
+        for start, stop in [(0, count)] if is_whole else slices((count + 1) // 2, len(value)):
+            some = count if is_whole else min(2 * stop, count) - 2 * start  # pairs stay together
+            items, at = read_items(value, at, some)
+            steps.append((kind, items))
+            item_count += some
+            if not is_whole or item_count >= SLICE_ELEMENTS:
+                yield steps
+                steps, item_count = [], 0
+    if steps:
+        yield steps
 
 
 def is_gone(entry: Stored, now_ms: int) -> bool:
@@ -114,10 +175,11 @@ def edited(entry: Stored | None, type_: int, steps: bytes, sequence: int) -> Ent
 def edit_bytes(live: Collection, steps_bytes: int, pinned: int) -> int:
     """Estimate the bytes that an EDIT allocates at once, in addition to its steps.
 
-    That is a copy of the value if a reader has pinned it, or a larger hash table if that is full.
+    That is a larger hash table if that is full. Interpreted, it is also a copy of the value if a
+    reader has pinned it.
     """
     count = live.count()
-    if live.since <= pinned:
+    if live.since <= pinned and not _COPIES_SHARE:
         return 2 * len(live) + _ELEMENT_BYTES * count  # type: ignore[arg-type]
     # A hash table is full at two thirds of a power of two; an element has 4 bytes at least.
     full, then = 3 * count // 2, 3 * (count + steps_bytes // 4) // 2

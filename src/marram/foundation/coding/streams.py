@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final, Self
 
 from marram.errors import LaterFormat
-from marram.foundation.coding.collections import ADD, REMOVE, cost, read_number
+from marram.foundation.coding.collections import ADD, REMOVE, cost, read_number, slices
 from marram.foundation.coding.collections import number as number_bytes
 from marram.foundation.native.elements import step
 from marram.foundation.native.entries import Entries
@@ -55,7 +56,10 @@ _PART_IDS: Final = 512
 
 
 class Delivery:
-    """A pending entry: one that was delivered to a consumer and is not acknowledged yet."""
+    """A pending entry: one that was delivered to a consumer and is not acknowledged yet.
+
+    It never changes, so copies of a group share it.
+    """
 
     __slots__ = ("consumer", "count", "time_ms")
 
@@ -140,9 +144,10 @@ class Group:
     last: the id of the last entry delivered.
     read: how many entries the group has read, or -1 if that is unknown.
     pending: the unacknowledged deliveries, by id; `ids` has the same ids in order.
+    is_shared: copies of a stream have it in common, so a change must go to a copy of it.
     """
 
-    __slots__ = ("consumers", "ids", "last", "pending", "read")
+    __slots__ = ("consumers", "ids", "is_shared", "last", "pending", "read")
 
     def __init__(self, last: bytes, read: int) -> None:
         self.last: bytes = last
@@ -150,6 +155,7 @@ class Group:
         self.consumers: dict[bytes, Consumer] = {}
         self.pending: dict[bytes, Delivery] = {}
         self.ids: Ids = Ids()
+        self.is_shared: bool = False
 
     def give(self, id_: bytes, delivery: Delivery) -> None:
         """Record a delivery. The entry must not be pending already."""
@@ -166,16 +172,19 @@ class Group:
         return it
 
     def copy(self) -> Group:
-        """A deep copy."""
+        """An independent copy."""
         made = Group(self.last, self.read)
-        made.pending = {
-            id_: Delivery(it.consumer, it.time_ms, it.count) for id_, it in self.pending.items()
-        }
+        made.pending = self.pending.copy()
         made.ids.copy_from(self.ids)
         for name, consumer in self.consumers.items():
             made.consumers[name] = Consumer(consumer.seen_ms)
             made.consumers[name].copy_from(consumer)
         return made
+
+
+def _pending_step(group: bytes, id_: bytes, it: Delivery) -> bytes:
+    times = number_bytes(it.time_ms), number_bytes(it.count)
+    return step(PENDING, [group, it.consumer, id_, *times])
 
 
 class Stream(Entries):
@@ -198,18 +207,18 @@ class Stream(Entries):
     def __len__(self) -> int:
         return self._size + self.weight()
 
-    def __bytes__(self) -> bytes:
-        ends = [self.last, number_bytes(self.added), self.most_deleted]
-        parts = [self.steps(ADD), step(SET_LAST, ends)]
+    def parts(self) -> Iterator[bytes]:
+        """See Collection."""
+        for start, stop in slices(self.count(), self.weight()):
+            yield self.steps(ADD, start, stop)
+        yield step(SET_LAST, [self.last, number_bytes(self.added), self.most_deleted])
         for name, group in self.groups.items():
-            parts.append(step(GROUP, [name, group.last, number_bytes(group.read + 1)]))
+            yield step(GROUP, [name, group.last, number_bytes(group.read + 1)])
             for consumer, about in group.consumers.items():
-                parts.append(step(CONSUMER, [name, consumer, number_bytes(about.seen_ms)]))
-            for id_ in group.ids.after(NO_ID):
-                it = group.pending[id_]
-                times = number_bytes(it.time_ms), number_bytes(it.count)
-                parts.append(step(PENDING, [name, it.consumer, id_, *times]))
-        return b"".join(parts)
+                yield step(CONSUMER, [name, consumer, number_bytes(about.seen_ms)])
+            ids = group.ids.after(NO_ID)
+            while some := list(islice(ids, _PART_IDS)):
+                yield b"".join([_pending_step(name, id_, group.pending[id_]) for id_ in some])
 
     @staticmethod
     def check(kind: int, items: list[bytes]) -> None:
@@ -260,6 +269,8 @@ class Stream(Entries):
     def _take_group(self, kind: int, items: list[bytes]) -> None:
         name = items[0]
         group = self.groups.get(name)
+        if group is not None and group.is_shared:
+            group = self.groups[name] = group.copy()
         if kind == GROUP:
             if group is None:
                 group = self.groups[name] = Group(NO_ID, -1)
@@ -308,5 +319,7 @@ class Stream(Entries):
         made = Entries.copy(self, since)
         made._size = self._size
         made.last, made.most_deleted, made.added = self.last, self.most_deleted, self.added
-        made.groups = {name: group.copy() for name, group in self.groups.items()}
+        made.groups = self.groups.copy()
+        for group in self.groups.values():
+            group.is_shared = True
         return made

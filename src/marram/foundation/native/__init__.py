@@ -19,7 +19,7 @@ holds both to the same contract.
     entries.py   the storage of streams
     lua.py       the Lua interpreter that runs scripts
 
-Three of the .pyx files are built from parts. Each part is a .pxd of inline C, without a fallback:
+Four of the .pyx files are built from parts. Each part is a .pxd of inline C, without a fallback:
 
     packed.pyx    items.pxd   a key and its value in one allocation
                   slabs.pxd   the allocator for items
@@ -32,4 +32,5 @@ Three of the .pyx files are built from parts. Each part is a .pxd of inline C, w
                   many.pxd    the hash table of a large collection
                   scores.pxd  the score order of a large sorted set
     entries.pyx   entry.pxd   the layout of one stream entry
+    queue.pyx     blocks.pxd  memory that the copies of a list share; entries.pyx uses it too
 """

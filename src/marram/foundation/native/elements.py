@@ -12,6 +12,9 @@ Compiled, up to 128 elements share one piece of memory, about as large as Redis'
 that each element has its own allocation. An open-addressing hash table with 8-byte slots finds it,
 and a Ranking's order takes another 16 bytes per member. The fallback uses a dict and lists.
 
+Compiled, copy() of a large collection copies no element. Afterwards, len(), count() and encoded()
+of the original cost what they did; its first other use takes O(N). The fallback copies its lists.
+
 Not here: what a step means to a hash or a set (coding/collections.py).
 Threading: under the store's lock.
 """
@@ -20,7 +23,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left, insort
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from math import inf, nextafter
 from typing import Final, Self
@@ -57,20 +60,45 @@ def read_steps(steps: bytes) -> list[tuple[int, list[bytes]]]:
             raise ValueError("a step is cut short")
         kind, count = _STEP.unpack_from(steps, at)
         at += _STEP.size
-        if count > (end - at) // _SIZE.size:
-            raise ValueError(f"{count} items cannot fit")
-        items: list[bytes] = []
-        for _ in range(count):
-            if end - at < _SIZE.size:
-                raise ValueError("an item is cut short")
-            (size,) = _SIZE.unpack_from(steps, at)
-            at += _SIZE.size
-            if size > end - at:
-                raise ValueError("an item passes the end")
-            items.append(steps[at : at + size])
-            at += size
+        items, at = read_items(steps, at, count)
         found.append((kind, items))
     return found
+
+
+def read_items(steps: bytes, at: int, count: int) -> tuple[list[bytes], int]:
+    """Decode `count` items at offset `at`; return them and their end. Raises ValueError."""
+    end = len(steps)
+    if count > (end - at) // _SIZE.size:
+        raise ValueError(f"{count} items cannot fit")
+    items: list[bytes] = []
+    for _ in range(count):
+        if end - at < _SIZE.size:
+            raise ValueError("an item is cut short")
+        (size,) = _SIZE.unpack_from(steps, at)
+        at += _SIZE.size
+        if size > end - at:
+            raise ValueError("an item passes the end")
+        items.append(steps[at : at + size])
+        at += size
+    return items, at
+
+
+def defer_freeing(is_deferred: bool) -> None:
+    """Promise to call free_some() whenever unfreed() is not 0, or take one such promise back.
+
+    While there is a promise, a large Table that loses its last reference takes O(1) to drop.
+    The fallback always frees at once.
+    """
+
+
+def unfreed() -> int:
+    """How many elements of dropped Tables wait for free_some()."""
+    return 0
+
+
+def free_some() -> bool:
+    """Free some thousand of these elements, on any thread; return whether more are left."""
+    return False
 
 
 def score_bytes(score: float) -> bytes:
@@ -92,6 +120,16 @@ class Collection:
 
     def __init__(self, since: int) -> None:
         self.since: int = since
+
+    def __bytes__(self) -> bytes:
+        return b"".join(self.parts())
+
+    def parts(self) -> Iterator[bytes]:
+        """Yield its bytes, a slice of elements at a time. It must not be changed meanwhile."""
+        raise AssertionError("every type has its own")
+
+    def reserve(self, count: int) -> None:
+        """A hint that it will grow to `count` elements, so that it need not grow in steps."""
 
     def count(self) -> int:
         """How many elements it has."""
@@ -195,6 +233,13 @@ class Table(Collection):
         if halves == NAMES | VALUES:
             return Bulks(kind, self.halves())
         return Bulks(kind, self.names() if halves == NAMES else self.values())
+
+    def encoded(self, start: int, stop: int) -> bytes:
+        """The elements with the indexes [start, stop), as the items of the step that adds them."""
+        names, values = self._names[start:stop], self._values[start:stop]
+        columns = (values, names) if isinstance(self, Ranking) else (names, values)
+        pairs = chain.from_iterable(zip(*columns, strict=True))
+        return step(0, names if isinstance(self, Names) else list(pairs))[_STEP.size :]
 
     def copy(self, since: int) -> Self:
         """See Collection."""

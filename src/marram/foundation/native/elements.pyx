@@ -3,26 +3,40 @@
 #
 # A small collection is one piece of memory, with its elements back to back (pieces.pxd). In a large
 # one each element has its own allocation (many.pxd), and a Ranking also has an Order (scores.pxd).
+#
+# copy() of a large collection takes O(1). The copy takes over the memory, because it is the one
+# that goes on changing. The original becomes a *past* version, which has only an _Undo: the
+# elements that the copy has replaced since, by their indexes. That is enough for encoded(), which
+# is all that a snapshot usually needs. Any other use first rebuilds the version, in O(N).
+#
+#     past v1 -> _Undo {7: old} -> _Undo {7: newer, 9: old} -> v3, which has the memory
+#                       past v2 ---^
+#
+# No Python code runs inside a method, so the GIL lets one thread read a past version while another
+# changes the newest.
 
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Free
 from cpython.object cimport PyObject
+from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.math cimport INFINITY, nextafter
 from libc.stdint cimport int64_t, uint32_t
-from libc.stdlib cimport free
+from libc.stdlib cimport free, malloc
 from libc.string cimport memcmp, memcpy, memmove
 
 from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
 from marram.foundation.native.items cimport fetch_line
 from marram.foundation.native.many cimport (
-    ORDER_KEPT, Large, Slot, add, copied_large, drop, fetch_last, fetch_slot, free_large, hash_of,
-    new_large, slot_of,
+    ORDER_KEPT, Large, Slot, add, drop, fetch_last, fetch_slot, free_elements, free_large, hash_of,
+    new_element, new_large, resize, slot_of,
 )
 from marram.foundation.native.pieces cimport (
     Seen, byte, name_of, needs, see, sized, u32_at, value_of, write, write_u32,
 )
 from marram.foundation.native.scores cimport (
-    Order, Rated, copy_order, enter, free_order, is_before, new_order, rank_of, read_score,
-    take_out, write_score,
+    Order, Rated, enter, free_order, is_before, new_order, rank_of, read_score, take_out,
+    write_score,
 )
 
 cdef extern from "Python.h":
@@ -30,14 +44,21 @@ cdef extern from "Python.h":
     PyObject* new_bytes "PyBytes_FromStringAndSize"(const char* text, Py_ssize_t size) except NULL
     void set_item "PyList_SET_ITEM"(list items, Py_ssize_t at, PyObject* item)
     list new_list "PyList_New"(Py_ssize_t size)
+    Py_ssize_t Py_REFCNT(PyObject* it) noexcept
 
 ORDERED = ORDER_KEPT
 NAMES, VALUES = 1, 2
 Pair = tuple[float, bytes]
 
 cdef uint32_t _LARGE = 0xFFFFFFFF  # as the value of _used, it means that _data is a Large
+cdef uint32_t _PAST = 0xFFFFFFFE  # likewise, that _data is a reference to an _Undo
 cdef uint32_t _PIECE_COUNT = 128
 cdef size_t _PIECE_BYTES = 8192
+
+cdef enum:
+    _FREED_AT_ONCE = 8192  # elements
+    _UNFREED_MAX = 1 << 24  # elements; beyond that, free_some() has fallen behind
+    _AHEAD = 8  # how many elements a loop over all of them prefetches
 
 
 cpdef bytes step(int kind, items, Py_ssize_t first=0):
@@ -64,13 +85,17 @@ cpdef bytes step(int kind, items, Py_ssize_t first=0):
 
 cdef list _items(const byte* start, Py_ssize_t* at, Py_ssize_t end):
     """Decode the items of the step at offset `at[0]`, and advance the offset past it."""
-    cdef Py_ssize_t here = at[0], size
-    cdef uint32_t count, place
-    cdef list items
-    if end - here < 5:
+    if end - at[0] < 5:
         raise ValueError("a step is cut short")
-    count = u32_at(start + here + 1)
-    here += 5
+    at[0] += 5
+    return _some_items(start, at, end, u32_at(start + at[0] - 4))
+
+
+cdef inline list _some_items(const byte* start, Py_ssize_t* at, Py_ssize_t end, uint32_t count):
+    """Decode `count` items at offset `at[0]`, and advance the offset past them."""
+    cdef Py_ssize_t here = at[0], size
+    cdef uint32_t place
+    cdef list items
     if count > (end - here) // 4:
         raise ValueError(f"{count} items cannot fit")
     items = new_list(count)
@@ -87,6 +112,12 @@ cdef list _items(const byte* start, Py_ssize_t* at, Py_ssize_t end):
     return items
 
 
+def read_items(bytes steps not None, size_t at, uint32_t count):
+    cdef Py_ssize_t end = PyBytes_GET_SIZE(steps), here = min(at, <size_t>end)
+    items = _some_items(<byte*>PyBytes_AS_STRING(steps), &here, end, count)
+    return items, here
+
+
 cpdef list read_steps(bytes steps):
     cdef const byte* start = <byte*>PyBytes_AS_STRING(steps)
     cdef Py_ssize_t at = 0, end = PyBytes_GET_SIZE(steps)
@@ -101,6 +132,15 @@ cpdef list read_steps(bytes steps):
 cdef class Collection:
     def __init__(self, int64_t since):
         self.since = since
+
+    def __bytes__(self):
+        return b"".join(self.parts())
+
+    def parts(self):
+        raise AssertionError("every type has its own")
+
+    def reserve(self, uint32_t count):
+        pass
 
     cpdef Py_ssize_t count(self) except -1:
         raise AssertionError("every type has its own")
@@ -147,13 +187,44 @@ cdef Bulks _bulks(const byte** elements, Py_ssize_t count, int halves, int kind)
     return bulks_of(kind, count * (2 if halves == 3 else 1), made)
 
 
+cdef inline byte* _put_item(byte* to, const byte* text, size_t size) noexcept:
+    write_u32(to, size)
+    memcpy(to + 4, text, size)
+    return to + 4 + size
+
+
+cdef const byte** _elements(Table table, uint32_t start, uint32_t count) except NULL:
+    """An array of `count` elements from index `start`; all must exist. The caller frees it."""
+    cdef const byte** found = <const byte**>sized(NULL, (<size_t>count + 1) * sizeof(byte*))
+    cdef const byte* at = <byte*>table._data
+    cdef uint32_t place
+    cdef Seen it
+    if table._used == _LARGE:
+        memcpy(found, (<Large*>table._data).elements + start, count * sizeof(byte*))
+    elif table._used == _PAST:
+        try:
+            (<_Undo>table._data).read(found, start, count)
+        except:
+            free(found)
+            raise
+    elif count:
+        for place in range(start + count):
+            if place >= start:
+                found[place - start] = at
+            see(at, &it)
+            at = it.end
+    return found
+
+
 cdef class Table(Collection):
     def __dealloc__(self):
         self._clear()
 
     cdef void _clear(self) noexcept:
         if self._used == _LARGE:
-            free_large(<Large*>self._data, self._count)
+            _discard(<Large*>self._data, self._count, NULL)
+        elif self._used == _PAST:
+            Py_DECREF(<object>self._data)
         else:
             free(self._data)
 
@@ -168,10 +239,12 @@ cdef class Table(Collection):
 
     cpdef bint has(self, bytes name) except -1:
         cdef Seen it
+        _present(self)
         return self._find(name, &it) is not NULL
 
     cpdef get(self, bytes name):
         cdef Seen it
+        _present(self)
         return None if self._find(name, &it) is NULL else value_of(&it)
 
     cpdef list get_many(self, names):
@@ -181,12 +254,15 @@ cdef class Table(Collection):
         cdef Seen it
         cdef const char* text = PyBytes_AS_STRING(value)
         cdef size_t size = PyBytes_GET_SIZE(value)
-        cdef byte* at = self._find(name, &it)
+        cdef byte* at
         cdef Slot* slot
         cdef byte* made
+        _present(self)
+        at = self._find(name, &it)
         if at is NULL:
             self._add(name, text, size)
             return True
+        _before_overwriting(self, name)
         self._weight += <int64_t>size - <int64_t>it.value_size
         if it.value_size == size:
             memcpy(<byte*>it.value, text, size)
@@ -196,11 +272,11 @@ cdef class Table(Collection):
                 self._splice(at - <byte*>self._data, it.end - at, name, text, size)
                 return False
             self._enlarge()
-        made = <byte*>sized(NULL, needs(PyBytes_GET_SIZE(name), size))
+        made = new_element(needs(PyBytes_GET_SIZE(name), size))
         write(made, name, text, size)
         slot = slot_of(<Large*>self._data, <uint32_t>hash_of(name), PyBytes_AS_STRING(name),
                        PyBytes_GET_SIZE(name), &it)
-        free((<Large*>self._data).elements[slot.place - 1])
+        PyMem_Free((<Large*>self._data).elements[slot.place - 1])
         (<Large*>self._data).elements[slot.place - 1] = made
         return False
 
@@ -208,14 +284,18 @@ cdef class Table(Collection):
         cdef Seen it
         cdef Slot* slot
         cdef byte* at
-        cdef Large* large = <Large*>self._data
+        cdef Large* large
         cdef uint32_t last
+        _present(self)
         if self._used == _LARGE:
+            large = <Large*>self._data
             last = fetch_last(large, self._count)
             slot = slot_of(large, <uint32_t>hash_of(name), PyBytes_AS_STRING(name),
                            PyBytes_GET_SIZE(name), &it)
             if slot is NULL:
                 return False
+            if large.undo is not NULL:
+                (<_Undo>large.undo).save_removal(large, slot.place - 1, self._count)
             self._weight -= it.name_size + it.value_size
             self._leave(large.elements[slot.place - 1], &it)
             drop(large, slot - large.slots, self._count, last)
@@ -242,23 +322,44 @@ cdef class Table(Collection):
         return self._listed(0, self._count, 3)
 
     cpdef Bulks bulks(self, int halves, int kind):
-        cdef const byte** elements = <const byte**>sized(NULL, (self._count + 1) * sizeof(byte*))
-        cdef const byte* at = <byte*>self._data
-        cdef uint32_t place
+        _present(self)
+        return _bulks(_elements(self, 0, self._count), self._count, halves, kind)
+
+    def encoded(self, uint32_t start, uint32_t stop):
+        cdef bint is_scored = isinstance(self, Ranking), has_values = not isinstance(self, Names)
+        cdef uint32_t count = max(start, min(stop, self._count)) - start, at
+        cdef const byte** elements = _elements(self, start, count)
+        cdef size_t size = 0
+        cdef bytes made
+        cdef byte* to
         cdef Seen it
+        try:
+            for at in range(count):
+                fetch_line(elements[min(at + _AHEAD, count - 1)])
+                see(elements[at], &it)
+                size += 4 + it.name_size + (4 + it.value_size if has_values else 0)
+            made = PyBytes_FromStringAndSize(NULL, size)
+            to = <byte*>PyBytes_AS_STRING(made)
+            for at in range(count):
+                see(elements[at], &it)
+                if is_scored:
+                    to = _put_item(to, it.value, it.value_size)
+                to = _put_item(to, it.name, it.name_size)
+                if has_values and not is_scored:
+                    to = _put_item(to, it.value, it.value_size)
+        finally:
+            free(elements)
+        return made
+
+    def reserve(self, uint32_t count):
         if self._used == _LARGE:
-            memcpy(elements, (<Large*>self._data).elements, self._count * sizeof(byte*))
-        else:
-            for place in range(self._count):
-                elements[place] = at
-                see(at, &it)
-                at = it.end
-        return _bulks(elements, self._count, halves, kind)
+            resize(<Large*>self._data, max(count, self._count))
 
     cdef list _listed(self, Py_ssize_t start, Py_ssize_t stop, int which):
         cdef Seen it
         cdef Py_ssize_t place
         cdef list found = []
+        _present(self)
         it.end = <const byte*>self._data
         for place in range(0 if self._used != _LARGE else start, stop):
             see(it.end if self._used != _LARGE else (<Large*>self._data).elements[place], &it)
@@ -271,14 +372,17 @@ cdef class Table(Collection):
 
     cpdef copy(self, int64_t since):
         cdef Table made = type(self)(since)
-        made._weight = self._weight
-        if self._used == _LARGE:
-            made._data = copied_large(<Large*>self._data, self._count)
+        cdef _Undo undo = _Undo() if self._used >= _PAST else None
+        _present(self)
+        if undo is not None:
+            undo.begin(<Large*>self._data, self._count, made)
+            made._data, made._used = self._data, _LARGE
+            Py_INCREF(undo)
+            self._data, self._used = <void*>undo, _PAST
         elif self._used:
-            made._data = sized(NULL, self._used)
-            memcpy(made._data, self._data, self._used)
-        made._used = self._used
-        made._count = self._count
+            made._data = memcpy(sized(NULL, self._used), self._data, self._used)
+            made._used = self._used
+        made._count, made._weight = self._count, self._weight
         return made
 
     cdef byte* _find(self, bytes name, Seen* it) noexcept:
@@ -373,16 +477,21 @@ cdef class Ranking(Table):
     # Up to _PIECE_COUNT members are a piece in the order of their scores, and _order is NULL.
 
     def __dealloc__(self):
-        if self._order is not NULL:
+        if self._order is not NULL and self._used == _LARGE:
+            _discard(<Large*>self._data, self._count, <Order*>self._order)
+            self._data, self._used = NULL, 0
+        elif self._order is not NULL:  # _enlarge() found no memory
             free_order(<Order*>self._order)
 
     cpdef score(self, bytes member):
         cdef Seen it
+        _present(self)
         return None if self._find(member, &it) is NULL else read_score(it.value)
 
     cpdef bint rate(self, bytes member, double score) except -1:
         cdef Seen it
         cdef byte value[8]
+        _present(self)
         cdef byte* at = self._find(member, &it)
         cdef bint is_new = at is NULL
         cdef double before = 0 if is_new else read_score(it.value)
@@ -405,6 +514,7 @@ cdef class Ranking(Table):
             self._add(member, value, 8)
             at = (<Large*>self._data).elements[self._count - 1]
         else:
+            _before_overwriting(self, member)
             take_out(<Order*>self._order, before, at)
             memcpy(<byte*>it.value, value, 8)
         enter(<Order*>self._order, score, at)
@@ -422,6 +532,7 @@ cdef class Ranking(Table):
 
     cpdef rank(self, bytes member):
         cdef Seen it
+        _present(self)
         if self._find(member, &it) is NULL:
             return None
         return self._before(read_score(it.value), member)
@@ -438,12 +549,7 @@ cdef class Ranking(Table):
 
     cpdef copy(self, int64_t since):
         cdef Ranking made = Table.copy(self, since)
-        if self._order is not NULL:
-            made._order = new_order()
-            copy_order(
-                <Order*>made._order, <Order*>self._order, (<Large*>self._data).elements,
-                (<Large*>made._data).elements, self._count,
-            )
+        made._order, self._order = self._order, NULL
         return made
 
     cdef int _enlarge(self) except -1:
@@ -477,6 +583,7 @@ cdef class Ranking(Table):
     cdef Py_ssize_t _before(self, double score, bytes member) except -1:
         """How many members sort before the given one."""
         cdef Py_ssize_t found = 0
+        _present(self)
         if self._order is NULL:
             self._offset(score, member, &found)
             return found
@@ -486,6 +593,7 @@ cdef class Ranking(Table):
 
     cdef const byte** _ranked(self, Py_ssize_t start, Py_ssize_t count) except NULL:
         """An array of `count` elements from rank `start`; all must exist. The caller frees it."""
+        _present(self)
         cdef const byte** found = <const byte**>sized(NULL, (count + 1) * sizeof(byte*))
         cdef Order* order = <Order*>self._order
         cdef const byte* onward = <byte*>self._data
@@ -530,3 +638,183 @@ cdef class Ranking(Table):
         finally:
             free(elements)
         return found
+
+
+# -- past versions ---------------------------------------------------------------------------------
+
+
+@cython.final
+@cython.no_gc
+cdef class _Undo:
+    """The elements that were replaced or moved between one copy() and the next, by index.
+
+    The newest _Undo of a chain has no `later` one, but the table that has the memory. That memory
+    points back to it, without a reference: saving ends when the last past version is freed.
+    """
+
+    cdef dict saved
+    cdef uint32_t count  # of the version; no later index is saved
+    cdef _Undo later
+    cdef Table newest
+
+    def __cinit__(self):
+        self.saved = {}
+
+    def __dealloc__(self):
+        cdef _Undo later = self.later, following
+        if self.newest is not None:
+            (<Large*>self.newest._data).undo = NULL
+        self.later = None
+        while later is not None and Py_REFCNT(<PyObject*>later) == 1:  # a chain needs no recursion
+            following, later.later = later.later, None
+            later, following = following, None
+
+    cdef void begin(self, Large* large, uint32_t count, Table newest) noexcept:
+        """Become the newest _Undo of this memory, which goes to the table `newest`."""
+        if large.undo is not NULL:
+            (<_Undo>large.undo).later = self
+            (<_Undo>large.undo).newest = None
+        large.undo = <void*>self
+        self.count, self.newest = count, newest
+
+    cdef int save(self, Large* large, uint32_t place) except -1:
+        """Keep the element at an index, unless an earlier one from there is kept."""
+        cdef const byte* element = large.elements[place]
+        cdef Seen it
+        if place < self.count and place not in self.saved:
+            see(element, &it)
+            self.saved[place] = PyBytes_FromStringAndSize(<char*>element, it.end - element)
+        return 0
+
+    cdef int save_removal(self, Large* large, uint32_t place, uint32_t count) except -1:
+        """Keep the element that drop() removes from `count`, and those that it moves."""
+        cdef uint32_t moved
+        self.save(large, place)
+        for moved in range(count - 1 if count > ORDER_KEPT else place + 1, count):
+            self.save(large, moved)
+        return 0
+
+    cdef int read(self, const byte** found, uint32_t start, uint32_t count) except -1:
+        """Find the version's elements from index `start`. They are valid until the next change."""
+        cdef _Undo last
+        cdef uint32_t at
+        while self.later is not None and self.later.later is not None:  # shorten the chain
+            for place, element in self.later.saved.items():
+                self.saved.setdefault(place, element)
+            self.later = self.later.later
+        last = self if self.later is None else self.later
+        for at in range(count):
+            element = None
+            if self.saved or last.saved:
+                place = start + at
+                element = self.saved.get(place) or last.saved.get(place)
+            if element is None:
+                found[at] = (<Large*>last.newest._data).elements[start + at]
+            else:
+                found[at] = <byte*>PyBytes_AS_STRING(element)
+        return 0
+
+
+cdef inline int _before_overwriting(Table table, bytes name) except -1:
+    """Save the element of an existing name, if a past version needs it."""
+    cdef Large* large = <Large*>table._data
+    cdef Slot* slot
+    cdef Seen it
+    if table._used == _LARGE and large.undo is not NULL:
+        slot = slot_of(
+            large, <uint32_t>hash_of(name), PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name), &it
+        )
+        (<_Undo>large.undo).save(large, slot.place - 1)
+    return 0
+
+
+cdef inline int _present(Table table) except -1:
+    """Make sure that the table has memory of its own."""
+    return _rebuild(table) if table._used == _PAST else 0
+
+
+cdef int _rebuild(Table past) except -1:
+    """Give a past version its own elements, hash table and order."""
+    cdef bint is_scored = isinstance(past, Ranking)
+    cdef Table made = Ranking(0) if is_scored else Table(0)
+    cdef const byte** elements = _elements(past, 0, past._count)
+    cdef uint32_t at
+    cdef Seen it
+    try:
+        made._enlarge()
+        for at in range(past._count):
+            see(elements[at], &it)
+            if is_scored:
+                (<Ranking>made).rate(name_of(&it), read_score(it.value))
+            else:
+                made._add(name_of(&it), it.value, it.value_size)
+    finally:
+        free(elements)
+    past._data, made._data = made._data, past._data  # `made` takes the _Undo with it
+    past._used, made._used = _LARGE, _PAST
+    if is_scored:
+        (<Ranking>past)._order, (<Ranking>made)._order = (<Ranking>made)._order, NULL
+    return 0
+
+
+# -- freeing ---------------------------------------------------------------------------------------
+
+
+cdef struct Unfreed:  # the memory of a collection that is no more
+    Large* large
+    uint32_t count
+    Order* order
+    Unfreed* below
+
+
+cdef Unfreed* _unfreed = NULL  # a stack
+cdef size_t _unfreed_count = 0
+cdef int _freers = 0
+
+
+def defer_freeing(bint is_deferred):
+    global _freers
+    _freers += 1 if is_deferred else -1
+
+
+def unfreed():
+    return _unfreed_count
+
+
+def free_some():
+    global _unfreed, _unfreed_count
+    cdef Unfreed* top = _unfreed
+    cdef uint32_t some
+    if top is NULL:
+        return False
+    some = min(top.count, <uint32_t>_FREED_AT_ONCE)
+    top.count -= some
+    _unfreed_count -= some
+    free_elements(top.large, top.count, top.count + some)
+    if not top.count:
+        _unfreed = top.below
+        with nogil:
+            _free_rest(top.large, top.order)
+            free(top)
+    return _unfreed is not NULL
+
+
+cdef void _discard(Large* large, uint32_t count, Order* order) noexcept:
+    """Free a large collection's memory, or leave that to free_some()."""
+    global _unfreed, _unfreed_count
+    cdef Unfreed* top = NULL
+    if _freers > 0 and count > _FREED_AT_ONCE and _unfreed_count < _UNFREED_MAX:
+        top = <Unfreed*>malloc(sizeof(Unfreed))
+    if top is NULL:
+        free_elements(large, 0, count)
+        _free_rest(large, order)
+        return
+    top[0] = Unfreed(large, count, order, _unfreed)
+    _unfreed = top
+    _unfreed_count += count
+
+
+cdef void _free_rest(Large* large, Order* order) noexcept nogil:
+    free_large(large)
+    if order is not NULL:
+        free_order(order)

@@ -5,7 +5,8 @@ followed by fields and values in turn.
 
 Compiled, adjacent entries share pieces of up to 4 kB (entry.pxd). There an id is stored relative to
 the piece's first id, and field names are left out if they are the same as in the piece's first
-entry. The fallback keeps the entries in a dict, and their ids in a list.
+entry. Copies of a stream share the pieces that none of them has changed. The fallback keeps the
+entries in a dict, and their ids in a list.
 
 Not here: what a step means to a stream (coding/streams.py).
 Threading: under the store's lock.
@@ -48,12 +49,12 @@ class Entries(Collection):
         return len(self._ids)
 
     def weight(self) -> int:
-        """The size in bytes of steps()."""
+        """The size in bytes of the steps() of all entries."""
         return self._weight
 
-    def steps(self, kind: int) -> bytes:
-        """The steps that add all entries: one step of that kind per entry."""
-        return b"".join([step(kind, self._items[id_]) for id_ in self._ids])
+    def steps(self, kind: int, start: int, stop: int) -> bytes:
+        """The steps that add the entries with the ranks [start, stop): one of that kind each."""
+        return b"".join([step(kind, self._items[id_]) for id_ in self._ids[start:stop]])
 
     def get(self, id_: bytes) -> list[bytes] | None:
         """An entry's fields and values in turn, or None."""

@@ -4,8 +4,11 @@
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint64_t
 from libc.stdlib cimport free
-from libc.string cimport memcpy, memmove
+from libc.string cimport memmove
 
+from marram.foundation.native.blocks cimport (
+    is_shared, own_block, release_block, resized_block, share_block,
+)
 from marram.foundation.native.bulks cimport Bulks, bulks_of
 from marram.foundation.native.entry cimport (
     STEP_BYTES, Entry, Id, Piece, Text, entries_of, get_number, has_names, id_bytes, is_less,
@@ -23,7 +26,7 @@ cdef class Entries(Collection):
     def __dealloc__(self):
         cdef size_t at
         for at in range(self._first, self._end):
-            free(self._pieces[at].memory)
+            release_block(self._pieces[at].memory, self._pieces[at].room)
         free(self._pieces)
 
     cpdef Py_ssize_t count(self) except -1:
@@ -32,17 +35,35 @@ cdef class Entries(Collection):
     cpdef int64_t weight(self) except -1:
         return self._weight
 
-    cpdef bytes steps(self, int kind):
-        cdef bytes made = PyBytes_FromStringAndSize(NULL, self._weight)
-        cdef byte* to = <byte*>PyBytes_AS_STRING(made)
-        cdef size_t place
+    cpdef bytes steps(self, int kind, size_t start, size_t stop):
+        cdef size_t first = self._first, place, rank, total = 0
+        cdef byte* to = NULL
+        cdef bytes made
         cdef const byte* at
         cdef Entry it
-        for place in range(self._first, self._end):
-            at = entries_of(&self._pieces[place])
-            for _ in range(self._pieces[place].count):
-                at = read_entry(&self._pieces[place], at, &it)
-                to = write_step(to, kind, &it)
+        cdef int turn
+        stop = min(stop, <size_t>self._count)
+        if start >= stop:
+            return b""
+        while start >= self._pieces[first].count:
+            start -= self._pieces[first].count
+            stop -= self._pieces[first].count
+            first += 1
+        for turn in range(2):  # the first pass only adds up the sizes
+            place, rank = first, 0
+            while rank < stop:
+                at = entries_of(&self._pieces[place])
+                for _ in range(min(self._pieces[place].count, stop - rank)):
+                    at = read_entry(&self._pieces[place], at, &it)
+                    if rank >= start and to is NULL:
+                        total += weight_of(&it)
+                    elif rank >= start:
+                        to = write_step(to, kind, &it)
+                    rank += 1
+                place += 1
+            if to is NULL:
+                made = PyBytes_FromStringAndSize(NULL, total)
+                to = <byte*>PyBytes_AS_STRING(made)
         return made
 
     cpdef list get(self, bytes id_):
@@ -118,9 +139,10 @@ cdef class Entries(Collection):
             piece = self._new_piece(&id_, items)
             needs = _HEAD + most_bytes(items, 2, 2)
             is_like, pace = True, 2
+        piece.memory = own_block(piece.memory, piece.room)
         if piece.stop + needs > piece.room:
             at = max(piece.stop + needs, min(piece.room + piece.room // 2, _PIECE_BYTES))
-            piece.memory = <byte*>sized(piece.memory, at)
+            piece.memory = resized_block(piece.memory, at)
             piece.room = at
         to = put_number(piece.memory + piece.stop, 0 if is_like else len(items))
         to = put_number(put_number(to, id_.ms - piece.first.ms), id_.number)
@@ -141,6 +163,7 @@ cdef class Entries(Collection):
         cdef Entry it
         cdef Piece* piece
         cdef byte* at
+        cdef size_t start, stop
         read_id(id_, &wanted)
         at = self._find(&wanted, &it)
         if at is NULL:
@@ -152,8 +175,10 @@ cdef class Entries(Collection):
         if not piece.count:
             self._drop_piece(piece - self._pieces)
             return True
-        memmove(at, it.end, piece.memory + piece.stop - it.end)
-        piece.stop -= it.end - at
+        start, stop = at - piece.memory, it.end - piece.memory
+        piece.memory = own_block(piece.memory, piece.room)
+        memmove(piece.memory + start, piece.memory + stop, piece.stop - stop)
+        piece.stop -= stop - start
         if 2 * piece.stop < piece.room:
             _fit(piece)
         return True
@@ -183,8 +208,7 @@ cdef class Entries(Collection):
         for at in range(count):
             piece = &made._pieces[at]
             piece[0] = self._pieces[self._first + at]
-            piece.memory = <byte*>sized(NULL, piece.room)
-            memcpy(piece.memory, self._pieces[self._first + at].memory, piece.stop)
+            piece.memory = share_block(piece.memory, piece.room)
             made._end += 1
         made._count, made._weight = self._count, self._weight
         return made
@@ -205,7 +229,7 @@ cdef class Entries(Collection):
             self._first, self._end = 0, count
         piece = &self._pieces[self._end]
         piece.room = 10 + most_bytes(items, 1, 2) + _HEAD + most_bytes(items, 2, 2)
-        piece.memory = <byte*>sized(NULL, piece.room)
+        piece.memory = resized_block(NULL, piece.room)
         to = put_number(piece.memory, len(items) // 2)
         for at in range(1, len(items) - 1, 2):
             to = put_item(to, items[at])
@@ -216,7 +240,7 @@ cdef class Entries(Collection):
         return piece
 
     cdef int _drop_piece(self, size_t at) except -1:
-        free(self._pieces[at].memory)
+        release_block(self._pieces[at].memory, self._pieces[at].room)
         if at == self._first:
             self._first += 1
             return 0
@@ -301,7 +325,8 @@ cdef class Entries(Collection):
 
 
 cdef int _fit(Piece* piece) except -1:
-    """Shrink a piece's memory to the size that it uses."""
-    piece.memory = <byte*>sized(piece.memory, piece.stop)
-    piece.room = piece.stop
+    """Shrink a piece's memory to the size that it uses, unless a copy shares it."""
+    if not is_shared(piece.memory, piece.room):
+        piece.memory = resized_block(piece.memory, piece.stop)
+        piece.room = piece.stop
     return 0

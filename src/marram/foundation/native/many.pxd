@@ -1,9 +1,13 @@
 # A large collection: each element has its own allocation, and an array keeps them in the order that
 # elements.py describes. An open-addressing hash table with 8-byte slots finds an element's index.
 #
+# Elements come from Python's allocator. malloc() would keep millions of freed ones in lists, and
+# merge them all in some later call, which takes 0.1 s.
+#
 # Threading: under the store's lock.
 
 from cpython.bytes cimport PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from libc.stdint cimport uint32_t
 from libc.stdlib cimport calloc, free
 from libc.string cimport memcmp, memcpy, memmove
@@ -30,6 +34,7 @@ cdef struct Large:
     Slot* slots
     uint32_t room  # for elements
     uint32_t mask  # slots - 1
+    void* undo  # the _Undo that saves changed elements for older copies (elements.pyx), or NULL
 
 
 cdef inline uint32_t _hash_of(Seen* it) noexcept:
@@ -71,7 +76,7 @@ cdef inline void _vacate(Large* large, uint32_t at) noexcept nogil:
     large.slots[at].place = 0
 
 
-cdef inline int _resize(Large* large, uint32_t count) except -1:
+cdef inline int resize(Large* large, uint32_t count) except -1:
     """Rebuild the hash table with enough slots for `count` elements."""
     cdef uint32_t wanted = _SLOTS_MIN, at
     cdef Slot* slots
@@ -100,54 +105,36 @@ cdef inline Large* new_large(const byte* piece, uint32_t count) except NULL:
     try:
         large.elements = <byte**>sized(NULL, (count + 16) * sizeof(byte*))
         large.room = count + 16
-        _resize(large, 2 * count)
+        resize(large, 2 * count)
         while place < count:
             see(piece, &it)
-            large.elements[place] = _copied(piece, it.end)
+            large.elements[place] = new_element(it.end - piece)
+            memcpy(large.elements[place], piece, it.end - piece)
             place += 1
             _occupy(large.slots, large.mask, _hash_of(&it), place)
             piece = it.end
     except:
-        free_large(large, place)
+        free_elements(large, 0, place)
+        free_large(large)
         raise
     return large
 
 
-cdef inline Large* copied_large(Large* ours, uint32_t count) except NULL:
-    """A deep copy."""
-    cdef Large* large = <Large*>calloc(1, sizeof(Large))
-    cdef size_t slots = (<size_t>ours.mask + 1) * sizeof(Slot)
-    cdef uint32_t place = 0
-    cdef Seen it
-    if large is NULL:
+cdef inline byte* new_element(size_t size) except NULL:
+    cdef byte* made = <byte*>PyMem_Malloc(size)
+    if made is NULL:
         raise MemoryError()
-    try:
-        large.elements = <byte**>sized(NULL, ours.room * sizeof(byte*))
-        large.room = ours.room
-        large.slots = <Slot*>sized(NULL, slots)
-        large.mask = ours.mask
-        memcpy(large.slots, ours.slots, slots)
-        while place < count:
-            see(ours.elements[place], &it)
-            large.elements[place] = _copied(ours.elements[place], it.end)
-            place += 1
-    except:
-        free_large(large, place)
-        raise
-    return large
-
-
-cdef inline byte* _copied(const byte* start, const byte* end) except NULL:
-    cdef byte* made = <byte*>sized(NULL, end - start)
-    memcpy(made, start, end - start)
     return made
 
 
-cdef inline void free_large(Large* large, uint32_t count) noexcept:
-    """Free it with its `count` elements."""
+cdef inline void free_elements(Large* large, uint32_t start, uint32_t stop) noexcept:
     cdef uint32_t at
-    for at in range(count):
-        free(large.elements[at])
+    for at in range(start, stop):
+        PyMem_Free(large.elements[at])
+
+
+cdef inline void free_large(Large* large) noexcept nogil:
+    """Free what is left after free_elements()."""
     free(large.elements)
     free(large.slots)
     free(large)
@@ -164,8 +151,8 @@ cdef inline int add(
         )
         large.room = count + count // 8 + 16
     if count >= (large.mask + 1) // 3 * 2:
-        _resize(large, 2 * count)
-    made = <byte*>sized(NULL, needs(PyBytes_GET_SIZE(name), size))
+        resize(large, 2 * count)
+    made = new_element(needs(PyBytes_GET_SIZE(name), size))
     write(made, name, value, size)
     large.elements[count] = made
     _occupy(large.slots, large.mask, <uint32_t>hash_of(name), count + 1)
@@ -206,9 +193,9 @@ cdef inline int drop(Large* large, uint32_t at, uint32_t count, uint32_t other) 
         memmove(&large.elements[place], &large.elements[place + 1], (last - place) * sizeof(byte*))
         for other in range(large.mask + 1):
             large.slots[other].place -= large.slots[other].place > place + 1
-    free(gone)
+    PyMem_Free(gone)
     if last < large.mask // 8 and large.mask >= _SLOTS_MIN:
-        _resize(large, 2 * last)
+        resize(large, 2 * last)
         large.room = last + 16
         large.elements = <byte**>sized(large.elements, large.room * sizeof(byte*))
     return 0

@@ -1,6 +1,7 @@
 """The storage of a list: elements in order, cheap to add and remove at both ends.
 
-Compiled, adjacent elements share pieces of up to 8 kB. The fallback uses a deque.
+Compiled, adjacent elements share pieces of up to 8 kB, and copies of a list share the pieces that
+none of them has changed. The fallback uses a deque.
 
 Not here: what a step means to a list (coding/collections.py).
 Threading: under the store's lock.
@@ -13,7 +14,7 @@ from itertools import islice
 from typing import Final, Self
 
 from marram.foundation.native.bulks import ARRAY, Bulks
-from marram.foundation.native.elements import Collection
+from marram.foundation.native.elements import Collection, step
 
 _STEP_BYTES: Final = 5
 _SIZE_BYTES: Final = 4
@@ -57,6 +58,10 @@ class Queue(Collection):
     def bulks(self, start: int, stop: int) -> Bulks:
         """slice(), as a reply."""
         return Bulks(ARRAY, self.slice(start, stop))
+
+    def encoded(self, start: int, stop: int) -> bytes:
+        """slice(), as the items of a step."""
+        return step(0, self.slice(start, stop))[_STEP_BYTES:]
 
     def push(self, item: bytes, at_head: bool) -> None:
         """Add an element at one end."""

@@ -9,8 +9,9 @@ from libc.stdint cimport int64_t, uint32_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy, memmove, memset
 
+from marram.foundation.native.blocks cimport own_block, release_block, resized_block, share_block
 from marram.foundation.native.bulks cimport Bulks, bulk_size, bulks_of, put_bulk
-from marram.foundation.native.pieces cimport byte, sized
+from marram.foundation.native.pieces cimport byte, sized, write_u32
 
 cdef uint32_t _PIECE_BYTES = 8192  # the limit for a piece that has more than one element
 
@@ -58,10 +59,10 @@ cdef int _move(Piece* piece, uint32_t at, uint32_t gap) except -1:
     cdef uint32_t before = at - piece.start, needs = piece.stop - piece.start + gap
     cdef uint32_t room = max(needs, min(needs + needs // 4 + 8, _PIECE_BYTES))
     cdef uint32_t start = 0 if before else room - needs
-    cdef byte* memory = <byte*>sized(NULL, room)
+    cdef byte* memory = resized_block(NULL, room)
     memcpy(memory + start, piece.memory + piece.start, before)
     memcpy(memory + start + before + gap, piece.memory + at, piece.stop - at)
-    free(piece.memory)
+    release_block(piece.memory, piece.room)
     piece.memory, piece.room, piece.start, piece.stop = memory, room, start, start + needs
     return 0
 
@@ -69,6 +70,8 @@ cdef int _move(Piece* piece, uint32_t at, uint32_t gap) except -1:
 cdef int _put(Piece* piece, uint32_t at, bytes item) except -1:
     """Add an element to a piece."""
     cdef uint32_t size = PyBytes_GET_SIZE(item), needs = _needs(size), before = at - piece.start
+    if piece.memory is not NULL:
+        piece.memory = own_block(piece.memory, piece.room)
     if at == piece.stop and needs <= piece.room - at:
         piece.stop += needs
     elif not before and needs <= at:
@@ -84,11 +87,46 @@ cdef inline bint _fits(Piece* piece, bytes item) noexcept:
     return piece.stop - piece.start + _needs(PyBytes_GET_SIZE(item)) <= _PIECE_BYTES
 
 
+cdef bytes _written(Queue queue, Py_ssize_t start, Py_ssize_t count, bint is_reply):
+    """`count` elements from index `start`: as bulk strings, or else as the items of a step."""
+    cdef size_t first, total = 0
+    cdef Py_ssize_t turn, each
+    cdef char* to = NULL
+    cdef bytes made
+    cdef uint32_t size
+    cdef Piece* piece
+    cdef byte* text
+    cdef byte* at
+    cdef byte* begin
+    if count <= 0:
+        return b""
+    begin = queue._find(&start, &first)
+    for turn in range(2):  # the first pass only adds up the sizes
+        piece, at = &queue._pieces[queue._first + first], begin
+        for each in range(count):
+            if at == piece.memory + piece.stop:
+                piece += 1
+                at = piece.memory + piece.start
+            text = _text(at, &size)
+            if to is NULL:
+                total += bulk_size(size) if is_reply else 4 + <size_t>size
+            elif is_reply:
+                to = put_bulk(to, text, size)
+            else:
+                write_u32(<byte*>to, size)
+                to = <char*>memcpy(to + 4, text, size) + size
+            at += _needs(size)
+        if to is NULL:
+            made = PyBytes_FromStringAndSize(NULL, total)
+            to = PyBytes_AS_STRING(made)
+    return made
+
+
 cdef class Queue(Collection):
     def __dealloc__(self):
         cdef size_t at
         for at in range(self._first, self._end):
-            free(self._pieces[at].memory)
+            release_block(self._pieces[at].memory, self._pieces[at].room)
         free(self._pieces)
 
     def __len__(self):
@@ -127,34 +165,10 @@ cdef class Queue(Collection):
         return found
 
     cpdef Bulks bulks(self, Py_ssize_t start, Py_ssize_t stop):
-        cdef Py_ssize_t count = max(0, stop - start), left
-        cdef size_t place, total = 0, first
-        cdef char* to = NULL
-        cdef bytes made = b""
-        cdef int turn
-        cdef uint32_t size
-        cdef byte* text
-        cdef byte* at
-        cdef byte* begin
-        if count:
-            begin = self._find(&start, &first)
-            first += self._first
-            for turn in range(2):  # the first pass only adds up the sizes
-                place, at = first, begin
-                for left in range(count):
-                    if at == self._pieces[place].memory + self._pieces[place].stop:
-                        place += 1
-                        at = self._pieces[place].memory + self._pieces[place].start
-                    text = _text(at, &size)
-                    if to is NULL:
-                        total += bulk_size(size)
-                    else:
-                        to = put_bulk(to, text, size)
-                    at += _needs(size)
-                if to is NULL:
-                    made = PyBytes_FromStringAndSize(NULL, total)
-                    to = PyBytes_AS_STRING(made)
-        return bulks_of(0, count, made)
+        return bulks_of(0, max(0, stop - start), _written(self, start, stop - start, True))
+
+    def encoded(self, size_t start, size_t stop):
+        return _written(self, start, min(stop, <size_t>self._count) - start, False)
 
     cpdef push(self, bytes item, bint at_head):
         cdef Piece* piece = NULL
@@ -199,7 +213,7 @@ cdef class Queue(Collection):
                 other = self._new_piece(place)
                 piece = other - 1
                 rest = piece.stop - at
-                other.memory = <byte*>sized(NULL, rest)
+                other.memory = resized_block(NULL, rest)
                 memcpy(other.memory, piece.memory + at, rest)
                 other.room = other.stop = rest
                 other.count = piece.count - index
@@ -216,13 +230,15 @@ cdef class Queue(Collection):
     cpdef copy(self, int64_t since):
         cdef Queue made = type(self)(since)
         cdef size_t at
-        cdef Piece* piece
-        for at in range(self._end - self._first):
-            piece = made._new_piece(at)
-            piece[0] = self._pieces[self._first + at]
-            piece.memory = NULL
-            piece.memory = <byte*>sized(NULL, piece.room)
-            memcpy(piece.memory, self._pieces[self._first + at].memory, piece.room)
+        cdef Piece piece
+        if self._count:
+            made._pieces = <Piece*>sized(NULL, self._room * sizeof(Piece))
+            made._room, made._first, made._end = self._room, self._first, self._first
+        for at in range(self._first, self._end):
+            piece = self._pieces[at]
+            piece.memory = share_block(piece.memory, piece.room)
+            made._pieces[at] = piece
+            made._end += 1
         made._count, made._weight = self._count, self._weight
         return made
 
@@ -297,7 +313,7 @@ cdef class Queue(Collection):
         self._weight -= size
         piece.count -= 1
         if not piece.count:
-            free(piece.memory)
+            release_block(piece.memory, piece.room)
             if place:
                 self._end -= 1
                 memmove(piece, piece + 1, (self._end - self._first - place) * sizeof(Piece))
@@ -308,7 +324,9 @@ cdef class Queue(Collection):
             piece.start += needs
         else:
             piece.stop -= needs
-            memmove(element, element + needs, piece.stop - at)
+            if at < piece.stop:
+                piece.memory = own_block(piece.memory, piece.room)
+                memmove(piece.memory + at, piece.memory + at + needs, piece.stop - at)
         if piece.room > 64 and piece.stop - piece.start < piece.room // 4:
             _move(piece, piece.stop, 0)
         return 0

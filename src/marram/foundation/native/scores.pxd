@@ -174,37 +174,7 @@ cdef inline void take_out(Order* order, double score, byte* element) noexcept no
     memmove(run, run + 1, (order.count - at) * sizeof(Run))
 
 
-cdef inline int copy_order(
-    Order* order, Order* ours, byte** elements, byte** copies, uint32_t count
-) except -1:
-    """Fill the empty `order` with the order of `ours`, but pointing to the elements' copies.
-
-    During the call, each element's score is overwritten with the address of its copy.
-    """
-    cdef uint32_t place
-    cdef size_t at
-    cdef Run* run
-    cdef Seen it
-    for place in range(count):
-        see(elements[place], &it)
-        memcpy(<byte*>it.value, &copies[place], sizeof(byte*))
-    try:
-        for at in range(ours.count):
-            run = _new_run(order, at)
-            _fill(run, 0, ours.runs[at].members, ours.runs[at].count)
-            for place in range(run.count):
-                see(run.members[place].element, &it)
-                memcpy(&run.members[place].element, it.value, sizeof(byte*))
-            run.first = run.members[0]
-    finally:
-        for at in range(ours.count):
-            for place in range(ours.runs[at].count):
-                see(ours.runs[at].members[place].element, &it)
-                write_score(<byte*>it.value, ours.runs[at].members[place].score)
-    return 0
-
-
-cdef inline void free_order(Order* order) noexcept:
+cdef inline void free_order(Order* order) noexcept nogil:
     cdef size_t at
     for at in range(order.count):
         free(order.runs[at].members)
