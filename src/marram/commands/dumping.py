@@ -23,8 +23,9 @@ from marram.commands.spec import (
     invalid_time,
 )
 from marram.foundation.coding.batch import PUT, delete
-from marram.foundation.coding.collections import HASH, by_clock
-from marram.foundation.coding.entry import MAX_MS, flat
+from marram.foundation.coding.collections import HASH, REMOVE, Hash, by_clock, first_due_of
+from marram.foundation.coding.entry import MAX_MS, Entry, Pause, flat, flat_values
+from marram.foundation.coding.live import decoded
 from marram.foundation.protocol.replies import OK
 from marram.storage.interchange.rdb import payload_of
 from marram.storage.interchange.rdb_reading import BadFooter, NewerForm, OtherType, value_of
@@ -37,13 +38,20 @@ def dump(view: View, args: Args) -> Reply:
     entry = view.entry(args[1])
     if entry is None:
         return None
-    value = flat(entry).value
-    if entry.type == HASH:
-        hash_ = view.collection(args[1], HASH)
-        if not hash_.count():  # all its fields have expired
-            return None
-        value = by_clock(HASH, bytes(hash_), -view.ahead_ms)
-    return payload_of(entry.type, value)
+    if 0 < first_due_of(entry.value, entry.type) <= view.now_ms:
+        view.collection(args[1], HASH)  # so that the expired fields are deleted
+    return view.reply_from(args[1], entry, partial(_payload, entry, view.now_ms, view.ahead_ms))
+
+
+def _payload(entry: Entry, now_ms: int, ahead_ms: int, pause: Pause | None) -> bytes:
+    entry = flat(entry, pause)
+    value = entry.value
+    if 0 < first_due_of(value, entry.type) <= now_ms:
+        fields = decoded(entry, HASH, 0, pause)
+        assert isinstance(fields, Hash)
+        fields.take(REMOVE, fields.due(now_ms, fields.count()))
+        (value,) = flat_values([fields], pause)
+    return payload_of(entry.type, by_clock(entry.type, value, -ahead_ms), pause)
 
 
 def restore(context: BlockingContext, args: Args) -> Reply:

@@ -10,6 +10,7 @@ Threading: pure handlers (spec.py).
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from marram.commands.containers import container
@@ -31,16 +32,17 @@ from marram.commands.spec import (
 )
 from marram.foundation.coding.batch import (
     DATABASES,
+    PUT,
     Batch,
     Change,
+    Transfer,
     delete,
     delete_of,
     delete_range,
-    put,
     swap,
 )
-from marram.foundation.coding.entry import Entry, flat
-from marram.foundation.coding.live import TYPE_NAMES
+from marram.foundation.coding.entry import Entry, Pause, flat, is_large
+from marram.foundation.coding.live import TYPE_NAMES, live_in
 from marram.foundation.protocol.replies import OK, Simple
 from marram.storage.store.view import View
 
@@ -109,7 +111,7 @@ def rename(view: View, args: Args) -> Reply:
     entry = view.entry(source)
     if entry is None:
         raise CommandError(NO_SUCH_KEY)
-    return OK if source == target else Batch(OK, _moved(view, source, entry, view, target))
+    return OK if source == target else _moved(OK, view, source, entry, view.keyspace, target)
 
 
 def renamenx(view: View, args: Args) -> Reply:
@@ -120,7 +122,7 @@ def renamenx(view: View, args: Args) -> Reply:
         raise CommandError(NO_SUCH_KEY)
     if view.entry(target) is not None:
         return 0
-    return Batch(1, _moved(view, source, entry, view, target))
+    return _moved(1, view, source, entry, view.keyspace, target)
 
 
 def move(view: View, args: Args) -> Reply:
@@ -130,13 +132,12 @@ def move(view: View, args: Args) -> Reply:
     if keyspace == view.keyspace:
         raise CommandError(SAME_OBJECT)
     entry = view.entry(key)
-    target = view.at(keyspace)
-    if entry is None or target.entry(key) is not None:
+    if entry is None or view.at(keyspace).entry(key) is not None:
         return 0
-    return Batch(1, _moved(view, key, entry, target, key))
+    return _moved(1, view, key, entry, keyspace, key)
 
 
-def copy(view: View, args: Args) -> Reply:
+def copy(view: View, args: Args, *, in_cluster: bool = False) -> Reply:
     """COPY source destination [DB db] [REPLACE]: the copy has the same deadline."""
     keyspace = view.keyspace
     replace = False
@@ -155,7 +156,9 @@ def copy(view: View, args: Args) -> Reply:
     entry = view.entry(source)
     if entry is None or (view.at(keyspace).entry(target) is not None and not replace):
         return 0
-    return Batch(1, [_stored(keyspace, target, entry)])
+    if in_cluster and keyspace != view.keyspace:
+        raise CommandError("ERR Copying to another database is not allowed in cluster mode")
+    return view.reply_from(source, entry, partial(_stored, 1, keyspace, target, entry, []))
 
 
 def _keyspace(text: bytes) -> int:
@@ -168,14 +171,21 @@ def _keyspace(text: bytes) -> int:
     return number
 
 
-def _stored(keyspace: int, key: bytes, entry: Entry) -> Change:
-    """The change that stores an entry as it is."""
-    change = put(keyspace, key, flat(entry).value, entry.deadline_ms)
-    return (*change[:5], entry.type)
+def _moved(
+    reply: Reply, view: View, key: bytes, entry: Entry, keyspace: int, new_key: bytes
+) -> Batch:
+    work = partial(_stored, reply, keyspace, new_key, entry, [delete(view.keyspace, key)])
+    return view.reply_from(key, entry, work)
 
 
-def _moved(view: View, key: bytes, entry: Entry, target: View, new_key: bytes) -> list[Change]:
-    return [_stored(target.keyspace, new_key, entry), delete(view.keyspace, key)]
+def _stored(
+    reply: Reply, keyspace: int, key: bytes, entry: Entry, source: list[Change], pause: Pause | None
+) -> Batch:
+    """The batch that stores another key's entry. source: the deletion of that key, if it moves."""
+    changes = [(PUT, keyspace, key, *flat(entry, pause)), *source]
+    if not is_large(entry):
+        return Batch(reply, changes)
+    return Transfer(reply, changes, live_in(entry, entry.type) if source else None)
 
 
 # -- whole keyspaces -------------------------------------------------------------------------------
@@ -197,14 +207,6 @@ def _one_keyspace(view: View, args: Args) -> Reply:
     """MOVE and SWAPDB in a cluster."""
     name = args[0].decode().upper()
     raise CommandError(f"ERR {name} is not allowed in cluster mode")
-
-
-def _copy_within(view: View, args: Args) -> Reply:
-    """COPY in a cluster."""
-    reply = copy(view, args)
-    if isinstance(reply, Batch) and reply.changes[0][1] != view.keyspace:
-        raise CommandError("ERR Copying to another database is not allowed in cluster mode")
-    return reply
 
 
 def _check_flush(args: Args) -> None:
@@ -471,7 +473,7 @@ ROWS: Final = (
         ),
         access="RO access, OW update",
         events=Events(key_added="copy_to"),
-        run_in_cluster=_copy_within,
+        run_in_cluster=partial(copy, in_cluster=True),
     ),
     Command(
         "move",

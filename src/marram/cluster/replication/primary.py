@@ -204,7 +204,7 @@ class ReplicaFeed:
         self._has_more = False  # more has become durable since the last read was asked for
         self._pending: deque[Streamed] = deque()  # read, and waiting for room in the window
         self._lists = 0
-        self._checksum = 0
+        self.checksum = 0
         self._throttle = Throttle(options.sync_rate, 0)
         self._open_ns = 0  # when the throttle lets more through
         self._sent_committed = 0  # the last `committed` that was sent
@@ -323,13 +323,18 @@ class ReplicaFeed:
 
     def rows(self, rows: Sequence[Row], now_ns: int) -> list[Effect]:
         """Take the result of ReadRows; it is empty at the end of the snapshot."""
+        return self.encoded_rows(*encode_rows(rows, self.checksum), now_ns)
+
+    def encoded_rows(self, payload: bytes, checksum: int, now_ns: int) -> list[Effect]:
+        """rows(), for a shell that has called encode_rows() with `checksum` in the background."""
         if self.phase is not Phase.SNAPSHOT:
             return []
         self._reading = False
-        if rows:
-            self._queue_rows(rows)
+        if payload:
+            self._pending.append(Rows(self._lists, payload))
+            self._lists, self.checksum = self._lists + 1, checksum
             return self._pump(now_ns)
-        self._pending.append(SnapshotEnd(self._lists, self._checksum))
+        self._pending.append(SnapshotEnd(self._lists, self.checksum))
         self.phase = Phase.SWITCHING
         return [ReleaseState(), *self._flush(now_ns)]
 
@@ -561,13 +566,6 @@ class ReplicaFeed:
             )  # fmt: skip
             sequence += count
 
-    def _queue_rows(self, rows: Sequence[Row]) -> None:
-        changes: list[Change] = [(PUT, row[0], row[1], row[2], row[3], row[4]) for row in rows]
-        payload = encode(changes)
-        self._checksum = crc32(payload, self._checksum)
-        self._pending.append(Rows(self._lists, payload))
-        self._lists += 1
-
     def _acknowledged(self, ack: Ack, now_ns: int) -> list[Effect]:
         if not self.window.consume(ack.consumed):
             return self._refuse(Code.MALFORMED, "more was consumed than sent")
@@ -680,3 +678,10 @@ def _parts(payload: bytes, count: int, limit: int) -> Iterator[tuple[int, bytes]
         batches += 1
         at = end
     yield batches, payload[start:]
+
+
+def encode_rows(rows: Sequence[Row], checksum: int) -> tuple[bytes, int]:
+    """Return the payload of Rows, b"" for no rows, and the snapshot's checksum continued by it."""
+    changes: list[Change] = [(PUT, row[0], row[1], row[2], row[3], row[4]) for row in rows]
+    payload = encode(changes) if changes else b""
+    return payload, crc32(payload, checksum)

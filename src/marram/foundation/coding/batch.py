@@ -24,9 +24,10 @@ For speed, the common batches have classes that need no tuples:
     Put, Delete, Edit  one change of one key, already encoded
     Puts               many PUTs, as a list of keys and a list of values
     FramedPuts         many PUTs that are still in the log's frames
+    Transfer           a large collection that gets another key, already encoded
 
-Only a plain Batch fills `changes`; changes_of() works for all. Hot code tells the classes apart by
-`type(batch) is ...`, here and in storage/, so a new class has to be added to each of those tests.
+Only Batch and Transfer fill `changes`; changes_of() works for all. Hot code tells the classes apart
+by `type(batch) is ...`, here and in storage/, so a new class has to be added to each such test.
 
 * decode(encode(changes)) == changes.
 * decode() checks every length before it slices, so hostile input cannot make it allocate out of
@@ -296,6 +297,21 @@ class FramedPuts(Batch):
         return puts
 
 
+class Transfer(Batch):
+    """A batch whose first change is the PUT of a large collection that another key had.
+
+    data: the encoded batch. live: the collection as an object, or None. An engine stores a copy()
+    of it in place of the PUT's bytes, so the other key must be deleted by this batch.
+    """
+
+    __slots__ = ("data", "live")
+
+    def __init__(self, reply: Any, changes: list[Change], live: Any) -> None:
+        Batch.__init__(self, reply, changes)
+        self.data: bytes = encode(changes)
+        self.live: Any = live
+
+
 def put_of(reply: Any, keyspace: int, key: bytes, value: bytes, deadline_ms: int = 0) -> Put:
     """The batch that stores a string."""
     made: Put = Put.__new__(Put)
@@ -418,6 +434,8 @@ def encoded(batch: Batch) -> bytes:
         found = _encode_puts(batch)
         if found is not None:
             return found
+    if type(batch) is not Batch and type(batch) is Transfer:  # HOT: the first test is cheaper
+        return batch.data
     return encode(changes_of(batch))
 
 
@@ -425,7 +443,8 @@ def encode(changes: Sequence[Change]) -> bytes:
     """A batch's bytes: size, count, then the changes in order."""
     if _COMPILED:
         size = _encoded_size(changes)
-        if size < _LONGEST:
+        # join() releases the GIL while it copies long values.
+        if size < _LONGEST and (size < 2**20 or size < 4096 * len(changes)):
             return _written(changes, size)
     parts = [b""]
     total = 4

@@ -13,6 +13,7 @@ Running a command:
     deferred.py         a reply that comes later
     clients.py          the open sessions; commands that are held back
     loop.py             what the node needs from an event loop
+    large_values.py     commands that wait while a large collection is loaded or encoded
     work.py             a queue of blocking jobs for a background thread
 
 Access control:

@@ -165,12 +165,14 @@ class BlockedCommands:
         node, awaited, view = self._node, waiter.awaited, waiter.session.view
         node.session, node.reply_position, node.notices.command = waiter.session, 0, waiter.command
         view.begin(node.now_ms)
-        stored = view.stored(key)
+        with node.store.lock:  # so that nothing is postponed (large_values.py)
+            stored = view.stored(key)
         if stored is not None and entry_of(stored).type == awaited.type:
             if not waiter.session.is_connected():
                 return True  # the loop will report the disconnect, which ends the wait
             try:
-                reply = self._try(waiter.session, awaited, [key])
+                with node.store.lock:
+                    reply = self._try(waiter.session, awaited, [key])
             except Exception as error:
                 reply = ErrorReply(node.refusal(error))
         else:

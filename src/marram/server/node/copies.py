@@ -151,6 +151,6 @@ def _rows(node: Node, pin: Pin, now_ms: int, ahead_ms: int) -> Iterator[Row]:
             store.check_open()
             for key, stored in rows:
                 if served is None or served[slot_of(key)]:
-                    value, deadline_ms, type_ = flat(entry_of(stored))
+                    value, deadline_ms, type_ = flat(entry_of(stored), node.env.pause)
                     value = by_clock(type_, value, -ahead_ms)
                     yield database, key, value, wall_time(deadline_ms, ahead_ms), type_

@@ -150,19 +150,19 @@ class Migration:
         self, pin: Pin, keys: Sequence[bytes], replaces: bool
     ) -> Iterator[list[tuple[bytes, Sequence[bytes]]]]:
         """Yield lists of (key, command for the target), about _PIECE_BYTES at a time."""
-        now_ms, size = self._node.store.now_ms, 0
+        now_ms, pause, size = self._node.store.now_ms, self._node.env.pause, 0
         piece: list[tuple[bytes, Sequence[bytes]]] = []
         for key in keys:
             stored = pin.get(self._keyspace, key)
             value, deadline_ms, type_ = (
-                flat(entry_of(stored)) if stored is not None else (b"", 1, 0)
+                flat(entry_of(stored), pause) if stored is not None else (b"", 1, 0)
             )
             left_ms = deadline_ms - now_ms() if deadline_ms else 0
             if deadline_ms and left_ms <= 0:  # expired or missing; to RESTORE, 0 means no expiry
                 command: Sequence[bytes] = (b"DEL", key) if replaces else (b"EXISTS", key)
             else:
                 ahead_ms = self._node.store.clock.ahead_ms
-                payload = payload_of(type_, by_clock(type_, value, -ahead_ms))
+                payload = payload_of(type_, by_clock(type_, value, -ahead_ms), pause)
                 size += len(payload)
                 options = (b"REPLACE",) if replaces else ()
                 command = (b"RESTORE", key, b"%d" % left_ms, payload, *options)

@@ -25,6 +25,7 @@ from marram.server.node.context import Context
 from marram.server.node.copies import Copies
 from marram.server.node.expired_events import ExpiredEvents
 from marram.server.node.feeds import Feeds
+from marram.server.node.large_values import LargeValues
 from marram.server.node.latency import Latency
 from marram.server.node.libraries import Libraries
 from marram.server.node.logins import Logins
@@ -118,6 +119,7 @@ class Node(Pipeline):
         self.waiting = BlockedCommands(self, on_change)
         self.tracking = Tracking(self, on_change)
         self.copies: Copies = Copies(self)
+        self.large_values = LargeValues(self, on_change)
         self.parameters: Parameters = Parameters(
             settings, store, self._make_password, self._upstream, lambda: self.is_member
         )
@@ -204,6 +206,7 @@ class Node(Pipeline):
         self.rows.sample()
         self.snapshots.close_old(self.now_ms)
         self.feeds.tick()
+        self.large_values.tick()
         self.users.look()
         self.rows.note_rate(self.env.monotonic_ns())
 
@@ -217,6 +220,7 @@ class Node(Pipeline):
         """Refuse new commands. Deferred replies are still completed."""
         self.closed = True
         self.upkeep.stalls.end()
+        self.large_values.close()
         self.clients.unpause()
         self._update_needs_checks()
 

@@ -29,6 +29,7 @@ cdef class Pipeline:
     cdef readonly object latency
     cdef readonly object monitors
     cdef readonly object upkeep
+    cdef readonly object large_values
     cdef readonly object replication
     cdef readonly dict errors
     cdef dict _spellings

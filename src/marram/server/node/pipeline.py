@@ -47,6 +47,7 @@ from marram.foundation.env.api import Env
 from marram.foundation.protocol.replies import NO_REPLY, ErrorReply, Reply
 from marram.server.cluster.routing import REDIRECTS
 from marram.server.node.deferred import Deferred
+from marram.server.node.large_values import AT_ONCE, LargeValues
 from marram.server.node.rows import Row, Rows, unknown_command, unknown_subcommand, wrong_arity
 from marram.server.node.session import (
     REPLY_OFF,
@@ -60,7 +61,7 @@ from marram.server.node.users import no_longer_permitted, no_permission
 from marram.storage.store.clock import ask
 from marram.storage.store.eviction import LimitReached
 from marram.storage.store.store import Store
-from marram.storage.store.view import View
+from marram.storage.store.view import Postponed, View
 
 if TYPE_CHECKING:
     from marram.server.cluster.role import Replication
@@ -127,6 +128,7 @@ class Pipeline:
     slowlog: SlowLog
     latency: Latency
     upkeep: Upkeep
+    large_values: LargeValues
     _context: Context
     replication: Replication
     _watched: dict[KeyId, set[Session]]
@@ -210,7 +212,7 @@ class Pipeline:
             if position > session.depends_on:  # noqa: PLR1730 - max() is a call
                 session.depends_on = position
             return reply  # type: ignore[no-any-return]
-        except MustWait:
+        except (MustWait, Postponed):
             row.calls -= 1
             return self._execute_fully(session, args)
         except Exception as error:  # whatever it is, the client gets a reply and the node goes on
@@ -253,7 +255,9 @@ class Pipeline:
         refusal = self._check(session, row, args)
         if refusal is not None:
             return self._reject(session, row, refusal)
-        if self.clients.holds(session, row, args):
+        if self.clients.holds(session, row, args) or (
+            self.needs_checks and self.large_values.holds(session, row, args)
+        ):
             return self.clients.hold(session, row, args)
         if session.queue is not None and not row.run_in_multi:
             return self.transactions.enqueue(session, row, args)
@@ -434,6 +438,28 @@ class Pipeline:
         except MustWait as found:
             self.notices.command = row, args
             reply = self.waiting.wait_for(*found.args)
+        except Postponed as found:
+            return self._postpone(session, row, args, found)
+        except Exception as error:
+            return self._failed(row, view, error)
+        self.depend_on(view.reads_at)
+        return reply  # type: ignore[no-any-return]
+
+    def _postpone(
+        self, session: Session, row: Row, args: list[bytes], found: Postponed
+    ) -> Reply | Deferred:
+        """Go on with a command that needs long work on a large collection (large_values.py)."""
+        view = session.view
+        try:
+            reply = self.large_values.postpone(session, row, args, found)
+            if reply is AT_ONCE:
+                with self.store.lock:  # under which nothing is postponed
+                    return self._call(session, row, args)
+            if isinstance(reply, Batch):
+                self._write(view, reply)
+                reply = reply.reply
+            if view.expired:
+                self._delete_expired(view)
         except Exception as error:
             return self._failed(row, view, error)
         self.depend_on(view.reads_at)
@@ -651,6 +677,7 @@ class Pipeline:
             or self._time_all
             or self.scripts.is_busy
             or bool(self.waiting.by_key)
+            or bool(self.large_values.moving)
             or bool(self.tracking.by_session)
             or self.closed
             or self.store.eviction.is_stuck(self.store.engine)

@@ -36,12 +36,13 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import AbstractContextManager
+from types import EllipsisType
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from marram.errors import Error
 from marram.foundation.coding.batch import KEYSPACES, Batch
 from marram.foundation.coding.collections import HASH, Hash, remaining
-from marram.foundation.coding.entry import Stored, entry_of, flat
+from marram.foundation.coding.entry import Pause, Stored, flat_values
 from marram.foundation.coding.live import decoded, live_in
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
@@ -180,6 +181,18 @@ class Space(Protocol):
 
     def get(self, key: bytes) -> Stored | None:
         """Return the key's value, even if it has expired; None if the key is missing."""
+        ...
+
+    def get_at_hand(self, key: bytes) -> Stored | EllipsisType | None:
+        """Like get(), but return ... for a large collection that get() would read from disk."""
+        ...
+
+    def keep_decoded(self, key: bytes, value: bytes, live: Any) -> bool:
+        """Store `live` in place of `value`, the bytes it was decoded from, if the key has those.
+
+        Returns False if the engine has no place for it. Call it under the store's lock, or on the
+        thread that writes.
+        """
         ...
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
@@ -592,10 +605,11 @@ def rows_of(
     lock: Lock,
     check: Callable[[], None],
     progress: Progress | None = None,
+    pause: Pause | None = None,
 ) -> Iterator[list[Row]]:
     """Yield all rows of a snapshot that have not expired at now_ms, in table order, in lists.
 
-    check() is called before each list; it may raise to cancel the scan.
+    check() is called before each list; it may raise to cancel the scan. pause: see flat_values().
     """
     total = len(pin)
     done = 0
@@ -606,13 +620,15 @@ def rows_of(
             rows = next(scan, None)
             if rows is None:
                 break
-            yield [_row(keyspace, key, stored) for key, stored in rows]
+            yield _table_rows(keyspace, rows, pause)
             done += len(rows)
             if progress is not None:
                 progress(min(done, total), max(done, total))
 
 
-def _row(keyspace: int, key: bytes, stored: Stored) -> Row:
-    if isinstance(stored, bytes):
-        return keyspace, key, stored, 0, 0
-    return keyspace, key, *flat(entry_of(stored))
+def _table_rows(keyspace: int, rows: Rows, pause: Pause | None) -> list[Row]:
+    values = flat_values([it if isinstance(it, bytes) else it.value for _, it in rows], pause)
+    return [
+        (keyspace, key, value, 0, 0) if isinstance(it, bytes) else (keyspace, key, value, *it[1:])
+        for (key, it), value in zip(rows, values, strict=True)
+    ]

@@ -14,15 +14,16 @@ Threading: pure functions.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Final
 
 from marram.foundation.coding.checksum import crc64
 from marram.foundation.coding.collections import (
     ADD,
-    DUE,
     HASH,
     LIST,
+    PUSH_TAIL,
     SET,
     SORTED_SET,
     UNTIL,
@@ -30,9 +31,10 @@ from marram.foundation.coding.collections import (
     number,
     read_number,
 )
-from marram.foundation.coding.entry import TYPE_STRING
+from marram.foundation.coding.entry import LARGE_BYTES, TYPE_STRING, Pause
+from marram.foundation.coding.live import read_slices
 from marram.foundation.coding.streams import CONSUMER, GROUP, NO_ID, PENDING, SET_LAST, STREAM
-from marram.foundation.native.elements import read_steps, score_of
+from marram.foundation.native.elements import Table, score_of
 
 VERSION: Final = 10
 TIMED_VERSION: Final = 12
@@ -40,7 +42,7 @@ TIMED_HASH: Final = 24  # the form of a hash whose fields have deadlines
 FOOTER: Final = struct.Struct("<HQ")
 LIBRARY: Final = b"\xf5"
 _NODE_ENTRIES: Final = 100
-_SLICE: Final = 1000  # items that are written as one piece
+_SLICE: Final = 500  # items that are written as one piece
 DOUBLE: Final = struct.Struct("<d")
 
 
@@ -67,10 +69,11 @@ def string_of(data: bytes) -> bytes:
     return length_of(len(data)) + data
 
 
-def payload_of(type_: int, value: bytes) -> bytes:
-    """Return the DUMP payload of a row's value."""
+def payload_of(type_: int, value: bytes, pause: Pause | None = None) -> bytes:
+    """Return the DUMP payload of a row's value. pause: called after each piece of a large one."""
     version = TIMED_VERSION if first_due_of(value, type_) else VERSION
-    return _with_footer(b"".join((form_of(type_, value), *pieces_of(type_, value))), version)
+    pieces = chain((form_of(type_, value),), pieces_of(type_, value))
+    return _with_footer(pieces, version, pause if len(value) >= LARGE_BYTES else None)
 
 
 def form_of(type_: int, value: bytes) -> bytes:
@@ -79,32 +82,61 @@ def form_of(type_: int, value: bytes) -> bytes:
 
 
 def pieces_of(type_: int, value: bytes) -> Iterator[bytes]:
-    """Yield a row's value in the form of form_of(), in pieces of about a thousand items."""
+    """Yield a row's value in the form of form_of(), in pieces of some hundred items, or empty."""
     return _timed_pieces(value) if first_due_of(value, type_) else _BODIES[type_][1](value)
 
 
 def libraries_payload(texts: Sequence[bytes]) -> bytes:
     """Return the FUNCTION DUMP payload for the source texts of libraries."""
-    return _with_footer(b"".join(LIBRARY + _string_as_is(text) for text in texts))
+    return _with_footer(LIBRARY + _string_as_is(text) for text in texts)
 
 
-def _with_footer(body: bytes, version: int = VERSION) -> bytes:
-    body += struct.pack("<H", version)
-    return body + struct.pack("<Q", crc64(body))
+def _with_footer(
+    pieces: Iterable[bytes], version: int = VERSION, pause: Pause | None = None
+) -> bytes:
+    parts, checksum = [], 0
+    for piece in chain(pieces, (struct.pack("<H", version),)):
+        parts.append(piece)
+        checksum = crc64(piece, checksum)
+        if pause is not None:
+            pause()
+    return b"".join((*parts, struct.pack("<Q", checksum)))
 
 
-def _items(value: bytes) -> list[bytes]:
-    return [item for _, items in read_steps(value) for item in items]
+def _items(type_: int, value: bytes, kind: int) -> Iterator[list[bytes]]:
+    """Yield the items of a value's steps of one kind, in lists; [] for a slice that has none."""
+    for steps in read_slices(type_, value):
+        yield [item for its_kind, items in steps if its_kind == kind for item in items]
 
 
-def _plain(halves: int) -> Callable[[bytes], Iterator[bytes]]:
+def _elements(
+    type_: int, kind: int, halves: int, encode: Callable[[list[bytes]], Iterable[bytes]]
+) -> Callable[[bytes], Iterator[bytes]]:
+    """Return the function that writes a count, and then the elements.
+
+    kind: the step that adds them. halves: items per element. encode: writes a list of items.
+    """
+
     def pieces(value: bytes) -> Iterator[bytes]:
-        items = _items(value)
-        yield length_of(len(items) // halves)
-        for at in range(0, len(items), _SLICE):
-            yield b"".join(map(string_of, items[at : at + _SLICE]))
+        count = 0
+        for items in _items(type_, value, kind):
+            count += len(items)
+            yield b""
+        yield length_of(count // halves)
+        for items in _items(type_, value, kind):
+            for at in range(0, len(items), _SLICE):
+                yield b"".join(encode(items[at : at + _SLICE]))
 
     return pieces
+
+
+def _strings(items: list[bytes]) -> Iterator[bytes]:
+    return map(string_of, items)
+
+
+def _scored(items: list[bytes]) -> Iterator[bytes]:
+    for at in range(0, len(items), 2):
+        yield string_of(items[at + 1]) + DOUBLE.pack(score_of(items[at]))
 
 
 def _timed_pieces(value: bytes) -> Iterator[bytes]:
@@ -113,25 +145,19 @@ def _timed_pieces(value: bytes) -> Iterator[bytes]:
     The earliest deadline comes first. Each field then has its distance from that plus 1, or 0 if it
     has no deadline.
     """
-    steps = dict(read_steps(value))
-    items, until, first_ms = steps[ADD], steps[UNTIL], read_number(steps[DUE][0])
-    later = {until[at + 1]: read_number(until[at]) - first_ms + 1 for at in range(0, len(until), 2)}
-    yield number(first_ms) + length_of(len(items) // 2)
-    for start in range(0, len(items), _SLICE):
-        parts: list[bytes] = []
-        for at in range(start, min(start + _SLICE, len(items)), 2):
-            parts += (length_of(later.get(items[at], 0)), *map(string_of, items[at : at + 2]))
-        yield b"".join(parts)
+    first_ms, later = first_due_of(value, HASH), Table(0)
 
+    def timed(items: list[bytes]) -> Iterator[bytes]:
+        for at in range(0, len(items), 2):
+            yield later.get(items[at]) or length_of(0)
+            yield from _strings(items[at : at + 2])
 
-def _scored_pieces(value: bytes) -> Iterator[bytes]:
-    items = _items(value)
-    yield length_of(len(items) // 2)
-    for start in range(0, len(items), _SLICE):
-        parts: list[bytes] = []
-        for at in range(start, min(start + _SLICE, len(items)), 2):
-            parts += (string_of(items[at + 1]), DOUBLE.pack(score_of(items[at])))
-        yield b"".join(parts)
+    yield number(first_ms)
+    for until in _items(HASH, value, UNTIL):
+        for at in range(0, len(until), 2):
+            later.put(until[at + 1], length_of(read_number(until[at]) - first_ms + 1))
+        yield b""
+    yield from _elements(HASH, ADD, 2, timed)(value)
 
 
 def _packed(value: int | bytes) -> bytes:
@@ -166,11 +192,20 @@ def _id_lengths(id_: bytes) -> bytes:
 
 
 def _stream_pieces(value: bytes) -> Iterator[bytes]:
-    steps = read_steps(value)
-    entries = [items for kind, items in steps if kind == ADD]
-    nodes = [entries[at : at + _NODE_ENTRIES] for at in range(0, len(entries), _NODE_ENTRIES)]
-    yield length_of(len(nodes))
-    for node in nodes:
+    count, first = 0, NO_ID
+    others: list[tuple[int, list[bytes]]] = []
+    for steps in read_slices(STREAM, value):
+        for kind, items in steps:
+            if kind != ADD:
+                others.append((kind, items))
+            else:
+                count, first = count + 1, first if count else items[0]
+        yield b""
+    yield length_of(-(-count // _NODE_ENTRIES))
+    entries = (
+        items for steps in read_slices(STREAM, value) for kind, items in steps if kind == ADD
+    )
+    while node := list(islice(entries, _NODE_ENTRIES)):
         ms, sequence = halves_of(node[0][0])
         values: list[int | bytes] = [len(node), 0, 0, 0]
         for id_, *fields in node:
@@ -178,11 +213,10 @@ def _stream_pieces(value: bytes) -> Iterator[bytes]:
             values += (0, its_ms - ms, its_sequence - sequence, len(fields) // 2)
             values += (*fields, len(fields) + 4)
         yield _string_as_is(node[0][0]) + _string_as_is(_listpack(values))
-    last, added, deleted = next(items for kind, items in steps if kind == SET_LAST)
-    first = entries[0][0] if entries else NO_ID
-    yield length_of(len(entries)) + _id_lengths(last) + _id_lengths(first)
+    last, added, deleted = next(items for kind, items in others if kind == SET_LAST)
+    yield length_of(count) + _id_lengths(last) + _id_lengths(first)
     yield _id_lengths(deleted) + length_of(read_number(added))
-    yield _groups_body(steps)
+    yield _groups_body(others)
 
 
 def _string_as_is(data: bytes) -> bytes:
@@ -211,10 +245,10 @@ def _groups_body(steps: Sequence[tuple[int, list[bytes]]]) -> bytes:
 
 _BODIES: Final[dict[int, tuple[int, Callable[[bytes], Iterator[bytes]]]]] = {
     TYPE_STRING: (0, lambda value: iter((string_of(value),))),
-    LIST: (1, _plain(1)),
-    SET: (2, _plain(1)),
-    HASH: (4, _plain(2)),
-    SORTED_SET: (5, _scored_pieces),
+    LIST: (1, _elements(LIST, PUSH_TAIL, 1, _strings)),
+    SET: (2, _elements(SET, ADD, 1, _strings)),
+    HASH: (4, _elements(HASH, ADD, 2, _strings)),
+    SORTED_SET: (5, _elements(SORTED_SET, ADD, 2, _scored)),
     STREAM: (19, _stream_pieces),
 }
 """For each of marram's types: the number of its RDB form, and the function that writes it."""

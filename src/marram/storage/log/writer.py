@@ -134,8 +134,9 @@ class FrameWriter:
         if time_ms >= self._next_check_ms:
             self._check_path(time_ms)
         size = len(payload)
-        if size > _SIZE_MAX:
-            raise OverflowError(f"a frame of {size} bytes")
+        if size > 16 * _STORED_MAX:
+            self._write_long(payload, kind, count, first, epoch, time_ms, chain)
+            return
         if chain < 0:
             chain = (
                 crc32_short(payload, 0, size, self.chain)
@@ -157,14 +158,34 @@ class FrameWriter:
                 put_bytes(frame, _FRAME_SIZE, payload)
                 self._store(frame)
         else:
-            head = FRAME.pack(
-                FRAME_MAGIC, size, kind, KIND_CRC32, 0, count, first, epoch, time_ms, self.synced,
-                chain, 0,
-            )[:FRAME_CHECKED]  # fmt: skip
-            seed = crc32(end.to_bytes(8, "little"), self._place)  # number_seed(), without a call
-            self._store(b"".join((head, crc32(head, seed).to_bytes(4, "little"), payload)))
+            self._store(self._head(size, kind, count, first, epoch, time_ms, chain) + payload)
         self.end = stop
         self.chain = chain
+
+    def _write_long(
+        self, payload: bytes, kind: int, count: int, first: int, epoch: int, time_ms: int,
+        chain: int,
+    ) -> None:  # fmt: skip
+        """write_frame() of a long payload. It is not copied, and is read without the GIL."""
+        size, end = len(payload), self.end
+        if size > _SIZE_MAX:
+            raise OverflowError(f"a frame of {size} bytes")
+        chain = crc32(payload, self.chain) if chain < 0 else chain
+        self.file.write(self._head(size, kind, count, first, epoch, time_ms, chain), end)
+        self.file.write(payload, end + _FRAME_SIZE)
+        self.end = end + _FRAME_SIZE + size
+        self.chain = chain
+
+    def _head(
+        self, size: int, kind: int, count: int, first: int, epoch: int, time_ms: int, chain: int
+    ) -> bytes:
+        """Return the header of the next frame."""
+        head = FRAME.pack(
+            FRAME_MAGIC, size, kind, KIND_CRC32, 0, count, first, epoch, time_ms, self.synced,
+            chain, 0,
+        )[:FRAME_CHECKED]  # fmt: skip
+        seed = crc32(self.end.to_bytes(8, "little"), self._place)  # number_seed(), without a call
+        return head + crc32(head, seed).to_bytes(4, "little")
 
     def _put_head(
         self,

@@ -223,7 +223,7 @@ class _Cursor:
                 if slots is not None and not slots[slot_of(key)]:
                     continue
                 yield before
-                value, deadline_ms, type_ = flat(entry_of(stored))
+                value, deadline_ms, type_ = flat(entry_of(stored), store.env.pause)
                 until_ms = wall_time(deadline_ms, ahead_ms)
                 value = by_clock(type_, value, -ahead_ms)
                 before = Event("put", key, value, until_ms, "", TYPE_NAMES[type_])

@@ -341,7 +341,7 @@ class Store:
 
         Raises Closed.
         """
-        return rows_of(pin, now_ms, self.lock, self.check_open, progress)
+        return rows_of(pin, now_ms, self.lock, self.check_open, progress, self.env.pause)
 
     @shielded_if_plain
     def release(self, snapshot: Pin) -> None:

@@ -24,6 +24,7 @@ cdef class View:
     cdef public long long reads_at
     cdef public list expired
     cdef public bytes served
+    cdef public object thresholds
     cdef dict _live
     cdef Py_ssize_t _live_bytes
     cdef Random _random

@@ -8,25 +8,32 @@ things for its caller:
     expired   the expired keys, and the hashes with expired fields, that the command found. The
               caller deletes them in the log (expiry.py), so that no clock can bring them back
 
+On an event loop, long work on a large collection is not done by the command: see Postponed.
+
 Threading: under the store's lock, or on the one thread that also writes (the server's loop).
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from marram.foundation.coding.collections import HASH, Hash, first_due_of, remaining
 from marram.foundation.coding.entry import (
     TYPE_STRING,
     Entry,
+    Pause,
     Stored,
     WrongType,
     entry_of,
     is_expired,
+    is_large,
 )
 from marram.foundation.coding.live import decoded
 from marram.foundation.coding.slots import slot_of
-from marram.storage.engines.contract import Engine
+from marram.foundation.thresholds import DEFAULT_THRESHOLDS, Thresholds
+from marram.storage.engines.contract import Engine, Lock
 from marram.storage.engines.memory.engine import MemoryEngine
 from marram.storage.engines.memory.space import Space
 from marram.storage.store.key_usage import KeyUsage
@@ -36,6 +43,25 @@ from marram.storage.store.writer import Writer
 
 _HASH = HASH  # a C constant when compiled: no look-up by name
 _LIVE_BYTES: Final = 16 << 20  # limit of the cache of decoded collections, by their encoded size
+
+T = TypeVar("T")
+
+
+class Postponed(Exception):
+    """A command needs long work on a large collection, which a background thread is to do.
+
+    It is raised only on an event loop that does not hold the store's lock. The command has changed
+    nothing, and is to run again after work(pause) (server/node/large_values.py).
+
+    job: names the work. entry: None if it brings the key's value into memory. Otherwise it makes
+    the command's reply from this value, which must not change in place meanwhile.
+    """
+
+    def __init__(
+        self, job: str, keyspace: int, key: bytes, work: Callable[[Pause], Any], entry: Entry | None
+    ) -> None:
+        super().__init__(job)
+        self.job, self.keyspace, self.key, self.work, self.entry = job, keyspace, key, work, entry
 
 
 class View:
@@ -60,6 +86,7 @@ class View:
         "now_ms",
         "reads_at",
         "served",
+        "thresholds",
     )  # fmt: skip
 
     def __init__(self, engine: Engine, writer: Writer, keyspace: int, random: Random) -> None:
@@ -74,6 +101,7 @@ class View:
         self.ahead_ms: int = 0
         self.reads_at: int = 0
         self.served: bytes | None = None
+        self.thresholds: Thresholds = DEFAULT_THRESHOLDS
         self.expired: list[tuple[int, bytes]] = []
         self._live: dict[tuple[int, bytes], tuple[bytes, Any]] = {}  # decoded from lsm tables
         self._live_bytes = 0
@@ -155,10 +183,12 @@ class View:
         if type(live) is not bytes:
             return live
         memory = self._memory
-        if memory is None:
+        if memory is None or is_large(stored):
             return self._decoded(key, stored)
         space: Space = memory.spaces[self.keyspace]
-        return entry_of(space.get_decoded(key) or b"")[0]
+        live = decoded(stored, stored.type, 0)
+        space.keep_decoded(key, stored.value, live)
+        return live
 
     def entry(self, key: bytes) -> Entry | None:
         """Return the value, the deadline (ms since 1970, 0 for none) and the type; or None."""
@@ -202,17 +232,35 @@ class View:
         return shown
 
     def _decoded(self, key: bytes, stored: Entry) -> Any:
-        """Decode a collection from an lsm table. The most recently used ones are cached."""
-        place = self.keyspace, key
-        known = self._live.pop(place, (b"", None))
-        self._live_bytes += len(stored.value) - len(known[0])
-        if known[1] is None or known[0] != stored.value:
-            known = (stored.value, decoded(stored, stored.type, 0))
-        self._live[place] = known
+        """Decode a collection. If the engine cannot keep it, the most recent ones are kept here."""
+        place, space = (self.keyspace, key), self._engine.spaces[self.keyspace]
+        value, live = self._live.pop(place, (b"", None))
+        self._live_bytes -= len(value)
+        if live is None or value != stored.value:
+            if is_large(stored) and self._may_postpone():
+                work = partial(_decode, space, self._writer.lock, key, stored)
+                raise Postponed("decode", self.keyspace, key, work, None)
+            value, live = stored.value, decoded(stored, stored.type, 0)
+            if space.keep_decoded(key, value, live):
+                return live
+        self._live[place] = value, live
+        self._live_bytes += len(value)
         while self._live_bytes > _LIVE_BYTES and len(self._live) > 1:
             oldest = next(iter(self._live))
             self._live_bytes -= len(self._live.pop(oldest)[0])
-        return known[1]
+        return live
+
+    def reply_from(self, key: bytes, entry: Entry, work: Callable[[Pause | None], T]) -> T:
+        """Return work(pause): a command's reply or batch, for which it reads all of a key's value.
+
+        Raises Postponed if that is large. So `work` may run on another thread, and not use a view.
+        """
+        if is_large(entry) and self._may_postpone():
+            raise Postponed("reply", self.keyspace, key, work, entry)
+        return work(None)
+
+    def _may_postpone(self) -> bool:
+        return not self._writer.may_block and not self._writer.lock.is_mine()
 
     def usage(self) -> KeyUsage:
         """Return the keys' usage. If no eviction policy records it, the first call starts that."""
@@ -321,9 +369,17 @@ class View:
 
     def _lookup(self, key: bytes) -> Stored | None:
         if self._memory is None:
-            return self._engine.spaces[self.keyspace].get(key)
+            stored = self._engine.spaces[self.keyspace].get_at_hand(key)
+            return self._read(key) if stored is ... else stored
         space: Space = self._memory.spaces[self.keyspace]
         return space.map.get(key)  # type: ignore[no-any-return]  # HOT: get(), without a call
+
+    def _read(self, key: bytes) -> Stored | None:
+        """Read a large collection from disk."""
+        space = self._engine.spaces[self.keyspace]
+        if self._may_postpone():
+            raise Postponed("read", self.keyspace, key, partial(_load, space, key), None)
+        return space.get(key)
 
     def _has_uncommitted(self) -> bool:
         return self._positions.committed != self._positions.last
@@ -336,6 +392,18 @@ class View:
     def _note_all(self) -> None:
         if self._has_uncommitted():
             self.reads_at = self._positions.last
+
+
+def _load(space: Any, key: bytes, pause: Pause) -> None:
+    """Read a large collection, which the engine then keeps in memory."""
+    space.get(key)
+
+
+def _decode(space: Any, lock: Lock, key: bytes, stored: Entry, pause: Pause) -> None:
+    """Decode a large collection, and give it to the engine."""
+    live = decoded(stored, stored.type, 0, pause)
+    with lock:
+        space.keep_decoded(key, stored.value, live)
 
 
 def _onward(last: bytes, reverse: bool) -> bytes:

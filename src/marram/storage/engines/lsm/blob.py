@@ -65,6 +65,9 @@ READ_BYTES = 1024 * 1024
 """How many bytes of adjacent records are read at a time; a larger record is read whole."""
 
 
+_COPY_BYTES = 512 * 1024  # copied at a time, with the GIL
+
+
 class Pointer(NamedTuple):
     """Where a value is.
 
@@ -220,7 +223,18 @@ class Blob:
         """The value that a pointer points at."""
         self._check_bounds(pointer)
         data = self._read(pointer.offset, pointer.stored_bytes)
-        return self._unsealed(pointer, data)
+        return bytes(self._checked(pointer, data))
+
+    def long_value(self, pointer: Pointer, pause: Callable[[], None]) -> bytes:
+        """Like value(), but let other threads run while it is copied out of its record."""
+        self._check_bounds(pointer)
+        data = self._checked(pointer, self._read(pointer.offset, pointer.stored_bytes))
+        parts = []
+        for at in range(0, len(data), _COPY_BYTES):
+            parts.append(bytes(data[at : at + _COPY_BYTES]))
+            pause()
+        del data
+        return b"".join(parts)  # a long join() releases the GIL
 
     def values(self, pointers: Sequence[Pointer]) -> list[bytes]:
         """Return the values of adjacent records, with a single read."""
@@ -231,7 +245,7 @@ class Blob:
         found = []
         for pointer in pointers:
             at = pointer.offset - first.offset
-            found.append(self._unsealed(pointer, data[at : at + pointer.stored_bytes]))
+            found.append(bytes(self._checked(pointer, data[at : at + pointer.stored_bytes])))
         return found
 
     def verify(self) -> int:
@@ -296,8 +310,8 @@ class Blob:
         if pointer.offset + pointer.stored_bytes > self._ref.size_bytes - FOOTER_SIZE:
             raise Corruption("a pointer beyond the blob's end", self._file.path, pointer.offset)
 
-    def _unsealed(self, pointer: Pointer, data: memoryview) -> bytes:
-        value = bytes(self._payload(pointer.offset, data))
+    def _checked(self, pointer: Pointer, data: memoryview) -> memoryview:
+        value = self._payload(pointer.offset, data)
         if len(value) != pointer.value_bytes:
             raise Corruption(
                 f"a value of {len(value)} bytes, its row says {pointer.value_bytes}",

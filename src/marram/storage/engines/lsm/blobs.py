@@ -9,7 +9,8 @@ A blob is read only while a version that names it is held, so its file exists
 (rule files-outlive-versions).
 
 Values are not cached. Each would evict blocks of some hundred rows, and the operating system caches
-the blob's pages anyway.
+the blob's pages anyway. The exception is large collections, of which a command usually needs one
+element: they stay in memory after their flush, and after they were read (LargeCollections).
 
 Not here: a blob's bytes (blob.py), and choosing the blobs to collect (picker.py).
 Threading: OpenBlobs from any thread; each of the others belongs to one thread.
@@ -20,9 +21,12 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from types import EllipsisType
+from typing import Any
 
 from marram.errors import Closed, Corruption
-from marram.foundation.coding.entry import Entry, Stored, entry_of, stored
+from marram.foundation.coding.entry import LARGE_BYTES, Entry, Stored, entry_of, stored
+from marram.foundation.coding.live import DECODED
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import blob_path
 from marram.storage.engines.contract import Rows
@@ -43,6 +47,65 @@ from marram.storage.engines.sstable.block import TOMBSTONE, VersionRow
 _BLOB_MEMORY = 1500
 
 
+class LargeCollections:
+    """A cache of large collections that are in blobs, each as bytes or as a live object.
+
+    Its keys are the encoded pointers. A blob never changes, so an entry is never out of date. An
+    EDIT leaves the object as it is, and changes a copy in the memtable.
+
+    The least recently used ones are dropped above `capacity_bytes`, by their encoded size; but the
+    last one stays however large it is. Each step is one operation on a dict, so no lock is needed.
+    """
+
+    def __init__(self, capacity_bytes: int = 0) -> None:
+        self._capacity_bytes = capacity_bytes
+        self._values: dict[bytes, Any] = {}  # by pointer; the most recently used one last
+
+    @property
+    def memory_bytes(self) -> int:
+        """About how much memory they take."""
+        values = self._values.copy().values()
+        return sum(len(value) * (1 if type(value) is bytes else DECODED) for value in values)
+
+    def get(self, pointer: bytes) -> Any:
+        """Return the collection, or None."""
+        value = self._values.pop(pointer, None)
+        if value is not None:
+            self._values[pointer] = value
+        return value
+
+    def put(self, pointer: bytes, value: Any) -> None:
+        """Add a collection."""
+        self._values.pop(pointer, None)
+        size_bytes = len(value)
+        for other, kept in reversed(self._values.copy().items()):
+            size_bytes += len(kept)
+            if size_bytes > self._capacity_bytes:
+                self._values.pop(other, None)
+        self._values[pointer] = value
+
+    def replace(self, value: Any, live: Any) -> bool:
+        """Swap a cached value for its live form; None drops it. Return whether it was here."""
+        for pointer, kept in self._values.copy().items():
+            if kept is value:
+                self._values.pop(pointer, None)
+                if live is not None:
+                    self._values[pointer] = live
+                return True
+        return False
+
+    def drop(self, blob: int | None) -> None:
+        """Drop the collections of one blob, or of all."""
+        for pointer in self._values.copy():
+            if blob is None or pointer_of(pointer).blob == blob:
+                self._values.pop(pointer, None)
+
+
+def _is_large(entry: Entry) -> bool:
+    """Whether an entry that is a pointer stands for a large collection."""
+    return entry.type != POINTER and pointer_of(entry.value).value_bytes >= LARGE_BYTES
+
+
 class OpenBlobs:
     """The open blobs. If there are too many, the one that was opened first is dropped."""
 
@@ -53,11 +116,13 @@ class OpenBlobs:
         store_id: bytes,
         max_open: int,
         wrapped: Callable[[File], File] = lambda file: file,
+        cache_bytes: int = 0,
     ) -> None:
         """max_open: the most files to keep open, >= 1, not counting dropped ones still in use.
 
-        wrapped: wraps each file, for example to count its bytes.
+        wrapped: wraps each file, for example to count its bytes. cache_bytes: for `large`.
         """
+        self.large: LargeCollections = LargeCollections(cache_bytes)
         self._env = env
         self._directory = directory
         self._store_id = store_id
@@ -69,8 +134,8 @@ class OpenBlobs:
 
     @property
     def memory_bytes(self) -> int:
-        """About how much memory the open blobs take."""
-        return len(self._blobs) * _BLOB_MEMORY
+        """About how much memory the open blobs and the cached collections take."""
+        return len(self._blobs) * _BLOB_MEMORY + self.large.memory_bytes
 
     def __len__(self) -> int:
         """How many are open."""
@@ -105,11 +170,24 @@ class OpenBlobs:
         blob, pointer = self._find(refs, data)
         return blob.value(pointer)
 
-    def stored(self, refs: Mapping[int, BlobRef], entry: Stored) -> Stored:
-        """Return the entry with its value in place of its pointer. Raises like value()."""
+    def stored(self, refs: Mapping[int, BlobRef], entry: Stored) -> Stored | EllipsisType:
+        """Return the entry with its value in place of its pointer. Raises like value().
+
+        Returns ... for a large collection that is not cached: large_stored() reads that.
+        """
         assert isinstance(entry, Entry)
-        value = self.value(refs, entry.value)
-        return stored(value, entry.deadline_ms, entry.type ^ POINTER)
+        value = self.large.get(entry.value) if _is_large(entry) else self.value(refs, entry.value)
+        return ... if value is None else stored(value, entry.deadline_ms, entry.type ^ POINTER)
+
+    def large_stored(self, refs: Mapping[int, BlobRef], entry: Entry, *, keeps: bool) -> Stored:
+        """Like stored(), for a large collection. keeps: whether to cache it, if it is read."""
+        value = self.large.get(entry.value)
+        if value is None:
+            blob, pointer = self._find(refs, entry.value)
+            value = blob.long_value(pointer, self._env.pause)
+            if keeps:
+                self.large.put(entry.value, value)
+        return Entry(value, entry.deadline_ms, entry.type ^ POINTER)
 
     def portions(self, refs: Mapping[int, BlobRef], rows: Rows, limit: int) -> Iterator[Rows]:
         """Yield the rows with values in place of pointers, in lists of 1 to `limit`.
@@ -146,8 +224,11 @@ class OpenBlobs:
             places.clear()
             pointers.clear()
 
-        for at, (_, entry) in enumerate(rows):
+        for at, (key, entry) in enumerate(rows):
             if not is_pointed(entry):
+                continue
+            if _is_large(entry_of(entry)):
+                rows[at] = key, self.large_stored(refs, entry_of(entry), keeps=False)
                 continue
             found, pointer = self._find(refs, entry_of(entry).value)
             last = pointers[-1] if pointers else None
@@ -163,12 +244,14 @@ class OpenBlobs:
         """Drop a blob that is about to be removed."""
         with self._lock:
             self._blobs.pop(number, None)
+        self.large.drop(number)
 
     def close(self) -> None:
         """Drop all blobs and refuse to open others; idempotent."""
         with self._lock:
             self._closed = True
             self._blobs.clear()
+        self.large.drop(None)
 
     def reopen(self, env: Env) -> None:
         """Drop all blobs, and open them through `env` from now on."""

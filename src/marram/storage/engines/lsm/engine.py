@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence, Set
+from collections.abc import Callable, Collection, Iterator, Sequence, Set, Sized
 from typing import Any
 
 from marram.errors import Moved
@@ -48,12 +48,21 @@ from marram.foundation.coding.batch import (
     FramedPuts,
     Put,
     Puts,
+    Transfer,
     by_column,
     changes_of,
     stored_by,
 )
 from marram.foundation.coding.collections import first_due_of
-from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, entry_of, patched, stored
+from marram.foundation.coding.entry import (
+    NEVER_MS,
+    Entry,
+    Stored,
+    entry_of,
+    is_large,
+    patched,
+    stored,
+)
 from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited, live_in
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
@@ -218,7 +227,7 @@ class LsmEngine(EngineBase):
                 entry = self._prepared[place] = space.get(key)
                 if kind != EXPIRE:
                     assert value is not None
-                    size = self._change_bytes(place, entry, value, number, type_, kind == EDIT)
+                    size = self._change_bytes(entry, value, number, type_, kind == EDIT)
                     if size > LARGE_BYTES:
                         needed[place] = max(size, needed.get(place, 0))
             elif kind == SWAP:  # later changes of the batch refer to the swapped keyspaces
@@ -227,13 +236,7 @@ class LsmEngine(EngineBase):
         return sum(needed.values())
 
     def _change_bytes(
-        self,
-        place: tuple[int, bytes],
-        entry: Stored | None,
-        value: bytes,
-        offset: int,
-        type_: int,
-        is_edit: bool,
+        self, entry: Stored | None, value: bytes, offset: int, type_: int, is_edit: bool
     ) -> int:
         """Estimate how many bytes an EDIT or a PATCH of this entry allocates at once."""
         old_bytes = 0 if entry is None else len(entry_of(entry).value)
@@ -242,10 +245,7 @@ class LsmEngine(EngineBase):
         live = live_in(entry, type_)
         if live is None:
             return DECODED * old_bytes
-        memtable = self.tree.active
-        own: MemtableSpace = memtable.spaces[place[0]]
-        is_own = own.map.get(place[1]) is entry  # else it is copied (_edit())
-        return edit_bytes(live, len(value), memtable.pins.newest if is_own else live.since)
+        return edit_bytes(live, len(value), self.tree.active.shared_until())
 
     def growth_bytes(self) -> int:
         """See contract.Engine."""
@@ -271,6 +271,22 @@ class LsmEngine(EngineBase):
         else:
             self._change(changes_of(batch), sequence)
             self._prepared = {}
+            if type(batch) is Transfer:
+                self._keep_live(batch, sequence)
+
+    def _keep_live(self, batch: Transfer, sequence: int) -> None:
+        """Give the new key the collection as an object, so that it need not be decoded."""
+        _, keyspace, key, value, _, _ = batch.changes[0]
+        assert value is not None
+        self._carry(value if batch.live is None else batch.live)
+        if batch.live is not None:
+            self.spaces[keyspace].keep_decoded(key, value, batch.live.copy(sequence))
+
+    def _carry(self, value: Sized) -> None:
+        """Note that the active memtable takes over a large collection, which the cache loses."""
+        memtable = self.tree.active
+        memtable.carried_bytes = max(memtable.carried_bytes, len(value))
+        self.tables.large.replace(value, None)
 
     def replay(self, batches: list[Batch], sequence: int) -> None:
         """See contract.Engine. New keys are put in order by one sort, not one by one."""
@@ -460,7 +476,7 @@ class LsmEngine(EngineBase):
         limit = self.budget.memtable_bytes
         return (
             log_bytes >= 2 * limit
-            or memtable.memory_bytes() >= limit
+            or memtable.filled_bytes() >= limit
             or len(memtable.ranges.deletions) > MAX_RANGES
             or (
                 (log_bytes >= GROW_MIN or bool(memtable.ranges))
@@ -589,7 +605,7 @@ class LsmEngine(EngineBase):
     def throttle(self) -> float:
         """Return how much to slow writers down; at 1.0 they wait for a flush or a compaction."""
         tree = self.tree
-        if tree.frozen and tree.active.memory_bytes() >= self.budget.memtable_bytes:
+        if tree.frozen and tree.active.filled_bytes() >= self.budget.memtable_bytes:
             return 1.0
         return 0.0 if self.compactor is None else self.compactor.throttle()
 
@@ -633,6 +649,8 @@ class LsmEngine(EngineBase):
         entry = self._prepared[place] if place in self._prepared else space.get(key)
         if entry is not None:
             self.tree.active.depend_on(entry)
+            if is_large(entry):
+                self._carry(entry_of(entry).value)
         return entry
 
     def _put(self, physical: int, key: bytes, entry: Stored, sequence: int) -> None:
@@ -653,14 +671,14 @@ class LsmEngine(EngineBase):
             self.hashes[physical].expect(key, first_ms)
 
     def _edit(self, space: LsmSpace, key: bytes, type_: int, steps: bytes, sequence: int) -> None:
-        """Change a collection's elements: in place if it belongs to the active memtable."""
+        """Change a collection's elements: in place, unless a snapshot or older data has it."""
         entry = self._before(space, key)
         memtable = self.tree.active
         own: MemtableSpace = memtable.spaces[space.number]
         live = live_in(entry, type_)
-        if live is not None and own.map.get(key) is entry:
+        if live is not None:
             before_ms = first_due_of(live, type_)
-            grown = edit_in_place(live, steps, memtable.pins.newest)
+            grown = edit_in_place(live, steps, memtable.shared_until())
             if grown is not None:
                 own.data_bytes += grown
                 if before_ms != first_due_of(live, type_):

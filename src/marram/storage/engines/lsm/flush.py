@@ -8,7 +8,8 @@ Two things are left out. If there is no older data, tombstones and range deletio
 hide. And a keyspace that a newer memtable of the same generation has cleared is skipped: a full
 disk would have no room for it, and only this flush can make room.
 
-The store's lock is held for one slice of keys at a time, and other threads run in between.
+The store's lock is held for one slice of keys at a time, and other threads run in between, as they
+do between the slices of a large collection.
 Compiled, rows that are not compressed are found and written without the lock, because the dicts of
 a frozen memtable don't change.
 
@@ -25,11 +26,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from marram.compiled import state
+from marram.foundation.coding.entry import Stored, is_large
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.foundation.options import Options
 from marram.storage.engines.contract import SLICE_KEYS, Lock
-from marram.storage.engines.lsm.blob import BlobWriter
+from marram.storage.engines.lsm.blob import BlobWriter, is_pointer
 from marram.storage.engines.lsm.blobs import BlobReferences, separated
 from marram.storage.engines.lsm.compaction import finish_table
 from marram.storage.engines.lsm.memtable import Memtable, window_of
@@ -64,6 +66,7 @@ def flush(
     lock: Lock,
     check: Callable[[], None],
     on_rows: Callable[[int], None],
+    on_large: Callable[[int, bytes, Stored, bytes], None] = lambda *_: None,
     *,
     bottom: bool,
     hidden: Set[int] = frozenset(),
@@ -71,6 +74,7 @@ def flush(
     """Write a frozen memtable to a new table, make that durable, and close it.
 
     check: raises to cancel the flush. on_rows: called with each number of rows that were written.
+    on_large(keyspace, key, entry, pointer): called for each large collection that went to the blob.
     bottom: there is no older data. hidden: the keyspaces to leave out.
     Returns None if there was nothing to write. Raises OSError; the caller then removes the file.
     """
@@ -80,21 +84,26 @@ def flush(
             deletion._replace(sequence=memtable.last) for deletion in memtable.ranges.deletions
         ]
 
-    def take(window: RowWindow) -> None:
+    def take(keyspace: int, keys: list[bytes], entries: list[Stored]) -> None:
+        window = window_of(keyspace, keys, entries, memtable.last, table.env.pause)
         on_rows(len(window))
         kept = window.without_tombstones() if bottom else window
         if kept is not None:
-            table.add(kept)
+            kept = table.add(kept)
+            for key, pointer, type_ in zip(kept.keys, kept.values, kept.types or (), strict=False):
+                entry = memtable.spaces[keyspace].map[key] if is_pointer(type_) else b""
+                if is_large(entry):
+                    on_large(keyspace, key, entry, pointer)
         table.env.pause()
 
     try:
         if state() == "compiled":
             _add_frozen(table, memtable, hidden, check, on_rows, take)
         else:
-            for window in memtable.windows(lock):
+            for keyspace, keys, entries in memtable.columns(lock):
                 check()
-                if window.keyspace not in hidden:
-                    take(window)
+                if keyspace not in hidden:
+                    take(keyspace, keys, entries)
         return table.finish(ranges)
     finally:
         table.close()
@@ -123,11 +132,11 @@ def _add_frozen(
     hidden: Set[int],
     check: Callable[[], None],
     on_rows: Callable[[int], None],
-    take: Callable[[RowWindow], None],
+    take: Callable[[int, list[bytes], list[Stored]], None],
 ) -> None:
     """Add the rows of a frozen memtable. Long stretches of plain rows are copied from its dicts.
 
-    take: adds a window of the other rows, and reports the progress.
+    take: adds some of the other rows, and reports the progress.
     """
     for keyspace, space in enumerate(memtable.spaces):
         if not space.map or keyspace in hidden:
@@ -144,7 +153,7 @@ def _add_frozen(
                     check()
             else:
                 before, at = at, min(at + SLICE_KEYS, rows.count)
-                take(window_of(keyspace, *rows.columns(before, at), memtable.last))
+                take(keyspace, *rows.columns(before, at))
 
 
 class TableFile:
@@ -184,14 +193,18 @@ class TableFile:
         remove_tables(self.env, self._directory, [number])
         return number
 
-    def add(self, window: RowWindow) -> None:
-        """Write the next rows. Raises InvalidArgument: they are out of order; OSError."""
+    def add(self, window: RowWindow) -> RowWindow:
+        """Write the next rows; return them as the table has them, with pointers into the blob.
+
+        Raises InvalidArgument: they are out of order; OSError.
+        """
         if self._values is not None and self._blob is not None:
             window = _separated(window, self._values, self._blob.least_bytes, self._references)
         self._writer.add_columns(
             window.keyspace, window.keys, window.values,
             window.deadlines, window.types, window.sequences,
         )  # fmt: skip
+        return window
 
     @property
     def large_bytes(self) -> int:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from marram.errors import Corruption, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.coding.entry import Stored, entry_of
 from marram.storage.engines.contract import EngineContext, Origin, Progress
 from marram.storage.engines.lsm.census import look_up_unsure
 from marram.storage.engines.lsm.flush import (
@@ -91,8 +92,9 @@ class LsmGeneration:
                 table_options(engine.options), blob_policy(engine.options, self._allocate),
             )  # fmt: skip
             table = flush(
-                memtable, file, context.lock, check, on_rows, bottom=bottom, hidden=hidden
-            )
+                memtable, file, context.lock, check, on_rows, self._keep_large,
+                bottom=bottom, hidden=hidden,
+            )  # fmt: skip
             if table is not None:
                 self._tables.append(table)
         try:
@@ -129,6 +131,17 @@ class LsmGeneration:
         """Remove the tables that did not become part of a generation."""
         if not self._attempted:
             remove_tables(self._context.env, self._context.directory, self._numbers)
+
+    def _keep_large(self, keyspace: int, key: bytes, entry: Stored, pointer: bytes) -> None:
+        """Keep a flushed collection in memory, unless the key has been written again."""
+        engine = self._engine
+        with self._context.lock:
+            for memtable in engine.tree.memtables:
+                newest = memtable.get(keyspace, key)
+                if newest is entry:
+                    engine.tables.large.put(pointer, entry_of(entry).value)
+                if newest is not None:
+                    return
 
     def _allocate(self) -> int:
         """Allocate the number for a table or a blob, and remember it for end()."""

@@ -24,12 +24,13 @@ cdef class Tally:
     cpdef forget(self, bytes key, before)
 
 cdef class Memtable:
-    cdef public object base_sequence, last, needed_until_ms
+    cdef public object base_sequence, last, needed_until_ms, carried_bytes
     cdef readonly Pins pins
     cdef public list spaces, tallies
     cdef public RangeSet ranges
 
     cpdef get(self, Py_ssize_t keyspace, bytes key)
+    cpdef shared_until(self)
 
 cdef class Tree:
     cdef readonly Memtable active

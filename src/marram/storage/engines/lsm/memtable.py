@@ -24,7 +24,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from marram.foundation.coding.batch import KEYSPACES
-from marram.foundation.coding.entry import NEVER_MS, Entry, Stored, deadline_of, entry_of, flat
+from marram.foundation.coding.entry import NEVER_MS, Entry, Pause, Stored, deadline_of, flat_values
 from marram.storage.engines.contract import SLICE_KEYS, Lock
 from marram.storage.engines.lsm.coverage import Coverage
 from marram.storage.engines.lsm.recent import MemtableSpace
@@ -217,14 +217,19 @@ class Memtable:
     spaces, tallies: by physical keyspace.
     base_sequence: the last batch before it. last: its last batch, once it is frozen.
     needed_until_ms: the earliest deadline of the older rows that its changes depend on.
+    carried_bytes: the size of the largest collection that it took over from older data.
     """
 
-    __slots__ = ("base_sequence", "last", "needed_until_ms", "pins", "ranges", "spaces", "tallies")
+    __slots__ = (
+        "base_sequence", "carried_bytes", "last", "needed_until_ms", "pins", "ranges", "spaces",
+        "tallies",
+    )  # fmt: skip
 
     def __init__(self, base_sequence: int) -> None:
         self.base_sequence: int = base_sequence
         self.last: int = base_sequence
         self.needed_until_ms: int = NEVER_MS
+        self.carried_bytes: int = 0
         self.spaces: list[MemtableSpace] = [MemtableSpace() for _ in range(KEYSPACES)]
         self.ranges: RangeSet = RangeSet()
         self.tallies: list[Tally] = [Tally(space.map) for space in self.spaces]
@@ -251,6 +256,13 @@ class Memtable:
         if deadline_ms:
             self.needed_until_ms = min(self.needed_until_ms, deadline_ms)
 
+    def shared_until(self) -> int:
+        """A live collection that was created up to this batch must not be changed in place.
+
+        A snapshot may read it, or it is also in a frozen memtable, which a flush is writing.
+        """
+        return max(self.pins.newest, self.base_sequence)
+
     def cleared(self) -> set[int]:
         """Return the physical keyspaces that it has cleared."""
         return {keyspace for keyspace, tally in enumerate(self.tallies) if tally.cleared}
@@ -259,11 +271,18 @@ class Memtable:
         """Estimate the memory that it takes."""
         return sum(space.data_bytes + KEY_OVERHEAD * len(space.map) for space in self.spaces)
 
-    def windows(self, lock: Lock) -> Iterator[RowWindow]:
-        """All rows of a frozen memtable, in table order, tombstones included."""
+    def filled_bytes(self) -> int:
+        """memory_bytes() without `carried_bytes`: what decides whether it is full.
+
+        Otherwise one change of a collection that is larger than a memtable would fill the next one.
+        """
+        return self.memory_bytes() - self.carried_bytes
+
+    def columns(self, lock: Lock) -> Iterator[tuple[int, list[bytes], list[Stored]]]:
+        """All rows of a frozen memtable in table order, as (keyspace, keys, entries)."""
         for keyspace, space in enumerate(self.spaces):
             for keys, entries in SpaceColumns(space, b"", None, None, lock, False):
-                yield window_of(keyspace, keys, entries, self.last)
+                yield keyspace, keys, entries
 
     def rows(
         self, keyspace: int, start: bytes, stop: bytes | None, lock: Lock, *, reverse: bool = False
@@ -404,7 +423,9 @@ def stored_of(row: VersionRow) -> Stored:
     return row[2]
 
 
-def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int) -> RowWindow:
+def window_of(
+    keyspace: int, keys: list[bytes], entries: list[Stored], sequence: int, pause: Pause
+) -> RowWindow:
     """Convert at least one key and entry of a memtable to a window for a flush."""
     if {*map(type, entries)} == _BYTES:
         return RowWindow(keyspace, keys, entries, None, None, [sequence] * len(keys))  # type: ignore[arg-type]
@@ -417,13 +438,13 @@ def window_of(keyspace: int, keys: list[bytes], entries: list[Stored], sequence:
             deadlines.append(0)
             types.append(0)
         else:
-            values.append(flat(value).value)
+            values.append(value.value)
             deadlines.append(value.deadline_ms)
             types.append(value.type)
     return RowWindow(
         keyspace,
         keys,
-        values,
+        flat_values(values, pause),
         deadlines if any(deadlines) else None,
         types if any(types) else None,
         [sequence] * len(keys),
@@ -438,8 +459,8 @@ def is_visible(entry: Stored, now_ms: int) -> bool:
 
 
 def row_of(keyspace: int, key: bytes, entry: Stored, sequence: int) -> VersionRow:
-    """Convert a memtable's entry to a table's row."""
+    """Convert a memtable's entry to a row for a scan. A live collection stays live."""
     if isinstance(entry, bytes):
         return keyspace, key, entry, 0, 0, sequence
-    value, deadline_ms, type_ = flat(entry_of(entry))
+    value, deadline_ms, type_ = entry
     return keyspace, key, value, deadline_ms, type_, sequence

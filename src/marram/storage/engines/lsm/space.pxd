@@ -10,6 +10,7 @@ cdef class LsmSpace:
     cdef readonly Py_ssize_t number
 
     @cython.locals(engine=LsmEngine, tree=Tree, active=Memtable)
+    cpdef get_at_hand(self, bytes key)
     cpdef get(self, bytes key)
     @cython.locals(engine=LsmEngine, tree=Tree, active=Memtable)
     cpdef list get_many(self, keys)

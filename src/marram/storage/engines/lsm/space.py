@@ -10,9 +10,10 @@ Threading: get() any thread; the others under the store's lock, or on the one th
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any
 
-from marram.foundation.coding.entry import Stored
+from marram.foundation.coding.entry import Entry, Stored
 from marram.storage.engines.contract import DueFields, Rows
 from marram.storage.engines.lsm.memtable import DELETED
 from marram.storage.engines.lsm.pin import fill_from_older, newest_rows
@@ -66,18 +67,37 @@ class LsmSpace:
 
     def get(self, key: bytes) -> Stored | None:
         """Return a key's newest entry, expired or not. Raises Corruption, OSError."""
+        entry = self.get_at_hand(key)
+        if entry is not ...:
+            return entry
+        entry = self._engine.get(self.number, key)
+        return None if entry is DELETED else entry
+
+    def get_at_hand(self, key: bytes) -> Stored | EllipsisType | None:
+        """See contract.Space."""
         engine = self._engine
         tree = engine.tree
         active = tree.active
-        entry = active.spaces[self.number].map.get(key)
+        entry: Stored | EllipsisType | None = active.spaces[self.number].map.get(key)
         if entry is None:
             if active.ranges.deletions and active.ranges.cover(self.number, key):
                 return None
             if tree.frozen:
-                entry = engine.get_older(tree, 0, self.number, key)
+                entry = engine.get_older(tree, 0, self.number, key, False)
+                if entry is not None and type(entry) is not bytes:
+                    entry = engine.tables.at_hand(tree.version, entry)
             else:  # the usual case, so it saves a call
                 entry = engine.tables.newest(tree.version, self.number, key)
-        return None if entry is DELETED else entry
+        return entry if type(entry) is bytes or entry is not DELETED else None
+
+    def keep_decoded(self, key: bytes, value: bytes, live: Any) -> bool:
+        """See contract.Space. There is a place in the active memtable, and for a cached value."""
+        entries = self._engine.tree.active.spaces[self.number].map
+        entry = entries.get(key)
+        if type(entry) is Entry and entry.type == live.type and entry.value is value:
+            entries[key] = entry._replace(value=live)
+            return True
+        return self._engine.tables.large.replace(value, live)
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() for each key, in their order. Each block of a table is read once."""

@@ -25,16 +25,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain, repeat
+from types import EllipsisType
 from typing import Any
 from weakref import WeakSet
 
 from marram.errors import Corruption
-from marram.foundation.coding.entry import Entry, Stored
+from marram.foundation.coding.entry import Entry, Stored, entry_of
 from marram.foundation.env import layout
 from marram.foundation.env.api import Env
 from marram.storage.engines.contract import Rows
 from marram.storage.engines.lsm.blob import is_pointed
-from marram.storage.engines.lsm.blobs import OpenBlobs
+from marram.storage.engines.lsm.blobs import LargeCollections, OpenBlobs
 from marram.storage.engines.lsm.cache import BlockCache, CacheStats, RowCache, TableCache
 from marram.storage.engines.lsm.chain import Part
 from marram.storage.engines.lsm.compaction import check_table
@@ -100,7 +101,9 @@ class Tables:
             capacity_bytes=table_cache_bytes,
             max_tables=max_open_tables,
         )
-        self._open_blobs = OpenBlobs(env, directory, store_id, max_open_tables)
+        self._open_blobs = OpenBlobs(
+            env, directory, store_id, max_open_tables, cache_bytes=block_cache_bytes // 3
+        )
         self._removing = threading.Lock()  # one collect() at a time
         self._lock = threading.Lock()
         self._versions: WeakSet[Version] = WeakSet()  # guarded by _lock
@@ -248,8 +251,13 @@ class Tables:
         """Return an open table. Raises Corruption, UnsupportedFormat, OSError, Closed."""
         return self._cache.get(meta.number)
 
-    def newest(self, version: Version, keyspace: int, key: bytes) -> Stored | None:
-        """find() for the current version, through the row cache.
+    @property
+    def large(self) -> LargeCollections:
+        """The large collections of the blobs that are in memory."""
+        return self._open_blobs.large
+
+    def newest(self, version: Version, keyspace: int, key: bytes) -> Stored | EllipsisType | None:
+        """find() for the current version, through the row cache; but see at_hand().
 
         Hot: 0.3 us if the row is cached.
         """
@@ -311,6 +319,13 @@ class Tables:
         entry = self._find(version, stored_key(keyspace, key), keyspace, key)
         if entry is None or type(entry) is bytes or not with_value:
             return entry
+        found = self._with_value(version, entry)
+        if found is ...:
+            return self._open_blobs.large_stored(version.blobs, entry_of(entry), keeps=True)
+        return found
+
+    def at_hand(self, version: Version, entry: Stored) -> Stored | EllipsisType:
+        """Add the value to an entry that was found without; ... if that would take a long read."""
         return self._with_value(version, entry)
 
     def _find(self, version: Version, wanted: bytes, keyspace: int, key: bytes) -> Stored | None:
@@ -367,8 +382,8 @@ class Tables:
         """
         return self._open_blobs.portions(version.blobs, rows, limit)
 
-    def _with_value(self, version: Version, entry: Stored) -> Stored:
-        """Return the entry, with its value read from a blob if it is a pointer."""
+    def _with_value(self, version: Version, entry: Stored) -> Stored | EllipsisType:
+        """at_hand(), for calls in C."""
         return self._open_blobs.stored(version.blobs, entry) if is_pointed(entry) else entry
 
     def _with_values(self, version: Version, found: dict[bytes, Stored]) -> dict[bytes, Stored]:

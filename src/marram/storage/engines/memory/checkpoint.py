@@ -2,7 +2,8 @@
 
 The table's properties record that position. The rows are the state after exactly that batch, and
 recovery replays the log from there. A checkpoint is written from a snapshot, one slice of keys at a
-time. It holds the GIL for one slice at most, so writes continue meanwhile.
+time, and a large collection one slice of elements at a time. It holds the GIL for one slice at
+most, so writes continue meanwhile.
 
 Not here: the table format (sstable/), and switching generations (store/generations.py).
 Threading: write_checkpoint() runs in the background. load_checkpoint() fills spaces that no other
@@ -20,6 +21,7 @@ from typing import Any
 from marram.compiled import state
 from marram.errors import Closed, Corruption, Error, UnsupportedFormat
 from marram.foundation.coding.batch import KEYSPACES
+from marram.foundation.coding.entry import flat_values
 from marram.foundation.env.api import Env, File
 from marram.foundation.env.layout import checkpoint_path
 from marram.storage.engines.contract import SLICE_KEYS, EngineContext, Lock, Origin, Progress
@@ -207,7 +209,12 @@ class CheckpointWriter:
         deadlines: Sequence[int] | None,
         types: Sequence[int] | None,
     ) -> None:
-        """Like add(), for rows of one keyspace that are given by column. Raises OSError."""
+        """Like add(), for rows of one keyspace that are given by column. Raises OSError.
+
+        values: bytes, or live collections that don't change meanwhile.
+        """
+        if types is not None:
+            values = flat_values(values, self._env.pause)
         self._table.add_columns(keyspace, keys, values, deadlines, types)
         self._env.pause()
 

@@ -31,6 +31,7 @@ from marram.foundation.coding.batch import (
     FramedPuts,
     Put,
     Puts,
+    Transfer,
     stored_by,
 )
 from marram.foundation.coding.entry import stored
@@ -112,6 +113,14 @@ class MemoryEngine(EngineBase):
             space.edit(batch.key, batch.type, batch.value, sequence, self.pinned)
         else:
             self._change(batch.changes, sequence)
+            if type(batch) is not Batch:
+                self._keep_live(batch, sequence)  # type: ignore[arg-type]
+
+    def _keep_live(self, batch: Transfer, sequence: int) -> None:
+        """Give the new key the collection as an object, so that it need not be decoded."""
+        if batch.live is not None:
+            _, keyspace, key, value, _, _ = batch.changes[0]
+            self.spaces[keyspace].keep_decoded(key, value or b"", batch.live.copy(sequence))
 
     def end_replay(self) -> None:
         """See contract.Engine. Sorts the keys that were loaded."""

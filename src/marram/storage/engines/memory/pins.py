@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import insort
 from collections.abc import Collection, Iterator, Sequence
 
-from marram.foundation.coding.entry import Stored, entry_of, flat, is_expired
+from marram.foundation.coding.entry import Stored, entry_of, is_expired
 from marram.storage.engines.contract import Lock, Rows
 from marram.storage.engines.memory.keyspace import Keyspace, Link
 from marram.storage.engines.memory.space import Space
@@ -116,7 +116,8 @@ class Snapshot:
         """Like chunk() from `start` on, but by column, and for a single pass, as in a checkpoint.
 
         These keys, and all before them, must never be read through this snapshot again: their old
-        versions may be dropped (space.py). Call it under the store's lock.
+        versions may be dropped (space.py). Call it under the store's lock. Values may be live
+        collections, which don't change until the next call.
         Hot: usually no key has a deadline, and then no interpreted code runs per key.
         """
         space: Space = self.spaces[keyspace]
@@ -126,7 +127,7 @@ class Snapshot:
         if set(map(type, entries)) <= {bytes}:
             return (keys, entries, None, None), resume_at  # type: ignore[return-value]
         rows = [
-            (key, *flat(entry_of(value)))
+            (key, *entry_of(value))
             for key, value in zip(keys, entries, strict=True)
             if value is not None and not is_expired(value, now_ms)
         ]

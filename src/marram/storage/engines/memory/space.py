@@ -26,16 +26,18 @@ from typing import Any
 
 from marram.foundation.coding.batch import FramedPuts, Puts
 from marram.foundation.coding.collections import first_due_of
+from marram.foundation.coding.entry import LARGE_BYTES as HEAVY_BYTES
 from marram.foundation.coding.entry import (
     TYPE_STRING,
     Entry,
     Stored,
     entry_of,
+    flat,
     is_expired,
     patched,
     stored,
 )
-from marram.foundation.coding.live import DECODED, decoded, edit_bytes, edit_in_place, edited
+from marram.foundation.coding.live import DECODED, edit_bytes, edit_in_place, edited
 from marram.foundation.native.packed import KEY_BYTES, Packed
 from marram.storage.engines.contract import SLICE_KEYS, VOLATILE, DueFields
 from marram.storage.engines.memory.hashes import Hashes
@@ -90,6 +92,10 @@ class Space(Keyspace):
     def get(self, key: bytes) -> Stored | None:
         """The newest value, expired or not."""
         return self.map.get(key)  # type: ignore[no-any-return]
+
+    def get_at_hand(self, key: bytes) -> Stored | None:
+        """get(): everything is in memory."""
+        return self.get(key)
 
     def get_many(self, keys: Sequence[bytes]) -> list[Stored | None]:
         """get() of each, in their order."""
@@ -195,7 +201,9 @@ class Space(Keyspace):
         """Like rows_at() from `start` on, but return (keys, values, where to continue).
 
         Expired values are included. A key that did not exist at `position` has the value None.
-        is_only_reader: no other snapshot is live, so these keys' old versions are dropped.
+        is_only_reader: no other snapshot is live, so these keys' old versions are dropped, and
+        their collections may change in place from now on. So live collections are encoded here. If
+        that would take long, they stay live and pinned, for the caller to encode without the lock.
         """
         keys, entries, resume_at = self.map.columns(start, limit, position, bool(self.ghosts))
         changed: list[bytes] = []
@@ -205,7 +213,7 @@ class Space(Keyspace):
                 if link is not None:
                     entries[at] = stored_at(link, entries[at], position)
                     changed.append(keys[at])
-        if is_only_reader:
+        if is_only_reader and _flatten_if_quick(entries):
             self._advance_stream(changed, resume_at)
         return keys, entries, resume_at
 
@@ -382,13 +390,12 @@ class Space(Keyspace):
         if before_ms != after_ms:
             self._track_fields(key, after_ms)
 
-    def get_decoded(self, key: bytes) -> Stored | None:
-        """Like get(), but decode a collection, and keep it decoded in the map from now on."""
+    def keep_decoded(self, key: bytes, value: bytes, live: Any) -> bool:
+        """See contract.Space."""
         entry = self.map.get(key)
-        if type(entry) is Entry and entry.type != TYPE_STRING and type(entry.value) is bytes:
-            entry = entry._replace(value=decoded(entry, entry.type, 0))  # type: ignore[arg-type]
-            self.map.put(key, entry)
-        return entry  # type: ignore[no-any-return]
+        if type(entry) is Entry and entry.type == live.type and entry.value == value:
+            self.map.put(key, entry._replace(value=live))
+        return True
 
     def due(self, now_ms: int, limit: int) -> list[bytes]:
         """See contract.Space."""
@@ -447,3 +454,15 @@ class Space(Keyspace):
         self._check_history()
         assert self.volatile == sum(entry.deadline_ms > 0 for entry in entries.values())
         assert self.data_bytes == sum(len(key) + len(entry.value) for key, entry in entries.items())
+
+
+def _flatten_if_quick(entries: list[Any]) -> bool:
+    """Replace live collections by their bytes, unless they are large together; return whether."""
+    places = [
+        at for at, it in enumerate(entries) if type(it) is Entry and type(it.value) is not bytes
+    ]
+    if sum([len(entries[at].value) for at in places]) >= HEAVY_BYTES:
+        return False
+    for at in places:
+        entries[at] = flat(entries[at])
+    return True

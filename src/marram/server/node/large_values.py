@@ -1,0 +1,179 @@
+"""Does the long work on large collections in the background, so that other clients are served.
+
+A handler that meets such work raises Postponed (storage/store/view.py). Its client then waits, a
+thread does the work a slice at a time, and the command runs again from the start, with all checks.
+
+* A collection that is only stored is read and decoded once, however many commands wait for it.
+* DUMP, RENAME, MOVE and COPY get their reply or batch made from a snapshot. A batch is used only if
+  the key has not changed since. So commands that would change it are held back meanwhile.
+* A command never waits twice for the same work, and one inside EXEC or a script never waits. It
+  does the work itself then.
+
+A large collection that was deleted is freed in the background, too (native/elements.py).
+
+Not here: checkpoints, flushes and copies for replicas, which have threads of their own.
+Threading: the node's thread; the work in the threads of its Works.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from marram.foundation.coding.batch import Batch
+from marram.foundation.native.elements import defer_freeing, free_some, unfreed
+from marram.foundation.protocol.replies import ErrorReply
+from marram.server.node.deferred import Deferred
+from marram.server.node.watches import KeyId
+from marram.server.node.work import Work
+from marram.storage.store.view import Postponed
+
+if TYPE_CHECKING:
+    from marram.server.node.node import Node
+    from marram.server.node.rows import Row
+    from marram.server.node.session import Session
+
+AT_ONCE: Final = object()
+"""What postpone() returns if the command has to do the work itself."""
+
+_JobId = tuple[str, KeyId]  # what is done, to which key
+
+
+class _Command:
+    """A postponed command.
+
+    waited_for: its jobs so far, which ends with this one. entry, reply: the value that this job
+    read, and what it made of it; None if it only loaded the value.
+    """
+
+    __slots__ = ("args", "deferred", "entry", "reply", "session", "waited_for")
+
+    def __init__(
+        self, session: Session, args: list[bytes], waited_for: list[_JobId], entry: object
+    ) -> None:
+        self.session = session
+        self.args = args
+        self.waited_for = waited_for
+        self.entry = entry
+        self.reply: Any = None
+        self.deferred = Deferred()
+
+
+class LargeValues:
+    """The postponed commands of a node. moving: the keys whose writers are held back."""
+
+    def __init__(self, node: Node, on_change: Callable[[], None]) -> None:
+        """on_change: called when `moving` may have changed."""
+        self.moving: list[KeyId] = []
+        self._node = node
+        self._on_change = on_change
+        self._loading: dict[_JobId, list[_Command]] = {}
+        self._resumed: _Command | None = None  # the command that is running again
+        # Separate threads, so that a long DUMP delays neither a first read nor freeing.
+        self._loads = Work(node.env, node.loop, "marram-load")
+        self._replies = Work(node.env, node.loop, "marram-encode")
+        self._frees = Work(node.env, node.loop, "marram-free")
+        self._is_freeing = False
+        self._defers_freeing = False
+
+    def postpone(self, session: Session, row: Row, args: list[bytes], found: Postponed) -> Any:
+        """Return a Deferred for a command; or the reply or batch that was made for it; or AT_ONCE.
+
+        Raises Closed.
+        """
+        if self._node.transactions.execution is not None or self._node.store.failure is not None:
+            return AT_ONCE
+        job = found.job, (found.keyspace, found.key)
+        before = self._resumed if self._resumed and self._resumed.args is args else None
+        if before is not None and job in before.waited_for:
+            is_current = not isinstance(before.reply, Batch) or before.entry == found.entry
+            is_made = found.entry is not None and job == before.waited_for[-1]
+            return before.reply if is_made and is_current else AT_ONCE
+        command = _Command(
+            session, args, [*(before.waited_for if before else ()), job], found.entry
+        )
+        work = partial(found.work, self._node.env.pause)
+        if found.entry is not None:
+            self._make_reply(command, work, [job[1]] if row.writes else [])
+        elif job in self._loading:
+            self._loading[job].append(command)
+        else:
+            self._loading[job] = [command]
+            self._loads.do(work, partial(self._loaded, job))
+        row.calls -= 1  # it is counted when it runs again
+        return command.deferred
+
+    def holds(self, session: Session, row: Row, args: list[bytes]) -> bool:
+        """Whether a command has to wait, because it may change a key that is `moving`."""
+        if not self.moving:
+            return False
+        if session.queue is None:
+            commands = [(row, args)]
+        else:
+            commands = session.queue if row.name == "exec" else []
+        return any(
+            (session.keyspace, words[at]) in self.moving
+            for each, words in commands
+            if each.may_write
+            for at in each.command.key_indexes(words)
+        )
+
+    def tick(self) -> None:
+        """Start freeing the collections that were dropped since the last tick."""
+        if not self._defers_freeing and not self._node.closed:
+            self._defers_freeing = True
+            defer_freeing(True)
+        if unfreed() and not self._is_freeing:
+            self._is_freeing = True
+            self._frees.do(self._free, self._freed)
+
+    def close(self) -> None:
+        """Have collections freed at once from now on, because the ticks end. Idempotent."""
+        if self._defers_freeing:
+            self._defers_freeing = False
+            defer_freeing(False)
+            self.tick()
+
+    # -- private -----------------------------------------------------------------------------------
+
+    def _loaded(self, job: _JobId, outcome: object) -> None:
+        for command in self._loading.pop(job):
+            self._resume(command, outcome)
+
+    def _make_reply(self, command: _Command, work: Callable[[], Any], moving: list[KeyId]) -> None:
+        node = self._node
+        pin = node.store.snapshot()  # so that a change goes to a copy of what the work reads
+        self.moving += moving
+        self._on_change()
+
+        def made(outcome: Any) -> None:
+            node.store.release(pin)
+            for key_id in moving:
+                self.moving.remove(key_id)
+            self._on_change()
+            self._resume(command, outcome)
+            node.clients.release()
+
+        self._replies.do(work, made)
+
+    def _resume(self, command: _Command, outcome: Any) -> None:
+        """Run a command again, now that its job has this result or exception."""
+        node, session = self._node, command.session
+        if node.clients.get(session.id) is not session:
+            return
+        if isinstance(outcome, Exception):
+            node.settle(command.deferred, ErrorReply(node.refusal(outcome)))
+            return
+        command.reply, self._resumed = outcome, command
+        try:
+            node.resume(session, command.args, command.deferred)
+        finally:
+            self._resumed = None
+
+    def _free(self) -> None:
+        while free_some():
+            self._node.env.pause()
+
+    def _freed(self, outcome: object) -> None:
+        self._is_freeing = False

@@ -1,0 +1,189 @@
+"""Long work on a large collection is done in the background, while other clients are served."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from marram import compiled
+from marram.foundation.coding import live
+from marram.foundation.coding.entry import LARGE_BYTES
+from marram.foundation.native.elements import unfreed
+from marram.foundation.protocol.replies import OK, ErrorReply, loose
+from marram.server.node.deferred import Deferred
+from tests.server.node.harness import Client, World
+
+ELEMENTS = [b"%0700d" % n for n in range(200)]
+assert sum(map(len, ELEMENTS)) > LARGE_BYTES
+
+
+def begin(client: Client, *words: str | bytes) -> Deferred:
+    """Send a command that has to wait, and let no background work run."""
+    args = [word if isinstance(word, bytes) else word.encode() for word in words]
+    reply = client.world.node.execute(client.session, args)
+    assert isinstance(reply, Deferred), reply
+    assert not reply.done
+    return reply
+
+
+def elements(client: Client, key: str) -> Any:
+    return loose(client("LRANGE", key, 0, -1))
+
+
+@pytest.fixture
+def decodings(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """For each large value that is decoded, whether that was done in the background."""
+    found: list[bool] = []
+
+    def decoded(entry: Any, type_: int, since: int, pause: Any = None) -> Any:
+        if entry and type(entry.value) is bytes and len(entry.value) >= LARGE_BYTES:
+            found.append(pause is not None)
+        return original(entry, type_, since, pause)
+
+    original = live.decoded
+    for module in ("marram.foundation.coding.live", "marram.storage.store.view"):
+        monkeypatch.setattr(f"{module}.decoded", decoded)
+    return found
+
+
+@pytest.fixture
+def reopened() -> Iterator[World]:
+    """A node whose store has the lists `a` and `b`, as a restart leaves them."""
+    first = World()
+    for key in "ab":
+        first.client()("RPUSH", key, *ELEMENTS)
+    first.client()("SAVE")
+    first.close()
+    world = World(machine=first.machine)
+    yield world
+    world.close()
+
+
+def test_a_stored_collection_is_decoded_once_for_all_clients_that_wait_for_it(
+    reopened: World, decodings: list[bool]
+) -> None:
+    reader, writer, other, gone = (reopened.client() for _ in range(4))
+    waiting = [begin(reader, "LLEN", "a"), begin(writer, "RPUSH", "a", "last")]
+    begin(gone, "RPUSH", "a", "never")
+    gone.close()
+    assert other("SET", "k", "v") == OK
+    reopened.settle()
+    assert [each.reply for each in waiting] == [200, 201]
+    assert elements(other, "a") == [*ELEMENTS, b"last"]
+    assert decodings == [True]
+    assert "cmdstat_llen:calls=1," in repr(other("INFO", "commandstats"))
+
+
+def test_a_command_gets_all_its_collections_although_they_push_each_other_out_of_the_cache(
+    reopened: World,
+) -> None:
+    if reopened.store.engine.name == "lsm":
+        reopened.store.engine.tables.large._capacity_bytes = 0  # type: ignore[attr-defined]
+    client = reopened.client()
+    assert client("LMOVE", "a", "b", "LEFT", "RIGHT") == ELEMENTS[0]
+    assert (client("LLEN", "a"), client("LLEN", "b")) == (199, 201)
+
+
+def test_what_is_written_while_a_collection_is_decoded_is_not_undone(reopened: World) -> None:
+    waiting, other = begin(reopened.client(), "LLEN", "a"), reopened.client()
+    other("MULTI")
+    other("RPUSH", "a", "last")
+    assert other("EXEC") == [201]  # a transaction cannot wait, and decodes it by itself
+    assert other("EVAL_RO", "return redis.call('llen', 'b')", 0) == 200
+    reopened.settle()
+    assert waiting.reply == 201
+
+
+def test_a_collection_stays_decoded_through_checkpoints_and_renames(
+    world: World, client: Client, decodings: list[bool]
+) -> None:
+    client("RPUSH", "a", *ELEMENTS)
+    for turn, (source, target) in enumerate(("ab", "bc"), 1):
+        client("SAVE")
+        assert client("RPUSH", source, "more") == 200 + turn
+        client("SAVE")
+        assert client("RENAME", source, target) == OK
+    client("MULTI")
+    client("MOVE", "c", 1)
+    assert client("EXEC") == [1]
+    client("SELECT", 1)
+    assert elements(client, "c") == [*ELEMENTS, b"more", b"more"]
+    assert decodings == []
+
+
+def test_writers_of_a_key_wait_for_its_rename_and_other_commands_do_not(
+    world: World, client: Client
+) -> None:
+    client("RPUSH", "a", *ELEMENTS)
+    client("EXPIRE", "a", 100)
+    writer, other = world.client(), world.client()
+    renamed, pushed = begin(client, "RENAME", "a", "b"), begin(writer, "RPUSH", "a", "new")
+    assert (other("LLEN", "a"), other("SET", "b", "overwritten")) == (200, OK)
+    world.settle()
+    assert (renamed.reply, pushed.reply) == (OK, 1)
+    assert not world.node.needs_checks
+    again = World(machine=world.machine.crash_clone(0.0, 1))
+    for each in (other, again.client()):
+        assert (elements(each, "a"), elements(each, "b")) == ([b"new"], ELEMENTS)
+        assert each("TTL", "b") == 100
+    again.close()
+
+
+def test_a_postponed_command_is_judged_by_the_state_in_which_it_runs_again(
+    world: World, client: Client
+) -> None:
+    client("RPUSH", "a", *ELEMENTS)
+    other = world.client()
+    refused = begin(client, "RENAMENX", "a", "b")
+    other("SET", "b", "first")
+    world.settle()
+    assert refused.reply == 0
+    copied = begin(client, "COPY", "a", "c")
+    assert other("EVAL", "return redis.call('rpush', 'a', 'undeclared')", 0) == 201
+    world.settle()
+    assert copied.reply == 1
+    assert elements(other, "c") == [*ELEMENTS, b"undeclared"]
+    missing = begin(client, "RENAME", "a", "d")
+    other("FLUSHALL")
+    world.settle()
+    assert missing.reply == ErrorReply("ERR no such key")
+
+
+def test_dump_gives_the_value_that_it_began_with_and_holds_no_writer_back(
+    world: World, client: Client
+) -> None:
+    client("HSET", "h", *[half for element in ELEMENTS for half in (element, b"1")])
+    client("HPEXPIRE", "h", 10, "FIELDS", 1, ELEMENTS[0])
+    client("HPEXPIRE", "h", 10**6, "FIELDS", 1, ELEMENTS[1])
+    client("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    world.advance(20)
+    dumped, other = begin(client, "DUMP", "h"), world.client()
+    assert other("HDEL", "h", *ELEMENTS[2:5]) == 3
+    world.settle()
+    assert other("RESTORE", "copy", 0, dumped.reply) == OK
+    assert loose(other("HKEYS", "copy")) == ELEMENTS[1:]
+    assert other("HPTTL", "copy", "FIELDS", 2, *ELEMENTS[1:3]) == [10**6 - 20, -1]
+
+
+def test_a_blocked_client_is_served_from_a_collection_that_arrives_undecoded(
+    world: World, client: Client
+) -> None:
+    client("RPUSH", "a", *ELEMENTS)
+    popped = begin(world.client(), "BLPOP", "b", "0")
+    assert client("COPY", "a", "b") == 1
+    assert popped.reply == [b"b", ELEMENTS[0]]
+
+
+@pytest.mark.skipif(compiled.state() != "compiled", reason="the fallback frees at once")
+def test_a_deleted_collection_is_freed_in_the_background(world: World, client: Client) -> None:
+    world.node.tick()
+    world.settle()
+    client("SADD", "s", *range(20_000))
+    client("DEL", "s")
+    assert unfreed() >= 20_000
+    world.node.tick()
+    world.settle()
+    assert unfreed() == 0
+    world.node.close()
