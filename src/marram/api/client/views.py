@@ -15,14 +15,15 @@ Threading: each object by one task or thread at a time.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final, TypeVar
 
 from marram.api.client import calls
 from marram.api.client.ack_levels import Acks, acked, checked_acks
 from marram.api.client.calls import Call, Opened, Pair, Slices, Writes
-from marram.api.client.reads import Overlay, ReadsAndWrites
+from marram.api.client.reads import ReadsAndWrites
 from marram.api.client.route import LOST, Redirected
 from marram.api.client.router import Router, SnapshotConnection, Transport
 from marram.api.client.shards import (
@@ -33,12 +34,15 @@ from marram.api.client.shards import (
 )
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import Chunks, ScanArguments
+from marram.api.handles.pending import Overlay
 from marram.errors import Conflict, ConnectionLost
-from marram.foundation.arguments import checked_count, ended, scan_bounds, to_bytes
+from marram.foundation.arguments import ended, to_bytes
 from marram.foundation.coding.position import PartPosition, Position
 from marram.foundation.coding.slots import ALL_SLOTS, slot_of
 
 T = TypeVar("T")
+
+_STORED_ROWS_MIN: Final = 32  # of a transaction's scan with a limit: its deletions hide some rows
 
 _TRIES: Final = 5
 """How often a scan may start, each time at the current leaders."""
@@ -168,27 +172,37 @@ class RemoteChunks:
 class Overlaid:
     """Chunks of a scan as a transaction sees them."""
 
-    __slots__ = ("_chunks", "_left", "_overlay")
+    __slots__ = ("_chunks", "_merged", "_overlay", "_rest")
 
-    def __init__(self, chunks: Chunks, overlay: Overlay, limit: int | None) -> None:
-        self._chunks: Chunks | None = chunks
+    def __init__(self, chunks: Chunks, overlay: Overlay, wanted: Slices) -> None:
+        """chunks: the stored rows of the range in `wanted`, without its limit."""
+        self._chunks = chunks
         self._overlay = overlay
-        self._left = limit
+        self._rest = wanted  # what comes after `_merged`
+        self._merged: Iterator[Pair] = iter(())
 
     async def fetch(self) -> list[Pair] | None:
         """The next chunk with the transaction's own writes in place."""
-        if self._chunks is None or self._left == 0:
-            return None
-        found = await _of_transaction(self._chunks.fetch())
-        if found is None:
-            self._chunks = None
-            rows = self._overlay.rest()
+        rest = self._rest
+        while not (rows := list(islice(self._merged, rest.wanted))):
+            if rest.done or rest.left == 0:
+                return None
+            self._merge(await _of_transaction(self._chunks.fetch()))
+        return rest.cut(rows)
+
+    def _merge(self, stored: list[Pair] | None) -> None:
+        """Lay the writes over the range up to a chunk's last key; for None, over all the rest."""
+        rest = self._rest
+        low, high = rest.low, rest.high
+        if stored is None:
+            rest.done = True
+        elif not stored:
+            return
+        elif rest.reverse:
+            low = rest.high = stored[-1][0]
         else:
-            rows = self._overlay.merge(found)
-        if self._left is not None:
-            rows = rows[: self._left]
-            self._left -= len(rows)
-        return rows
+            high = rest.low = stored[-1][0] + b"\0"
+        self._merged = self._overlay.over(stored or (), low, high, rest.reverse)
 
 
 async def _of_snapshot(reading: Awaitable[T]) -> T:
@@ -353,14 +367,13 @@ class AsyncRemoteTransaction(AsyncTransaction):
     async def _value(self, key: bytes) -> bytes | None:
         key = to_bytes(key, "key")
         if not self._log.read_key(key):
-            return self._log.written[key]
+            return self._log.written.newest[key]
         return await _of_transaction(self._snapshot.get(key))
 
     def _chunks(self, wanted: ScanArguments) -> Overlaid:
-        prefix, start, stop, reverse, limit, chunk = wanted
-        left = checked_count(limit, "limit")
-        low, high = scan_bounds(prefix, start, stop)
-        overlay = self._log.read_range(low, high, reverse=reverse)
-        slices = Slices(prefix, start, stop, reverse, None, chunk)
-        chunks = RemoteChunks(slices, self._snapshot, slot_of_range(prefix, start, stop))
-        return Overlaid(chunks, overlay, left)
+        rest = Slices(*wanted)
+        overlay = self._log.read_range(rest.low, rest.high)
+        stored = rest.without_limit()
+        stored.chunk = min(rest.chunk, max(rest.wanted, _STORED_ROWS_MIN))
+        chunks = RemoteChunks(stored, self._snapshot, slot_of_range(*wanted[:3]))
+        return Overlaid(chunks, overlay, rest)

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 from marram.api.embedded.key_methods import Wait, signal_safe
 from marram.api.embedded.snapshot import Snapshot
 from marram.api.handles.mapping import Writable
+from marram.api.handles.pending import PendingWrites
 from marram.errors import Conflict
 from marram.foundation.arguments import (
     check_key,
@@ -134,7 +135,7 @@ class Transaction(Writable):
         self._keys: list[tuple[int, bytes]] = []
         self._ranges: list[tuple[int, bytes, bytes | None]] = []
         self._changes: list[Change] = []
-        self._written: dict[bytes, bytes | None] = {}
+        self._written = PendingWrites()
         self._until_ms = 0  # the earliest deadline of the values that it read, or 0
 
     @property
@@ -153,8 +154,9 @@ class Transaction(Writable):
     def get(self, key: bytes, default: Any = None) -> Any:
         """Return the value of `key` as this transaction sees it, or `default` if it is missing."""
         key = to_bytes(key, "key")
-        if key in self._written:
-            value = self._written[key]
+        written = self._written.newest
+        if key in written:
+            value = written[key]
             return default if value is None else value
         self._keys.append((self._keyspace, key))
         entry = self._snapshot.held(key)
@@ -171,20 +173,15 @@ class Transaction(Writable):
         """Like DB.scan(), including this transaction's own writes."""
         low, high = scan_bounds(prefix, start, stop)
         self._ranges.append((self._keyspace, low, high))
-        written = sorted(
-            ((k, v) for k, v in self._written.items() if k >= low and (high is None or k < high)),
-            reverse=reverse,
-        )
-        found = self._snapshot.entries(prefix, start, stop, reverse)
+        left = checked_count(limit, "limit")
+        found = self._snapshot.entries(prefix, start, stop, reverse, left)
         stored = (
             (key, self._string_seen(entry))
             for rows in found
             for key, entry in rows
             if is_string(entry)
         )
-        merged = _overlay(stored, written, reverse)
-        left = checked_count(limit, "limit")
-        for pair in merged:
+        for pair in self._written.overlay().over(stored, low, high, reverse):
             if left is not None:
                 if left == 0:
                     return
@@ -199,14 +196,14 @@ class Transaction(Writable):
         value = check_value(value, store.options.max_value_bytes)
         deadline_ms = 0 if ttl is None else store.now_ms() + check_seconds(ttl, "ttl")
         self._changes.append(put(self._keyspace, key, value, deadline_ms))
-        self._written[key] = value
+        self._written.set(key, value)
 
     def delete(self, key: bytes) -> None:
         """Delete a key when the transaction commits. The key need not exist."""
         self._check_open()
         key = check_key(key, self._store.options.max_key_bytes)
         self._changes.append(delete(self._keyspace, key))
-        self._written[key] = None
+        self._written.set(key, None)
 
     @signal_safe
     def commit(self) -> None:
@@ -257,26 +254,3 @@ class Transaction(Writable):
             self.commit()
         else:
             self.rollback()
-
-
-def _overlay(
-    stored: Iterator[tuple[bytes, bytes]],
-    written: list[tuple[bytes, bytes | None]],
-    reverse: bool,
-) -> Iterator[tuple[bytes, bytes]]:
-    """Merge two ordered runs; on the same key the written one wins, and None hides it."""
-    at = 0
-    for key, value in stored:
-        while at < len(written) and (written[at][0] > key if reverse else written[at][0] < key):
-            if written[at][1] is not None:
-                yield written[at]  # type: ignore[misc]
-            at += 1
-        if at < len(written) and written[at][0] == key:
-            if written[at][1] is not None:
-                yield written[at]  # type: ignore[misc]
-            at += 1
-        else:
-            yield key, value
-    for late_key, late_value in written[at:]:
-        if late_value is not None:
-            yield late_key, late_value

@@ -8,6 +8,7 @@ elements.py         Hash, List, Set and SortedSet: Python's container protocols
 aio_elements.py     the same collections for asyncio
 opening.py          objects that can be awaited or entered, and asynchronous iterators of rows
 aio_views.py        the asyncio methods of scans, batches, snapshots and transactions
+pending.py          a transaction's pending writes, and how its scans show them
 watch.py            the iterator that db.watch() returns
 aio_watch.py        the same iterator for asyncio
 """

@@ -16,7 +16,8 @@ from marram.api.client.reads import ReadsAndWrites
 from marram.api.client.views import Overlaid
 from marram.api.handles.aio_views import AsyncBatch, AsyncSnapshot, AsyncTransaction
 from marram.api.handles.opening import ScanArguments
-from marram.foundation.arguments import checked_count, ended, scan_bounds, to_bytes
+from marram.api.handles.pending import Overlay
+from marram.foundation.arguments import ended, to_bytes
 from marram.foundation.coding.position import Position
 
 _CHECKED_ROWS = 100
@@ -86,7 +87,7 @@ class _Noted:
     __slots__ = ("_chunks", "_pages", "_shown", "_written")
 
     def __init__(
-        self, pages: Pages, chunks: Overlaid, shown: dict[bytes, int], written: set[bytes]
+        self, pages: Pages, chunks: Overlaid, shown: dict[bytes, int], written: Overlay
     ) -> None:
         self._pages = pages
         self._chunks = chunks
@@ -145,18 +146,13 @@ class AsyncForeignTransaction(AsyncTransaction):
     async def _value(self, key: bytes) -> bytes | None:
         key = to_bytes(key, "key")
         if not self._log.read_key(key):
-            return self._log.written[key]
+            return self._log.written.newest[key]
         (row,) = (await self._keys.read([key], self._snapshot.view.at)).rows
         self._shown[key] = 0 if row is None else row.changed
         return value_of(row)
 
     def _chunks(self, wanted: ScanArguments) -> _Noted:
-        prefix, start, stop, reverse, limit, chunk = wanted
-        left = checked_count(limit, "limit")
-        low, high = scan_bounds(prefix, start, stop)
-        chunk = min(chunk, _CHECKED_ROWS, _CHECKED_ROWS if left is None else left)
-        slices = Slices(prefix, start, stop, reverse, None, chunk)
-        pages = Pages(self._keys, slices, self._snapshot.view)
-        overlay = self._log.read_range(low, high, reverse=reverse)
-        written = set(self._log.written)
-        return _Noted(pages, Overlaid(pages, overlay, left), self._shown, written)
+        rest = Slices(*wanted._replace(chunk=min(wanted.chunk, _CHECKED_ROWS)))
+        pages = Pages(self._keys, rest.without_limit(), self._snapshot.view)
+        overlay = self._log.read_range(rest.low, rest.high)
+        return _Noted(pages, Overlaid(pages, overlay, rest), self._shown, overlay)
