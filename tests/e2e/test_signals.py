@@ -16,7 +16,6 @@ import pytest
 
 import marram
 from marram.api.recipes.leases import Lease
-from marram.api.recipes.steps import finished
 from tests.depth import deep
 from tests.server.serving import DEADLINE_S
 
@@ -131,7 +130,6 @@ def test_a_signal_handler_may_come_at_any_moment(
     assert done.returncode == 0, done.stderr[-2000:]
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) -> None:
     steps = left = 0
 
@@ -151,11 +149,11 @@ def test_a_lease_can_be_ended_again_wherever_a_handler_raised(tmp_path: Path) ->
             with suppress(InterruptedError):
                 sys.settrace(interrupt)
                 try:
-                    finished(lease.end())
+                    lease.end()
                 finally:
                     sys.settrace(None)
-            again = threading.Thread(target=lambda lease=lease: finished(lease.end()), daemon=True)
+            again = threading.Thread(target=lease.end, daemon=True)
             again.start()
             again.join(DEADLINE_S)
             assert not again.is_alive()
-    assert steps > 10
+    assert steps > 3

@@ -50,6 +50,7 @@ APART_REFUSE = {
     "a_transaction_conflicts_where_something_it_was_shown_has_expired", "stats_tell_the_keys",
     "a_transaction_reads_what_was_there_at_its_start", "a_transaction_sets_deadlines",
     "a_transaction_sees_its_own_writes_and_commits_them_together",
+    "a_transactions_scan_shows_its_writes_from_before_across_chunks",
     "clear_empties_one_keyspace", "delete_range_removes_a_half_open_range",
     "get_many_keeps_the_order_of_the_keys", "keyspaces_hold_different_keys",
 }  # fmt: skip
@@ -206,6 +207,19 @@ def test_ttl_tells_the_seconds_left(db):
     assert db.ttl(b"k") is None
     with pytest.raises(marram.NotFound):
         db.ttl(b"missing")
+
+
+def test_expire_many_sets_the_deadlines_of_the_keys_that_exist(db):
+    filled(db, 120)
+    keys = [b"missing", *(b"k%05d" % number for number in range(1, 120)), b"k00001"]
+    assert db.expire_many(keys, 100) == [False] + [True] * 120
+    assert 90 < db.ttl(b"k00119") <= 101
+    assert (db.ttl(b"k00000"), db.get(b"k00119"), db.get(b"missing")) == (None, b"v119", None)
+    assert db.expire_many([], 1) == []
+    with pytest.raises(marram.InvalidArgument):
+        db.expire_many([b"k00000", b""], 1)
+    assert db.expire_many(keys[:3], 0) == [False, True, True]
+    assert db.count() == 118
 
 
 def test_expire_and_persist_set_and_drop_the_deadline(db):
@@ -547,6 +561,27 @@ def test_a_transaction_sees_its_own_writes_and_commits_them_together(db):
         assert db.get(b"z") is None
     assert list(db.scan()) == seen
     assert db.position().sequence == before.sequence + 1
+
+
+def test_a_transactions_scan_shows_its_writes_from_before_across_chunks(db):
+    filled(db, 80)
+    model = dict(db.scan())
+    with db.transaction() as t:
+        for number in range(40):
+            t.delete(key := b"k%05d" % (number + 2))
+            del model[key]
+            t.put(key := b"k%05d+" % (2 * number), b"new")
+            model[key] = b"new"
+        pairs = sorted(model.items())
+        for limit in (0, 1, 3, 33, 79):
+            assert list(t.scan(limit=limit)) == pairs[:limit]
+            assert list(t.scan(reverse=True, limit=limit)) == pairs[::-1][:limit]
+        scan = iter(t.scan())
+        first = next(scan)
+        t.put(b"z", b"later")
+        t.delete(pairs[-1][0])
+        assert [first, *scan] == pairs
+        t.rollback()
 
 
 def test_a_transaction_conflicts_where_a_key_it_read_was_written(db):

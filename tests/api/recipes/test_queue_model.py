@@ -31,9 +31,6 @@ class Clocked:
     def wall_ms(self) -> int:
         return self._env.wall_ms() + self.skew_ms
 
-    def start(self, name: str, work: Any) -> None:
-        """Nothing: a worker's lease is renewed when the test says so."""
-
     def __getattr__(self, name: str) -> Any:
         return getattr(self._env, name)
 
@@ -54,8 +51,10 @@ class Workers(RuleBasedStateMachine):
         self.clock = Clocked(self.env)
         self.patches = [
             mock.patch.object(module, "posix_env", lambda: self.clock)
-            for module in (steps, jobs, leases, queue_keys, queue)
+            for module in (steps, jobs, queue_keys, queue)
         ]
+        # A worker's lease is renewed when the test says so.
+        self.patches.append(mock.patch.object(leases.Lease, "keep"))
         for patch in self.patches:
             patch.start()
         self.db = open_db("data", env=self.env)

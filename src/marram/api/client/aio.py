@@ -51,6 +51,7 @@ from marram.foundation.arguments import (
     Duration,
     check_keyspace,
     checked_count,
+    expiry_ms,
     renamed,
     scan_bounds,
     to_bytes,
@@ -233,6 +234,16 @@ class AsyncRemoteDB(
                     batch.put(key, value, ttl)
 
         await self._router.by_shard([key for key, _ in pairs], self._home, put)
+
+    async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
+        """Like expire() for each key, in one call; return whether each key exists.
+
+        It is not atomic: if this raises, some keys may have the new time to live.
+        """
+        left_ms = b"%d" % expiry_ms(ttl, NOT_GIVEN)
+        wanted = [calls.checked_key(key) for key in keys]
+        replies = await self._send_each(wanted, lambda at: (b"PEXPIRE", wanted[at], left_ms))
+        return [reply == 1 for reply in replies]
 
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None

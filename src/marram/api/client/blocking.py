@@ -13,7 +13,7 @@ Threading: RemoteMethods from any thread; a batch, snapshot or transaction by on
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar, overload
 
 from marram.api.client import calls
@@ -151,6 +151,13 @@ class RemoteMethods(ABC):
         So if this raises in a cluster, the keys of some shards may have been set.
         """
         block_on(self._db.put_many(items, ttl, acks=acks))
+
+    def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
+        """Like expire() for each key, in one call; return whether each key exists.
+
+        It is not atomic: if this raises, some keys may have the new time to live.
+        """
+        return block_on(self._db.expire_many(keys, ttl))
 
     def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None

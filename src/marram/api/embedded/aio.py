@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
@@ -253,6 +253,10 @@ class AsyncDB(
     ) -> list[bytes | None]:
         """Return the values of `keys` in order; None for a key that is missing or not a string."""
         return await self._run(self._db.get_many, keys, at_least=at_least)
+
+    async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
+        """Like expire() for each key, in one call; return whether each key exists."""
+        return await self._run(self._db.expire_many, keys, ttl)
 
     async def count(
         self, prefix: bytes = b"", start: bytes | None = None, stop: bytes | None = None, *,

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any, Self
@@ -225,6 +225,25 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
             return None if entry is None else [step]
 
         return self._modify(key, change)
+
+    @signal_safe
+    def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
+        """Like expire() for each key, in one call; return whether each key exists."""
+        wanted = [check_key(key, self._max_key) for key in keys]
+        store, keyspace, left_ms = self._store, self._keyspace, expiry_ms(ttl, NOT_GIVEN)
+        store.group_commit.check_outermost()
+        with store.lock:
+            store.check_open()
+            deadline_ms = store.now_ms() + left_ms
+            found = {key: live_entry(store, keyspace, key) is not None for key in wanted}
+            changes = [
+                expire(keyspace, key, deadline_ms) if left_ms else delete(keyspace, key)
+                for key in found
+                if found[key]
+            ]
+            sequence = store.write(Batch(None, changes)) if changes else store.last
+        self._wait(sequence)
+        return [found[key] for key in wanted]
 
     def persist(self, key: bytes) -> bool:
         """Remove the time to live of `key`; return whether it had one."""

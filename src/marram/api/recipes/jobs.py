@@ -128,9 +128,7 @@ class AsyncJob(Generic[V]):
             elif not self._has_ended:
                 await self.done()
         finally:
-            await (
-                self._end_lease()
-            )  # if the store was unreachable, the expiring lease frees the job
+            self._end_lease()  # if the store was unreachable, the expiring lease frees the job
 
     # -- private -----------------------------------------------------------------------------------
 
@@ -149,14 +147,14 @@ class AsyncJob(Generic[V]):
         try:
             await run(self._db, step, _FOR_EVER)
         except JobLost:
-            await self._end_lease()
+            self._end_lease()
             raise
         self._has_ended = True
-        await self._end_lease()
+        self._end_lease()
 
-    async def _end_lease(self) -> None:
+    def _end_lease(self) -> None:
         if self._lease is not None:
-            await self._lease.end()
+            self._lease.end()
 
     def _lost(self) -> JobLost:
         return JobLost(f"job {self.id} has expired, or was ended already")

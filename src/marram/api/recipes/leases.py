@@ -1,30 +1,40 @@
 """Leases: keys with a TTL that is renewed for as long as their owner lives.
 
-A lease is renewed three times per TTL. For a blocking handle a background thread does that, so a
-long computation does not lose the lease. For an asynchronous handle a task does it, which a busy
-event loop can delay.
+A lease is renewed three times per TTL. One thread of the process keeps the time for all leases, so
+a short lease costs no thread or task. The leases of a handle that are due together are renewed in
+one call. For a blocking handle a thread of its own makes that call, so neither a long computation
+nor another handle's silent server delays it. For an asynchronous handle a task makes it, which a
+busy event loop can delay.
 
-* A lease ends when its owner (a lock, a job) is garbage collected: the thread or task that renews
-  it has no reference to the owner.
+* A lease ends when its owner (a lock, a job) is garbage collected: the renewer has no reference to
+  the owner.
 * A `with` block ends only in the process that entered it. A child that is forked inside the block
   releases nothing.
 
-Threading: as the lease's owner.
+Threading: a Lease as its owner. No lock guards the leases that are kept, because a signal handler
+or the garbage collector may end one anywhere. Each change of them is one atomic operation.
 """
 
 from __future__ import annotations
 
+import os
 import threading
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Any, Final
 
-from marram.api.recipes.steps import done, is_async
+from marram.api.recipes.steps import done, finished, is_async
 from marram.errors import Closed, Error, InvalidArgument
 from marram.foundation.arguments import Duration, to_seconds
 from marram.foundation.env import posix_env
 
 if TYPE_CHECKING:
     import asyncio
+
+_RENEWALS_PER_TTL: Final = 3
+_TICKS_PER_TTL: Final = 6
+_TICK_MAX_S: Final = 1.0
+_KEYS_AT_ONCE: Final = 10_000
 
 
 class Lease:
@@ -34,9 +44,8 @@ class Lease:
         """ttl: the seconds that the key outlives its owner. Raises InvalidArgument."""
         self._db = db
         self.ttl: float = checked_ttl(ttl)
-        self._renewing = threading.Lock()
         self._entered_by = 0
-        self._task: asyncio.Task[None] | None = None
+        self._kept: _Kept | None = None
 
     def enter(self) -> None:
         """Record which process enters the owner's `with` block."""
@@ -49,41 +58,26 @@ class Lease:
 
     def keep(self, key: bytes) -> None:
         """Start renewing `key`, which the caller has written with this TTL."""
+        loop = None
         if is_async(self._db):
             import asyncio
 
-            self._task = asyncio.get_running_loop().create_task(_renewed(self._db, key, self.ttl))
-            return
-        db, ttl, renewing = self._db, self.ttl, threading.Lock()
-        renewing.acquire()
-        self._renewing = renewing
-        posix_env().start("marram-lease", lambda: _renew(db, key, ttl, renewing))
+            loop = asyncio.get_running_loop()
+        self._kept = _Kept(self._db, loop, self.ttl, key, posix_env().monotonic_ns())
+        _renewer.add(self._kept)
 
     async def renew(self, key: bytes) -> bool:
         """Extend `key` to a full TTL from now; return False if it no longer exists."""
         return bool(await done(self._db.expire(key, self.ttl)))
 
-    async def end(self) -> None:
+    def end(self) -> None:
         """Stop renewing. Idempotent."""
-        self._stop()
-        task, self._task = self._task, None
-        if task is not None:
-            import asyncio
-
-            task.cancel()
-            await asyncio.wait([task])
-
-    def _stop(self) -> None:
-        """End the thread. An Event would stay locked if a signal handler raised within set()."""
-        if self._renewing.locked():
-            self._renewing.release()
+        if self._kept is not None:
+            _renewer.leases.pop(self._kept, None)
 
     def __del__(self) -> None:
-        if hasattr(self, "_task"):
-            self._stop()
-            if self._task is not None:
-                with suppress(RuntimeError):  # its loop has ended, and the task with it
-                    self._task.cancel()
+        if hasattr(self, "_kept"):
+            self.end()
 
 
 def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
@@ -94,26 +88,113 @@ def checked_ttl(ttl: Duration, what: str = "ttl") -> float:
     return seconds
 
 
-def _renew(db: Any, key: bytes, ttl: float, renewing: threading.Lock) -> None:
-    while not renewing.acquire(timeout=ttl / 3):
+@dataclass(slots=True, eq=False)
+class _Kept:
+    """A key to renew. loop: that of an asynchronous handle. renewed_ns: None while in flight."""
+
+    db: Any
+    loop: asyncio.AbstractEventLoop | None
+    ttl: float
+    key: bytes
+    renewed_ns: int | None
+
+
+class _Renewer:
+    """The leases of this process, and a thread that runs while there are any."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Start without leases, as a forked child does."""
+        self.leases: dict[_Kept, None] = {}
+        self._has_thread = threading.Lock()  # held while the thread runs
+        self._tick_s = _TICK_MAX_S
+        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._tasks: set[asyncio.Task[None]] = set()  # a loop keeps no reference to its tasks
+
+    def add(self, kept: _Kept) -> None:
+        """Renew a key from now on, until it is removed from `leases`."""
+        self.leases[kept] = None
+        if not self._has_thread.locked():
+            posix_env().uninterrupted(self._start)
+        elif kept.ttl / _TICKS_PER_TTL < self._tick_s:
+            self._wakeups.put(None)
+
+    def _start(self) -> None:
+        if self._has_thread.acquire(blocking=False):
+            try:
+                posix_env().start("marram-leases", self._run)
+            except BaseException:
+                self._has_thread.release()
+                raise
+
+    def _run(self) -> None:
+        while True:
+            self._tick()
+            try:
+                self._wakeups.get(timeout=self._tick_s)
+            except Empty:
+                if not self.leases:
+                    self._has_thread.release()
+                    # A lease that was added just before the release has started no thread.
+                    if not (self.leases and self._has_thread.acquire(blocking=False)):
+                        return
+
+    def _tick(self) -> None:
+        """Start the renewals that can't wait for the next tick."""
+        self._tick_s = _TICK_MAX_S  # first, so that add() wakes us for a lease that we miss here
+        leases = self.leases.copy()
+        self._tick_s = min([_TICK_MAX_S, *(kept.ttl / _TICKS_PER_TTL for kept in leases)])
+        next_ns = posix_env().monotonic_ns() + self._tick_s * 1e9
+        due: dict[tuple[int, object, float], list[_Kept]] = {}
+        for kept in leases:
+            renewed_ns = kept.renewed_ns
+            if renewed_ns is not None and next_ns - renewed_ns > kept.ttl * 1e9 / _RENEWALS_PER_TTL:
+                due.setdefault((id(kept.db), kept.loop, kept.ttl), []).append(kept)
+        for group in due.values():
+            self._begin(group)
+
+    def _begin(self, group: list[_Kept]) -> None:
+        """Start to renew leases that have the same handle, loop and TTL."""
+        now_ns, loop = posix_env().monotonic_ns(), group[0].loop
+        _mark(group, None)
         try:
-            if not db.expire(key, ttl):
-                return
-        except Closed:
-            return
-        except Error:
-            pass  # the store may be unreachable; try again in the next round
+            if loop is None:
+                posix_env().start("marram-lease", lambda: finished(self._renew(group)))
+            else:
+                loop.call_soon_threadsafe(self._create_task, loop, group)
+        except RuntimeError:  # no room for a thread, or the loop is closed
+            _mark(group, now_ns)
 
+    def _create_task(self, loop: asyncio.AbstractEventLoop, group: list[_Kept]) -> None:
+        task = loop.create_task(self._renew(group))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
-async def _renewed(db: Any, key: bytes, ttl: float) -> None:
-    import asyncio
-
-    while True:
-        await asyncio.sleep(ttl / 3)
+    async def _renew(self, group: list[_Kept]) -> None:
+        """Renew the leases, and forget those whose key or handle is gone."""
+        db, ttl, began_ns = group[0].db, group[0].ttl, posix_env().monotonic_ns()
         try:
-            if not await db.expire(key, ttl):
-                return
-        except Closed:
-            return
-        except Error:
-            pass  # the store may be unreachable; try again in the next round
+            for at in range(0, len(group), _KEYS_AT_ONCE):
+                part = [kept for kept in group[at : at + _KEYS_AT_ONCE] if kept in self.leases]
+                try:
+                    alive = await done(db.expire_many([kept.key for kept in part], ttl))
+                except Closed:
+                    alive = [False] * len(part)
+                except Error:
+                    continue  # the store may be unreachable; try again in the next round
+                for kept, is_alive in zip(part, alive, strict=True):
+                    if not is_alive:
+                        self.leases.pop(kept, None)
+        finally:
+            _mark(group, began_ns)
+
+
+def _mark(group: list[_Kept], renewed_ns: int | None) -> None:
+    for kept in group:
+        kept.renewed_ns = renewed_ns
+
+
+_renewer: Final = _Renewer()
+os.register_at_fork(after_in_child=_renewer.reset)

@@ -81,7 +81,7 @@ class AsyncLock:
         try:
             while not queue or self.key != queue[0]:
                 if self.key not in queue:  # not queued yet, or expired: join at the end
-                    await self._lease.end()
+                    self._lease.end()
                     token = await run(self._db, self._enqueue, _FOR_EVER)
                     self._lease.keep(self.key)
                 else:
@@ -106,10 +106,10 @@ class AsyncLock:
     async def release(self) -> None:
         """Release the lock. Raises LockLost if it had expired, or was not held."""
         key, self.key, self.token = self.key, b"", 0
-        try:  # delete the key first, so that a cancellation in lease.end() leaves the lock free
+        try:
             was_held = key and await done(self._db.compare_and_set(key, self._owner, None))
         finally:
-            await self._lease.end()
+            self._lease.end()
         if not was_held:
             raise LockLost(f"lock {self.name!r} was lost before its release")
 

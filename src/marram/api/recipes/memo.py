@@ -25,7 +25,7 @@ import dataclasses
 import enum
 import inspect
 import typing
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial, update_wrapper
@@ -63,6 +63,7 @@ MEMO: Final = "marram-memo/"
 
 _CLAIM: Final = b"/claim"
 _FOR_EVER: Final = 2**62
+_POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 _POLL_S: Final = 0.05  # the polling interval of a task that waits through a blocking handle
 
 _computing: ContextVar[frozenset[Any]] = ContextVar("marram_computing", default=frozenset())
@@ -200,6 +201,9 @@ class _Results:
         self._uses_thread = inspect.iscoroutinefunction(function) and not is_async(given.db)
         name = given.name or _name_of(function)
         self._signature = inspect.signature(function)
+        kinds = [each.kind for each in self._signature.parameters.values()]
+        # The number of parameters, if each takes one positional argument.
+        self._positional = len(kinds) if all(kind in _POSITIONAL for kind in kinds) else None
         self._ignored = frozenset(given.ignore)
         unknown = self._ignored - set(self._signature.parameters)
         if unknown:
@@ -215,11 +219,16 @@ class _Results:
 
     def key(self, *args: Any, **kwargs: Any) -> bytes:
         """Return the key of the result for these arguments. Raises InvalidType."""
-        bound = self._signature.bind(*args, **kwargs)
-        bound.apply_defaults()
+        arguments: Iterable[tuple[str, Any]]
+        if not kwargs and len(args) == self._positional:  # HOT: bind() would double the time
+            arguments = zip(self._signature.parameters, args, strict=True)
+        else:
+            bound = self._signature.bind(*args, **kwargs)
+            bound.apply_defaults()
+            arguments = bound.arguments.items()
         form = self._closure_form + [
             [name, _canonical(value, name)]
-            for name, value in bound.arguments.items()
+            for name, value in arguments
             if name not in self._ignored
         ]
         # The braces are a hash tag, which keeps a result and its claim on one shard.
@@ -281,7 +290,7 @@ class _Results:
                 await self._do(_release_claim, key, owner)
         finally:
             _computing.reset(before)
-            await lease.end()
+            lease.end()
         return result
 
     async def _wait(self, key: bytes, at: Any) -> None:
@@ -292,9 +301,10 @@ class _Results:
         else:
             await changed(self._db, key, at, self._hold / 3)
 
-    async def _do(self, step: Callable[..., Coroutine[Any, Any, R]], *args: Any) -> R:
-        if not self._uses_thread:
-            return await step(self._db, *args)
+    def _do(self, step: Callable[..., Awaitable[R]], *args: Any) -> Awaitable[R]:
+        return self._do_on_thread(step, *args) if self._uses_thread else step(self._db, *args)
+
+    async def _do_on_thread(self, step: Callable[..., Awaitable[R]], *args: Any) -> R:
         import asyncio
 
         in_thread = asyncio.to_thread(lambda: finished(step(self._db, *args)))
@@ -310,12 +320,17 @@ class _Results:
 # -- steps (steps.py) ------------------------------------------------------------------------------
 
 
-async def _get(db: Any, key: bytes) -> bytes | None:
-    return cast("bytes | None", await done(db.get(key)))
+def _get(db: Any, key: bytes) -> Awaitable[bytes | None]:
+    return done(db.get(key))
 
 
 async def _claim(db: Any, key: bytes, owner: bytes, hold_s: float) -> _ClaimOutcome:
     """Return the result, or else the claim's owner. If there is no claim, claim it for `owner`."""
+    if await done(db.compare_and_set(key + _CLAIM, None, owner, ttl=hold_s)):  # HOT: the usual case
+        result = await _get(db, key)  # another caller may have finished just now
+        if result is not None:
+            await _release_claim(db, key, owner)
+        return _ClaimOutcome(result, owner if result is None else b"", None)
 
     async def work(transaction: Any) -> _ClaimOutcome:
         result = await done(transaction.get(key))

@@ -33,7 +33,10 @@ def is_async(db: Any) -> bool:
 
 async def done(result: Awaitable[T] | T) -> T:
     """Return the result of a handle's method, awaiting it if it is awaitable."""
-    return await result if isinstance(result, Awaitable) else result
+    # HOT: hasattr() is several times faster than isinstance() with an abstract class.
+    if hasattr(result, "__await__") and isinstance(result, Awaitable):
+        return await result
+    return result
 
 
 async def rows(found: Any) -> list[Any]:

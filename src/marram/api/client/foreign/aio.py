@@ -13,7 +13,7 @@ Threading: on any event loop; through RemoteDB from any thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import wraps
 from importlib import import_module
@@ -62,6 +62,8 @@ from marram.storage.store.counting import type_number
 
 T = TypeVar("T")
 K = TypeVar("K", bound=AsyncKeyMethods)
+
+_KEYS_A_COMMIT = 100  # etcd takes 128
 
 
 def engine_at(target: ForeignTarget, timeout_s: float | None) -> Engine:
@@ -316,6 +318,26 @@ class AsyncForeignDB(AsyncKeyMethods, AsyncElements, AsyncScans, AsyncRecipes[As
         async with self.batch(acks=acks) as batch:
             for key, value in items.items() if isinstance(items, Mapping) else items:
                 batch.put(key, value, ttl)
+
+    async def expire_many(self, keys: Sequence[bytes], ttl: Duration) -> list[bool]:
+        """Like expire() for each key, in one call; return whether each key exists.
+
+        It is not atomic: if this raises, some keys may have the new time to live.
+        """
+        left_s = expiry_ms(ttl, NOT_GIVEN) / 1000
+        wanted = [checked_key(key) for key in keys]
+        found: list[bool] = []
+        while part := wanted[len(found) : len(found) + _KEYS_A_COMMIT]:
+            rows, changes, unchanged = (await self._keys.read(part)).rows, Changes(), {}
+            for key, row in zip(part, rows, strict=True):
+                if row is not None:
+                    unchanged[key] = row.changed
+                    changes = changes.put(key, row.value, left_s) if left_s else changes.delete(key)
+            with suppress(Conflict):  # then read this part again
+                if changes:
+                    await self._keys.commit(changes, unchanged)
+                found += [row is not None for row in rows]
+        return found
 
     async def get_many(
         self, keys: Iterable[bytes], *, at_least: Position | None = None
