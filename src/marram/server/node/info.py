@@ -11,7 +11,7 @@ Threading: the thread that owns the node.
 
 from __future__ import annotations
 
-import os
+import platform
 import sys
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -96,7 +96,7 @@ def _human(size: float) -> str:
 
 def _server(node: Node) -> Fields:
     uptime_s = node.uptime_s()
-    system = os.uname()
+    system = platform.uname()
     return {
         "redis_version": COMPATIBLE_VERSION,
         "redis_git_sha1": "00000000",
@@ -104,7 +104,7 @@ def _server(node: Node) -> Fields:
         "redis_build_id": "0",
         "redis_mode": "standalone",
         "marram_version": __version__,
-        "os": f"{system.sysname} {system.release} {system.machine}",
+        "os": f"{system.system} {system.release} {system.machine}",
         "arch_bits": sys.maxsize.bit_length() + 1,
         "python_version": sys.version.split()[0],
         "process_id": node.env.pid(),

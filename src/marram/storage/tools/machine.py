@@ -27,7 +27,9 @@ _VALIDITY = re.compile(rb"\x17\x0d(\d{12})Z|\x18\x0f(\d{14})Z")
 
 
 def memory_bytes() -> int:
-    """Return the size of the machine's physical memory."""
+    """Return the size of the machine's physical memory; 0 on Windows."""
+    if not hasattr(os, "sysconf"):
+        return 0
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 

@@ -1,0 +1,109 @@
+"""FakeServer: what a test does to its Redis besides sending commands.
+
+Not here: running the commands (instance.py, link.py).
+Threading: any thread.
+"""
+
+from __future__ import annotations
+
+import errno
+import threading
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from itertools import cycle
+from typing import Any, Final, Self
+from weakref import finalize
+
+from marram.commands.spec import CommandError
+from marram.errors import InvalidArgument
+from marram.testing.instance import Instance
+from marram.testing.link import Link
+
+_AHEAD_MAX_S: Final = 200 * 365 * 86400  # the monotonic clock has 63 bits of nanoseconds
+
+
+class FakeServer:
+    """A Redis server in this process. Clients that are given the same server share its data."""
+
+    def __init__(
+        self, version: Any = None, server_type: str = "redis",
+        config: Mapping[Any, Any] | None = None,
+    ) -> None:  # fmt: skip
+        """Make an empty server.
+
+        version, server_type: accepted for fakeredis's sake, and ignored.
+        config: parameters as for CONFIG SET, such as {"requirepass": "secret"}.
+        Raises InvalidArgument if CONFIG SET would refuse one.
+        """
+        self._config = [(_encode(name), _encode(value)) for name, value in (config or {}).items()]
+        self._instance: Instance | None = None  # until it is needed; guarded by _lock
+        self._give_back: Callable[[], object]  # at reset(), or when this server is freed
+        self._is_connected = True
+        self._ports = cycle(range(49152, 65536))
+        self._lock = threading.RLock()
+        if self._config:
+            self._started()
+
+    @property
+    def connected(self) -> bool:
+        """Set this to False for an outage: connections are closed, and new ones are refused."""
+        return self._is_connected
+
+    @connected.setter
+    def connected(self, is_connected: bool) -> None:
+        with self._lock:
+            self._is_connected = is_connected
+            if not is_connected and self._instance is not None:
+                self._instance.disconnect_all()
+
+    def advance(self, seconds: float | timedelta) -> None:
+        """Let time pass for the server: keys expire, and blocked commands time out.
+
+        Raises InvalidArgument if the time is negative, or all advances exceed 200 years.
+        """
+        if isinstance(seconds, timedelta):
+            seconds = seconds.total_seconds()
+        instance = self._started()
+        left_s = _AHEAD_MAX_S - instance.env.ahead_ns / 1e9
+        if not isinstance(seconds, int | float) or not 0 <= seconds <= left_s:
+            raise InvalidArgument(f"advance() takes from 0 seconds to 200 years, not {seconds!r}")
+        with instance:
+            instance.env.ahead_ns += round(seconds * 1e9)
+        instance.tick()
+
+    def reset(self) -> None:
+        """Make the server as it was new. Its clients lose their connections, and reconnect."""
+        with self._lock:
+            instance, self._instance = self._instance, None
+            self._is_connected = True
+            if instance is not None:
+                instance.disconnect_all()
+                self._give_back()
+
+    def open_link(self, *, has_credentials: bool) -> Link:
+        """Accept a connection (clients.py). Raises ConnectionRefusedError during an outage."""
+        with self._lock:
+            if not self._is_connected:
+                raise ConnectionRefusedError(errno.ECONNREFUSED, "the FakeServer is disconnected")
+            return Link(self._started(), next(self._ports), has_credentials=has_credentials)
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self  # libraries copy a connection's arguments, and mean the same server
+
+    def _started(self) -> Instance:
+        with self._lock:
+            if self._instance is None:
+                instance = Instance.take()
+                if self._config:
+                    instance.is_reusable = False
+                    try:
+                        instance.node.parameters.set(self._config)
+                    except CommandError as error:
+                        raise InvalidArgument(f"config: {error}") from None
+                # Not __del__: by then the collector has finalized the instance's parts, too.
+                self._instance, self._give_back = instance, finalize(self, instance.give_back)
+            return self._instance
+
+
+def _encode(value: object) -> bytes:
+    return value if isinstance(value, bytes) else str(value).encode()
