@@ -176,7 +176,10 @@ DAEMON = """
 import os, sys, marram
 print(marram.redis_url(sys.argv[1], store={"linger_s": 0.1}), flush=True)
 if not os.fork():
+    os.closerange(3, 256)
+    files = [open(os.devnull) for _ in range(20)]
     sys.stdin.read()
+    print(all(file.read() == "" for file in files))
 """
 
 
@@ -191,6 +194,7 @@ def test_a_forked_child_keeps_the_owner_when_its_parent_has_ended(tmp_path: Path
             client.set("k", "v")
             kill_owner(client)
             assert client.get("k") == b"v"
+        assert run.communicate()[0] == "True\n"  # the keeper has closed none of its files
 
 
 PROGRAM = """

@@ -57,9 +57,23 @@ def keep(path: str, options: dict[str, Any], linger_s: float) -> None:
         connection = unless_started.enter_context(keeper.connect())
         keeper.adopt_options(options)
         if path not in _keepers:
-            keeper.start(connection)
+            keeper.start(_IdleConnection(connection))
             _keepers[path] = keeper
             unless_started.pop_all()
+
+
+class _IdleConnection:
+    """A connection on which nothing is sent, so that `fd` is readable only at its end."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self.fd = sock.detach()
+        self._status = os.fstat(self.fd)
+
+    def close(self) -> None:
+        """Close it, unless a daemon has closed all descriptors, and the number is another's now."""
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(self.fd), self._status):
+                os.close(self.fd)
 
 
 class Keeper(OwnerConnector):
@@ -67,14 +81,14 @@ class Keeper(OwnerConnector):
 
     def __init__(self, path: str, options: dict[str, Any], linger_s: float) -> None:
         super().__init__(path, options, linger_s, 0)
-        self.connection: socket.socket | None = None
+        self.connection: _IdleConnection | None = None
         self._pipe = ExitStack()  # closes _owner_ended
         # If this keeper has started the owner: the socket, and the read end of the owner's pipe.
         self._listener: Descriptor | None = None
         self._owner_ended: Descriptor | None = None
         self._inode = 0  # of owner.sock then
 
-    def start(self, connection: socket.socket | None) -> None:
+    def start(self, connection: _IdleConnection | None) -> None:
         """Start the thread, which takes over this connection to the owner."""
         self.connection = connection
         posix_env().start("marram-keeper", self._run)
@@ -90,12 +104,12 @@ class Keeper(OwnerConnector):
         pause_s = _PAUSE_S
         while True:
             if self.connection is not None:
-                with self.connection as connection:  # idle, so it is readable only at its end
-                    self._wait_for_end(connection.fileno())
-                self.connection = None
+                self._wait_for_end(self.connection.fd)
+                connection, self.connection = self.connection, None
+                connection.close()
             try:
                 self._prepare_successor()
-                self.connection, pause_s = self.connect(), _PAUSE_S
+                self.connection, pause_s = _IdleConnection(self.connect()), _PAUSE_S
             except (Error, OSError) as error:
                 self.release()
                 with _lock:
@@ -164,8 +178,7 @@ def _restart_in_child() -> None:
     _lock = threading.RLock()
     for path, old in list(_keepers.items()):
         _keepers[path] = Keeper(path, old.options, old.linger_s)
-        is_open = old.connection is not None and old.connection.fileno() >= 0
-        _keepers[path].start(old.connection if is_open else None)  # both processes see it end
+        _keepers[path].start(old.connection)  # both processes see it end
 
 
 os.register_at_fork(after_in_child=_restart_in_child)
