@@ -34,7 +34,7 @@ def test_the_example_runs(path: pathlib.Path) -> None:
 
 
 def test_blocks_print_what_the_comments_behind_it_say(tmp_path: pathlib.Path) -> None:
-    for page in ("README.md", "docs/howto.md", "docs/store.md"):
+    for page in ("README.md", "docs/howto.md", "docs/store.md", "docs/redis-in-a-folder.md"):
         blocks = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
         assert blocks
         folder = tmp_path / pathlib.Path(page).stem
