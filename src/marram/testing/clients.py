@@ -42,7 +42,7 @@ def open_stream(connection: Any, server: FakeServer) -> None:
 
 
 def can_read(connection: Any, timeout: float | None = 0) -> bool:
-    """Connection.can_read() for a link. With hiredis, redis-py's own would poll a descriptor."""
+    """A connection's can_read() on a link. With hiredis, its own would poll a descriptor."""
     if not connection._sock:
         connection.connect()
     link = connection._sock
