@@ -42,6 +42,7 @@ MODULES: Final = (
     "marram.commands.hashes",
     "marram.commands.keys",
     "marram.commands.lists",
+    "marram.commands.registers",
     "marram.commands.scores",
     "marram.commands.sets",
     "marram.commands.sorted_sets",
