@@ -81,6 +81,12 @@ def _myid(context: Context, args: Args) -> Reply:
     return _digits(_cluster(context).node_id.hex())
 
 
+def _myshardid(context: Context, args: Args) -> Reply:
+    shards = _cluster(context).shards()
+    own = (shard for shard in shards if any(each.is_own for each in shard.members))
+    return next((_digits(shard.group.hex()) for shard in own), None)
+
+
 def _is_led(shard: ShardMembers) -> bool:
     return bool(shard.members) and shard.members[0].role == "leader"
 
@@ -414,10 +420,11 @@ def _item(
     arity: int,
     summary: str,
     words: str = "stale",
+    since: str = "3.0.0",
     **about: Any,
 ) -> Command:
     """Return the row of one subcommand of CLUSTER."""
-    return _row(f"cluster|{name}", run, arity, words, "cluster", summary, since="3.0.0", **about)
+    return _row(f"cluster|{name}", run, arity, words, "cluster", summary, since=since, **about)
 
 
 ROWS: Final[tuple[Command, ...]] = (
@@ -427,6 +434,8 @@ ROWS: Final[tuple[Command, ...]] = (
             _item("info", _info, 2, "Gives the cluster's state and the current epoch.",
                   tips="nondeterministic_output"),
             _item("myid", _myid, 2, "Gives this node's id."),
+            _item("myshardid", _myshardid, 2, "Gives the id of this node's shard.", since="7.2.0",
+                  tips="nondeterministic_output"),
             _item("slots", _slots, 2, "Says which node serves which slots.",
                   tips="nondeterministic_output"),
             _item("shards", _shards, 2, "The same, with more about each node.",

@@ -175,7 +175,7 @@ class FrameConnection(Connection):
             data = encode_error(f"ERR Protocol error: {self._parser.error}")
             self._add(data, 0, 1)
             self.flush()
-            self.close_when_sent()
+            self.close_after_error()
         self._close_if_done()
 
     def _push(self, reply: Any, position: int) -> None:

@@ -46,7 +46,6 @@ _OTHERS: Final = flags("""
     clusterscan commandlog delifeq client|capa client|import-source script|show cluster|flushslot
     cluster|cancelslotmigrations cluster|getslotmigrations cluster|migrateslots
     @array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk
-    cluster|myshardid
 """)
 """Commands and categories of Redis 8 and Valkey 9 that this version lacks. Rules may name them, and
 the commands of modules, which have a dot in their names. Any other name is taken for a typo."""

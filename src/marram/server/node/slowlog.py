@@ -99,8 +99,8 @@ def redacted(args: Sequence[bytes]) -> Sequence[bytes]:
                 end = at + (2 if word == b"auth" else 3)
                 shown[at + 1 : end] = [REDACTED] * len(args[at + 1 : end])
         return shown
-    if name == b"acl" and len(args) > 3 and args[1].lower() == b"setuser":
-        return [*args[:3], *[REDACTED] * (len(args) - 3)]
+    if name == b"acl" and len(args) > 2 and args[1].lower() == b"setuser":
+        return [*args[:2], *[REDACTED] * (len(args) - 2)]
     if name == b"config" and len(args) > 3 and args[1].lower() == b"set":
         shown = list(args)
         for at in range(2, len(args) - 1):

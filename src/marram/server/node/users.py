@@ -46,6 +46,7 @@ _LOCAL_MARK: Final = "0" * 64
 _GROUPED_MS: Final = 60_000
 """Equal denials that are at most this far apart share one entry of ACL LOG."""
 _GROUPED_ENTRIES: Final = 10  # only so many of the newest entries are compared, as in Redis
+_PATCHES_MAX: Final = 8  # each one copies the row in memory, so for more it is written whole
 FILE_BYTES_MAX: Final = 16 << 20
 """The longest users file; that is about 100,000 users."""
 
@@ -280,7 +281,7 @@ class Users:
         new = {name: _line_of(user) for name, user in changed.items() if user is not None}
         blank_bytes = self._blank_bytes + sum(len(line.text) for line in old)
         at = len(self._seen)
-        if 2 * blank_bytes < at:
+        if 2 * blank_bytes < at and len(old) <= _PATCHES_MAX:
             changes = [patch(OWN_KEYSPACE, _ROW, line.at, b" " * len(line.text)) for line in old]
             changes.append(patch(OWN_KEYSPACE, _ROW, at, b"".join(new.values())))
         else:
