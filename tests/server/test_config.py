@@ -169,7 +169,8 @@ def test_white_space_stays_in_a_password_and_is_warned_of(
         serve(config, live)
         log = capsys.readouterr().err
         assert (log.count("ends with white space"), "ary" in log) == (warnings, False)
-    assert ServerConfig(primary_password="x\n").padded_passwords() == ["primary_password"]
+    serve(ServerConfig(primary_password="x\n"), live)
+    assert '"option": "primary_password"' in capsys.readouterr().err
 
 
 def test_white_space_around_an_address_is_dropped() -> None:

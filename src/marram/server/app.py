@@ -52,7 +52,7 @@ from marram.server.node.node import Node
 from marram.server.node.passwords import RANDOM_BYTES, Password
 from marram.server.node.settings import Settings
 from marram.server.recent import Recent
-from marram.server.reload import Reloader
+from marram.server.reload import Reloader, warn_of_padded_passwords
 from marram.server.target import Target
 from marram.server.tls import GOODBYE_S, HANDSHAKE_S, Files, Tls
 from marram.storage.engines.choice import LSM
@@ -505,11 +505,7 @@ def serve(config: ServerConfig, live: Life | None = None) -> int:
     with logs.installed(config.log_format, config.log_level):
         try:
             config.check_exposure()
-            for name in config.padded_passwords():
-                event(
-                    _logger, logging.WARNING, "a password begins or ends with white space",
-                    option=name, reason="it is part of the password, so logins must have it too",
-                )  # fmt: skip
+            warn_of_padded_passwords(config)
             config = _raise_file_limit(config)
             with asyncio.Runner(loop_factory=_loop_factory(config.loop)) as runner:
                 return runner.run((live or _main)(config))

@@ -46,7 +46,6 @@ DEFAULT_FILE: Final = "marram.toml"
 
 _FILE_MAX = 1 * MIB
 _SHOWN_MAX = 80  # characters of a wrong name in a message
-_PADDED = re.compile(r"\A[\s\ufeff]|\s\Z")
 _PASSWORDS: Final = {"password": "password_file", "primary_password": "primary_password_file"}
 
 OFF: Final = "off"
@@ -274,7 +273,7 @@ class ServerConfig:
     )
     allowed_hosts: tuple[str, ...] = option(
         (), "the names to accept in the Host header of an HTTP request, besides this machine's "
-        "loopback names and `host`; * for any",
+        "loopback names, `host` and `announce`; * for any",
     )
     tls_cert: str = option(
         "", "use TLS on every listener and for connections to other servers: the file with the "
@@ -467,14 +466,6 @@ class ServerConfig:
                 is_auto = declared.default is None and value == AUTO
                 values[name] = None if is_auto else declared.to_field(value)
         return values
-
-    def padded_passwords(self) -> list[str]:
-        """Return the options whose password begins or ends with a character that is not visible.
-
-        That is usually an accident: a blank, a line end, or a file's byte order mark.
-        """
-        passwords = {"password": self.password, "primary_password": self.primary_password}
-        return [name for name, text in passwords.items() if _PADDED.search(text)]
 
     def check_exposure(self) -> None:
         """Raise InvalidArgument if the server would listen beyond loopback without a password.

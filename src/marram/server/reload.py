@@ -10,6 +10,7 @@ Threading: the event loop's thread.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -22,6 +23,7 @@ from marram.server.node.parameters import Parameters
 _logger = logging.getLogger("marram.server")
 
 _PASSWORD_FILES = ("password_file", "primary_password_file")  # only what they hold matters
+_PADDED = re.compile(r"\A[\s\ufeff]|\s\Z")  # with a file's byte order mark
 
 
 class Reloader:
@@ -47,6 +49,7 @@ class Reloader:
             event(_logger, logging.ERROR, "the options could not be reloaded", reason=str(error))
             return
         self._last = config
+        warn_of_padded_passwords(config)
         if changed:
             event(_logger, logging.INFO, "options were changed", options=", ".join(changed))
         fixed = [
@@ -56,6 +59,16 @@ class Reloader:
             event(
                 _logger, logging.WARNING, "changed options need a restart", options=", ".join(fixed)
             )
+
+
+def warn_of_padded_passwords(config: ServerConfig) -> None:
+    """Log each password that begins or ends with white space, which is usually an accident."""
+    for name in ("password", "primary_password"):
+        if _PADDED.search(getattr(config, name)):
+            event(
+                _logger, logging.WARNING, "a password begins or ends with white space",
+                option=name, reason="it is part of the password, so logins must have it too",
+            )  # fmt: skip
 
 
 def _differences(one: ServerConfig, other: ServerConfig) -> list[str]:
