@@ -70,6 +70,7 @@ spec:
           imagePullPolicy: IfNotPresent
           # The others join marram-0, which founds the cluster only if both say that they are in none.
           # If it has lost its volume it joins them, because a second cluster would be another store.
+          # A node with a new volume has no vote until `marram cluster replace OLD NEW`.
           command:
             - /bin/sh
             - -c
@@ -121,8 +122,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /readyz, port: http}
+          readinessProbe:  # a full store stays ready, or it would block the rollout that gives it room
+            httpGet: {path: "/readyz?reads=true", port: http}
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
