@@ -64,6 +64,8 @@ def handler(*_):
 db = opened()
 sure, trying, taken, number = {}, {}, 0, 0
 signal.signal(signal.SIGALRM, handler)
+if durability != "sync":  # with a single handler, interpreted writes stay on the main thread
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
 while taken < count:
     taken += 1
     came, trying, rarely = False, {}, None

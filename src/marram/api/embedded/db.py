@@ -27,6 +27,7 @@ from typing import Any, Self
 from marram.api.embedded.handlers import LocalElements
 from marram.api.embedded.key_methods import (
     KeyMethods,
+    briefly,
     committed_entry,
     live_entry,
     newest_entry,
@@ -611,7 +612,7 @@ class DB(KeyMethods, LocalElements, Recipes[Transaction], WholeStore):
         self._wait(sequence)
         return found
 
-    @signal_safe
+    @briefly
     def _modify(self, key: bytes, change: Callable[[Stored | None], list[Change] | None]) -> bool:
         """Read, decide and write under the lock; return False if `change` returned None.
 

@@ -31,6 +31,7 @@ from marram.foundation.coding.batch import delete_of, put_of
 from marram.foundation.coding.entry import Stored, deadline_of, string_of
 from marram.foundation.coding.live import is_gone
 from marram.foundation.coding.position import Position
+from marram.foundation.env import uninterrupted
 from marram.foundation.env.api import Env
 from marram.foundation.env.uninterrupted import shielded
 from marram.storage.engines.memory.engine import MemoryEngine
@@ -198,21 +199,47 @@ class KeyMethods:
         return default
 
 
+def briefly(
+    method: Callable[Concatenate[S, P], T], *, writes: bool = True
+) -> Callable[Concatenate[S, P], T]:
+    """Like signal_safe(), for a method that takes microseconds unless it has to wait.
+
+    Interpreted, it needs no helper thread while the store is idle (env/deferred_signals.py).
+    """
+    if cython.compiled:
+        return signal_safe(method)
+    from marram.foundation.env import deferred_signals
+
+    @wraps(method)
+    def call(self: S, *args: P.args, **kwargs: P.kwargs) -> T:
+        store, work = self._store, partial(method, self, *args, **kwargs)
+        run, group_commit = store.env.uninterrupted, store.group_commit
+        if run is not uninterrupted.run or (writes and group_commit.sync_each):
+            return run(work)
+        return deferred_signals.run(work, store.writer.is_quick if writes else group_commit.is_idle)
+
+    return call  # type: ignore[return-value]  # mypy gives `self` a name
+
+
 def _shield() -> None:
     """Keep signal handlers from interrupting the interpreted methods (env/uninterrupted.py).
 
     Compiled methods need no shield, because handlers don't run in C code. Nor does get() on the
     memory engine, which takes no lock and changes nothing, so it stays fast.
     """
-    get, get_shielded = KeyMethods.get, shielded(KeyMethods.get)
+    get_shielded = briefly(KeyMethods._get, writes=False)
 
-    def get_plainly(self: KeyMethods, key: bytes, default: Any = None, **options: Any) -> Any:
-        found = get if type(self._writer.engine) is MemoryEngine else get_shielded
-        return found(self, key, default, **options)
+    @wraps(KeyMethods.get)
+    def get(self: KeyMethods, key: bytes, default: Any = None, *, at_least: Any = None) -> Any:
+        if at_least is not None:
+            self._check_reached(at_least)
+        if type(self._writer.engine) is MemoryEngine:
+            return self._get(key, default)
+        return get_shielded(self, key, default)
 
-    KeyMethods.get = wraps(get)(get_plainly)  # type: ignore
-    KeyMethods.put = shielded(KeyMethods.put)  # type: ignore
-    KeyMethods.delete = shielded(KeyMethods.delete)  # type: ignore
+    KeyMethods.get = get  # type: ignore
+    KeyMethods.put = briefly(KeyMethods.put)  # type: ignore
+    KeyMethods.delete = briefly(KeyMethods.delete)  # type: ignore
 
 
 if not cython.compiled:

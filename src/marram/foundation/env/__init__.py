@@ -9,6 +9,7 @@
     limits.py         how many more files the process may open
     ownership.py      which user new files belong to
     uninterrupted.py  running a call where signal handlers cannot interrupt it
+    deferred_signals.py  the same for a brief call, without a second thread
     layout.py         the file names in a store's directory, and the switch between generations
     lock.py           the lock that gives a directory one owner
     processes.py      lock files, Unix sockets and detached processes, for shared directories

@@ -58,6 +58,7 @@ from marram.foundation.env.api import (
 from marram.foundation.env.file import NO_FD, PosixFile
 from marram.foundation.env.ownership import explain, make_directory, open_file
 from marram.foundation.env.ticks import BOOT_CLOCK, boot_ns
+from marram.foundation.env.uninterrupted import own_threads
 from marram.foundation.env.uninterrupted import run as run_uninterrupted
 
 try:
@@ -208,9 +209,16 @@ class _Thread:
     __slots__ = ("_thread",)
 
     def __init__(self, name: str, work: Callable[[], None]) -> None:
+        def run() -> None:
+            own_threads.add(threading.get_ident())
+            try:
+                work()
+            finally:
+                own_threads.discard(threading.get_ident())
+
         # A daemon, so that a store that is never closed cannot hang the interpreter's exit. Nothing
         # is lost: acknowledged writes are synced, and recovery redoes the work that was in flight.
-        self._thread = threading.Thread(target=work, name=name, daemon=True)
+        self._thread = threading.Thread(target=run, name=name, daemon=True)
         # A signal handler that raised inside start() would leave the thread half started.
         run_uninterrupted(self._thread.start)
 

@@ -10,6 +10,7 @@ and the main thread waits. However often that wait is interrupted, the call runs
   the background.
 * A handler may call the store, and be interrupted in turn. Each nested call gets its own thread.
 
+Not here: the quicker way for brief calls (deferred_signals.py).
 Threading: run() from any thread. On any thread but the main one it is a plain call.
 """
 
@@ -30,6 +31,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 P = ParamSpec("P")
+
+own_threads: set[int] = set()
+"""The idents of the main thread and of the threads that marram has started."""
+
+is_deferring = False
+"""The main thread is in a call of deferred_signals.run(), so no handler can interrupt it."""
 
 
 class _Call:
@@ -67,6 +74,7 @@ class _Worker:
         start_new_thread(self._work, ())
 
     def _work(self) -> None:
+        own_threads.add(get_ident())
         while True:
             self.gate.acquire()
             call = self.call
@@ -83,8 +91,8 @@ _workers: list[_Worker] = []  # used only by the main thread
 
 def run(work: Callable[[], T]) -> T:
     """Return work(), which no signal handler interrupts."""
-    if get_ident() != main_thread().ident or is_finalizing():  # at exit, no other thread runs
-        return work()
+    if get_ident() != main_thread().ident or is_deferring or is_finalizing():
+        return work()  # at exit, no other thread runs
     call = _Call(work)
     for worker in _workers:
         if worker.call is None:
@@ -120,6 +128,7 @@ def run(work: Callable[[], T]) -> T:
 
 if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(after_in_child=_workers.clear)
+    os.register_at_fork(after_in_child=own_threads.clear)
 
 
 class _HasEnv(Protocol):

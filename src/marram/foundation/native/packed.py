@@ -127,8 +127,14 @@ class Packed:
             stored = self._kind(stored, deadline_ms, 0)
         if type(stored) is self._kind and not 0 <= stored[2] < _TYPES:
             raise ValueError(f"unknown value type {stored[2]}")
-        if key not in self._stored:
+        before = self._stored.get(key)
+        if before is None and key not in self._stored:
             insort(self._order, key)
+        if type(stored) is bytes and (before is None or type(before) is bytes):  # HOT: no calls
+            self._stored[key] = stored
+            self.count += before is None
+            self.data_bytes += len(stored) + (len(key) if before is None else -len(before))
+            return
         self._count(key, -1)
         self._stored[key] = stored
         self._count(key, 1)

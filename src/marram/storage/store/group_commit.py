@@ -199,6 +199,15 @@ class GroupCommit:
             return self.sync_each
         return ask(self.monotonic_ns) - self.synced_ns > self.sync_within_ns
 
+    def is_idle(self) -> bool:
+        """Whether no other thread has the lock or the log, and no batch waits to be committed."""
+        positions, lock = self.positions, self.lock
+        is_free = self._holder is None and positions.bound is None
+        if is_free and positions.committed == positions.last and lock.acquire(False):
+            lock.release()
+            return True
+        return False
+
     def is_writing(self) -> bool:
         """Whether another thread is writing or syncing a group."""
         with self.lock:

@@ -166,6 +166,11 @@ class Writer:
             self.look_ahead()
         return sequence
 
+    def is_quick(self) -> bool:
+        """Whether a write would now be committed without a sync or a wait for another thread."""
+        group_commit = self.group_commit
+        return group_commit.is_idle() and not (self._is_behind or group_commit.must_sync())
+
     def _number_and_apply(self, batch: Batch, data: bytes) -> int:
         """Steps 3 and 4, for a batch and its encoding; return its sequence number."""
         try:
