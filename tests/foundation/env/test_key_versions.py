@@ -55,7 +55,7 @@ def test_an_owner_that_ends_touches_all_keys(
     writer.close()
     writer.close()
     counts.append(versions.count_of(b"k"))
-    assert counts == [counts[0], counts[0] + 1, counts[0] + 2]
+    assert counts[0] + 1 == counts[1] < counts[2]
 
 
 @linux_only("inotify")

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.system import linux_only
+
 # What it lacks, of all that marram uses first.
 WINDOWS = "import sys; sys.modules |= {'fcntl': None, 'resource': None}"
 
@@ -41,6 +43,7 @@ for way in ways:
 """
 
 
+@linux_only("the simulation of macOS would undo that of Windows")
 def test_every_way_in_names_the_systems(tmp_path: Path) -> None:
     path = tmp_path / "store"
     command = [sys.executable, "-c", f"{WINDOWS}\n{WAYS_IN}", str(path)]

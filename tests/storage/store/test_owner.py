@@ -22,6 +22,7 @@ from marram.foundation.env import posix_env
 from marram.foundation.env.api import Env
 from marram.foundation.env.lock import DirectoryLock
 from tests.simulated.disk import MemoryEnv
+from tests.system import IS_LINUX, linux_only
 
 DIRECTORY = "/data/db"
 ENGINES = ["memory", "lsm"]
@@ -58,6 +59,7 @@ def owner_of(path: Path) -> Iterator[int]:
         process.kill()
 
 
+@linux_only("its kernel names the holder of a lock")
 @pytest.mark.parametrize("text", ["", '{"pid": 1, "host": "gone", "address": "resp=1:1"}\n'])
 def test_the_owner_is_named_though_lock_does_not_say_so_yet(tmp_path: Path, text: str) -> None:
     """While it recovers the store, LOCK has what the last one left: nothing, or a dead owner."""
@@ -83,7 +85,8 @@ def test_an_owner_stays_the_owner_without_its_lock_file(
             [sys.executable, "-c", code, str(tmp_path / "db")],
             capture_output=True, text=True, check=False,
         )  # fmt: skip
-        assert f"in use by pid {os.getpid()}" in second.stderr
+        holder = f"pid {os.getpid()}" if IS_LINUX or copied else "another handle"
+        assert f"in use by {holder}" in second.stderr
         db.put(b"k", b"v")
     with marram.open(tmp_path / "db") as again:
         assert dict(again) == {b"k": b"v"}

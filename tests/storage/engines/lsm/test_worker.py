@@ -40,7 +40,7 @@ from tests.storage.engines.lsm.test_compaction import (
     task_of,
     write_table,
 )
-from tests.system import is_alive, state_of
+from tests.system import is_alive, linux_only, state_of
 
 WAIT_S = 20.0
 
@@ -670,6 +670,7 @@ def test_the_parents_death_ends_a_merge(tmp_path: Path, way: signal.Signals) -> 
     assert {"1.sst", "2.sst", "100.sst"} <= set(names(ENV, str(tmp_path)))
 
 
+@linux_only("the simulation of macOS imports these")
 def test_it_loads_little() -> None:
     code = "import sys, marram.storage.engines.lsm.worker; print(*sys.modules)"
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
